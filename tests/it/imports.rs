@@ -13,32 +13,54 @@ fn server_has_no_import_cycles() {
     assert!(imports["node"].contains("threads"), "{imports:?}");
 }
 
+/// The features of the provisioner, as ARCHITECTURE.md lists them.
+fn provisioner_features() -> Vec<String> {
+    read(Path::new("ARCHITECTURE.md"))
+        .lines()
+        .skip_while(|line| !line.starts_with("| `provision/src` |"))
+        .skip(2)
+        .map_while(|row| row.split('`').nth(1).map(str::to_owned))
+        .collect()
+}
+
 #[test]
-fn provisioner_has_no_import_cycles() {
+fn provisioner_features_use_only_those_listed_before_them() {
+    let features = provisioner_features();
     let imports = acyclic_imports("provision/src");
-    assert!(imports.len() > 20, "the modules were not found");
-    assert!(imports["plan"].contains("host"), "{imports:?}");
+    assert_eq!(BTreeSet::from_iter(&features), imports.keys().collect());
+    assert!(imports["setup"].contains("host"), "{imports:?}");
+    for (position, feature) in features.iter().enumerate() {
+        for later in &features[position + 1..] {
+            assert!(!imports[feature].contains(later), "{feature} must not use {later}");
+        }
+    }
+}
+
+#[test]
+fn provisioner_logic_does_not_use_the_commands_of_its_feature() {
+    for feature in provisioner_features() {
+        for (module, used) in imports(&format!("provision/src/{feature}")) {
+            assert!(!used.contains("commands"), "{feature}/{module} uses a command");
+        }
+    }
 }
 
 #[test]
 fn provisioner_commands_have_no_import_cycles() {
-    let groups = acyclic_imports("provision/src/commands");
-    assert!(groups["cluster"].contains("backup"), "{groups:?}");
-    for group in groups.keys() {
-        acyclic_imports(&format!("provision/src/commands/{group}"));
+    for feature in provisioner_features() {
+        acyclic_imports(&format!("provision/src/{feature}/commands"));
     }
-    let backup = acyclic_imports("provision/src/commands/backup");
+    let backup = imports("provision/src/backup/commands");
     assert!(backup["create"].contains("prune"), "{backup:?}");
 }
 
 fn is_production_code(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
-    !name.is_some_and(|name| name.ends_with("tests.rs") || name == "fake.rs")
+    !name.is_some_and(|name| name.ends_with("tests.rs") || ["fake.rs", "test_server.rs"].contains(&name))
 }
 
-/// Returns the import graph of the modules in a directory, and asserts that it is acyclic.
-#[track_caller]
-fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
+/// Returns the import graph of the modules in a directory.
+fn imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for path in files(|path| path.starts_with(dir) && is_production_code(path)) {
         let below = path.strip_prefix(dir).expect("it is below");
@@ -61,6 +83,13 @@ fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
             .filter(|other| *other != module);
         imports.entry(module.clone()).or_default().extend(others);
     }
+    imports
+}
+
+/// Returns the same graph, and asserts that it is acyclic.
+#[track_caller]
+fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let mut imports = imports(dir);
     let found = imports.clone();
     // Topological sort: a module that imports only modules already removed is not part of a cycle.
     loop {

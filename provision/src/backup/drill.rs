@@ -8,7 +8,7 @@ use std::time::Duration;
 use proto::etcdserverpb::ResponseHeader;
 use serde::{Deserialize, Serialize};
 
-use super::MaintenanceError;
+use super::BackupError;
 use super::snapshot::{BackupMeta, check_free_space, remove_tree, write_private};
 use super::source::connect;
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
@@ -16,7 +16,7 @@ use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::config::ByteSize;
 use crate::host::maintenance::runs::{read_history, write_history};
-use crate::host::{CheckSummary, KeyHash, RestoreOptions, ServerTool, chown_like, file_error};
+use crate::host::{CheckSummary, HostError, KeyHash, RestoreOptions, ServerTool, chown_like, file_error};
 
 /// The name and cluster token of the test member, which never contacts other members.
 const NAME: &str = "drill";
@@ -52,12 +52,12 @@ pub(crate) struct LastDrill {
 }
 
 /// Reads the result of the last drill; `None` if no drill has run yet.
-pub(crate) fn last_drill(path: &Path) -> Result<Option<LastDrill>, MaintenanceError> {
+pub(crate) fn last_drill(path: &Path) -> Result<Option<LastDrill>, HostError> {
     read_history(path)
 }
 
 /// Records a drill.
-pub(crate) fn record_drill(path: &Path, drill: &LastDrill) -> Result<(), MaintenanceError> {
+pub(crate) fn record_drill(path: &Path, drill: &LastDrill) -> Result<(), HostError> {
     write_history(path, drill)
 }
 
@@ -78,7 +78,7 @@ impl ScratchDir {
     ///
     /// # Errors
     /// When the directory cannot be created, or there is not enough space.
-    pub(crate) fn create(path: PathBuf, size: ByteSize) -> Result<ScratchDir, MaintenanceError> {
+    pub(crate) fn create(path: PathBuf, size: ByteSize) -> Result<ScratchDir, BackupError> {
         ScratchDir::clear(&path)?;
         std::fs::create_dir(&path).map_err(file_error("create", path.display()))?;
         chown_like(&path, crate::host::parent_dir(&path))?;
@@ -88,7 +88,7 @@ impl ScratchDir {
     }
 
     /// Removes the files of an interrupted drill.
-    pub(crate) fn clear(path: &Path) -> Result<(), MaintenanceError> {
+    pub(crate) fn clear(path: &Path) -> Result<(), BackupError> {
         remove_tree(path)
     }
 
@@ -115,7 +115,7 @@ pub(crate) fn drill(
     meta: &BackupMeta,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Result<RestoredContent, String>, MaintenanceError> {
+) -> Result<Result<RestoredContent, String>, BackupError> {
     let data_dir = scratch.path().join("data");
     let peer = "http://127.0.0.1:1";
     let rebuild = RestoreOptions {

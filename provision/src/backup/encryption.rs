@@ -24,11 +24,6 @@ pub(crate) enum EncryptionError {
     IdentityMissing,
 }
 
-/// Parses a public key, `age1...`.
-pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, String> {
-    text.parse().map_err(|error: &str| error.to_owned())
-}
-
 /// Returns a writer that encrypts its input for `recipients` and writes the ciphertext to `output`. Call `finish` on
 /// the writer after the last write.
 ///
@@ -37,7 +32,7 @@ pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, String> {
 pub(crate) fn encrypt<W: Write>(recipients: &[String], output: W) -> std::io::Result<StreamWriter<W>> {
     let recipients: Vec<Recipient> = recipients
         .iter()
-        .map(|text| parse_recipient(text))
+        .map(|text| text.parse::<Recipient>())
         .collect::<Result<_, _>>()
         .map_err(std::io::Error::other)?;
     let recipients = recipients.iter().map(|one| one as &dyn age::Recipient);

@@ -1,19 +1,18 @@
-//! Why maintenance failed.
+//! Why a backup or a recovery failed.
 
 use crate::backup::encryption::EncryptionError;
 use crate::backup::store::StoreError;
 use crate::client::MemberError;
+use crate::command::Failure;
 use crate::exit_code::Exit;
 use crate::host::{HostError, ToolError};
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum MaintenanceError {
+pub(crate) enum BackupError {
     #[error(transparent)]
     Member(#[from] MemberError),
     #[error(transparent)]
     Host(#[from] HostError),
-    #[error("the history {path} is damaged ({cause}); remove it: the next run creates a new one")]
-    DamagedHistory { path: String, cause: serde_json::Error },
     #[error(
         "not enough space for a backup in {dir}: {available} free, about {needed} needed; free some space or choose another backup.dir"
     )]
@@ -40,27 +39,22 @@ pub(crate) enum MaintenanceError {
     TimedOut { what: String, key: &'static str },
     #[error("no verified backup in {0}; create one: provision backup create")]
     NoBackup(String),
-    #[error("the member at {url} cannot be defragmented: {why}; see provision status and the server's log")]
-    Unhealthy { url: String, why: String },
 }
 
-impl MaintenanceError {
-    pub(crate) fn exit_code(&self) -> Exit {
+impl Failure for BackupError {
+    fn exit(&self) -> Exit {
         match self {
-            MaintenanceError::Member(MemberError::Unreachable { .. }) | MaintenanceError::Unhealthy { .. } => {
-                Exit::Unhealthy
-            }
-            MaintenanceError::InvalidSnapshot(_) | MaintenanceError::Damaged { .. } => Exit::VerificationFailed,
-            MaintenanceError::Refused(_) => Exit::RefusedForSafety,
-            MaintenanceError::Member(_)
-            | MaintenanceError::Tool(_)
-            | MaintenanceError::NoBackup(_)
-            | MaintenanceError::Remote(_)
-            | MaintenanceError::Encryption(_)
-            | MaintenanceError::TimedOut { .. }
-            | MaintenanceError::Host(_)
-            | MaintenanceError::DamagedHistory { .. }
-            | MaintenanceError::InsufficientSpace { .. } => Exit::Failed,
+            BackupError::Member(MemberError::Unreachable { .. }) => Exit::Unhealthy,
+            BackupError::InvalidSnapshot(_) | BackupError::Damaged { .. } => Exit::VerificationFailed,
+            BackupError::Refused(_) => Exit::RefusedForSafety,
+            BackupError::Member(_)
+            | BackupError::Tool(_)
+            | BackupError::NoBackup(_)
+            | BackupError::Remote(_)
+            | BackupError::Encryption(_)
+            | BackupError::TimedOut { .. }
+            | BackupError::Host(_)
+            | BackupError::InsufficientSpace { .. } => Exit::Failed,
         }
     }
 }

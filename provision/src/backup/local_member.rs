@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::backup::{self, MaintenanceError};
+use crate::backup::{self, BackupError};
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
 use crate::command::CommandError;
 use crate::config::{AdvertisedUrl, NodeName, Spec};
@@ -121,7 +121,7 @@ impl<'a> LocalMember<'a> {
             Err(_) if !self.data_dir().join(DATABASE).exists() => {}
             Err(_) => {
                 let known = tool.peers(self.data_dir(), INSPECT_TIMEOUT);
-                peers.extend(known.map_err(MaintenanceError::Tool)?);
+                peers.extend(known.map_err(BackupError::Tool)?);
             }
         }
         Ok(peers)

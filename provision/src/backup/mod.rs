@@ -18,7 +18,7 @@ mod split_brain_check;
 mod store;
 
 pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
-pub(crate) use error::MaintenanceError;
+pub(crate) use error::BackupError;
 pub(crate) use recovery::{MemberDirs, NewMember, copy_aside, force_new_cluster, restore_from_backup};
 pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 pub(crate) use snapshot::{

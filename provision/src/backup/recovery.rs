@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::etcdserverpb::ResponseHeader;
 
-use super::MaintenanceError;
+use super::BackupError;
 use super::drill::wait_for_leadership;
 use super::name::format_compact;
 use super::snapshot::{check_free_space, remove_tree};
@@ -69,7 +69,7 @@ pub(crate) fn restore_from_backup(
     new: &NewMember<'_>,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<RestoreOutcome, MaintenanceError> {
+) -> Result<RestoreOutcome, BackupError> {
     let MemberDirs { data, wal } = dirs;
     // 1. Restore next to the present data.
     let restored = data.join(RESTORED);
@@ -143,7 +143,7 @@ fn unique_timestamped_path(path: impl Fn(&str) -> PathBuf) -> (PathBuf, String) 
 }
 
 /// The WAL's segment files, oldest first: their names start with their sequence number.
-fn segments(wal: &Path) -> Result<Vec<PathBuf>, MaintenanceError> {
+fn segments(wal: &Path) -> Result<Vec<PathBuf>, BackupError> {
     let entries = std::fs::read_dir(wal).map_err(file_error("read", wal.display()))?;
     let mut files: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
@@ -153,7 +153,7 @@ fn segments(wal: &Path) -> Result<Vec<PathBuf>, MaintenanceError> {
     Ok(files)
 }
 
-fn archive_log(wal: &Path, stamp: &str) -> Result<Option<PathBuf>, MaintenanceError> {
+fn archive_log(wal: &Path, stamp: &str) -> Result<Option<PathBuf>, BackupError> {
     let files = segments(wal)?;
     if files.is_empty() {
         return Ok(None);
@@ -166,7 +166,7 @@ fn archive_log(wal: &Path, stamp: &str) -> Result<Option<PathBuf>, MaintenanceEr
     Ok(Some(archive))
 }
 
-fn move_into(file: &Path, dir: &Path) -> Result<(), MaintenanceError> {
+fn move_into(file: &Path, dir: &Path) -> Result<(), BackupError> {
     let target = dir.join(file.file_name().unwrap_or_default());
     std::fs::rename(file, &target).map_err(file_error("rename to", target.display()))?;
     Ok(sync_parent(&target)?)
@@ -182,7 +182,7 @@ pub(crate) fn copy_aside(
     to: &Path,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<(PathBuf, CheckSummary), MaintenanceError> {
+) -> Result<(PathBuf, CheckSummary), BackupError> {
     let member = dirs.data.join(MEMBER);
     let mut bytes = tree_bytes(&member)?;
     if let Some(wal) = dirs.wal {
@@ -206,7 +206,7 @@ pub(crate) fn copy_aside(
 }
 
 /// Removes interrupted copies.
-fn remove_part_copies(dir: &Path) -> Result<(), MaintenanceError> {
+fn remove_part_copies(dir: &Path) -> Result<(), BackupError> {
     let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -229,7 +229,7 @@ pub(crate) fn force_new_cluster(
     log: &Path,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<ResponseHeader, MaintenanceError> {
+) -> Result<ResponseHeader, BackupError> {
     let ids = owner(dirs.data)?;
     let mut member = ScratchMember::start(&ScratchOptions {
         tool,
@@ -241,7 +241,7 @@ pub(crate) fn force_new_cluster(
         peer_port: None,
         force_new_cluster: true,
     })?;
-    let failed = |why: String| MaintenanceError::Refused(format!("the member could not continue alone: {why}"));
+    let failed = |why: String| BackupError::Refused(format!("the member could not continue alone: {why}"));
     let (mut client, status, has_auth) = wait_for_leadership(&mut member, deadline.remaining()).map_err(failed)?;
     // With authentication, listing the members needs a user; the member has completed a linearizable read alone.
     let members = if has_auth { 1 } else { client.members()?.len() };
@@ -263,7 +263,7 @@ pub(crate) fn force_new_cluster(
 }
 
 /// The user and group that own a directory, if they differ from this process's.
-fn owner(dir: &Path) -> Result<Option<(u32, u32)>, MaintenanceError> {
+fn owner(dir: &Path) -> Result<Option<(u32, u32)>, BackupError> {
     use std::os::unix::fs::MetadataExt;
     let metadata = std::fs::metadata(dir).map_err(file_error("examine", dir.display()))?;
     let ours = nix::unistd::geteuid().as_raw();

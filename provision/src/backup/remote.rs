@@ -17,7 +17,7 @@ use flate2::write::GzEncoder;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::MaintenanceError;
+use super::BackupError;
 use super::name::BackupName;
 use super::retention::to_prune;
 use super::snapshot::{
@@ -65,7 +65,7 @@ pub(crate) struct RemoteBackupInfo {
 ///
 /// # Errors
 /// When the credentials cannot be read.
-pub(super) fn open_store(remote: &Remote) -> Result<Store, MaintenanceError> {
+pub(super) fn open_store(remote: &Remote) -> Result<Store, BackupError> {
     let keys = match &remote.credentials {
         KeySource::Instance => None,
         KeySource::Secret(source) => Some(read_secret(source)?),
@@ -78,7 +78,7 @@ impl<'a> RemoteBackups<'a> {
     ///
     /// # Errors
     /// When the credentials cannot be read.
-    pub(crate) fn open(remote: &'a Remote, bar: ProgressLine) -> Result<RemoteBackups<'a>, MaintenanceError> {
+    pub(crate) fn open(remote: &'a Remote, bar: ProgressLine) -> Result<RemoteBackups<'a>, BackupError> {
         Ok(RemoteBackups {
             store: open_store(remote)?,
             remote,
@@ -104,10 +104,10 @@ impl<'a> RemoteBackups<'a> {
         local: &Path,
         meta: &BackupMeta,
         deadline: Deadline,
-    ) -> Result<StoredSnapshot, MaintenanceError> {
+    ) -> Result<StoredSnapshot, BackupError> {
         let key = |file: &str| self.key(&meta.storage_key(), &meta.name, file);
         if !self.store.list(&key(""))?.is_empty() {
-            return Err(MaintenanceError::Refused(format!(
+            return Err(BackupError::Refused(format!(
                 "{} already has objects at {}, from another host of this cluster; run the command again",
                 self.store.display_url(),
                 key("")
@@ -155,12 +155,7 @@ impl<'a> RemoteBackups<'a> {
         Ok(stored)
     }
 
-    fn upload_snapshot(
-        &self,
-        path: &Path,
-        key: &str,
-        deadline: Deadline,
-    ) -> Result<(u64, Sha256Hex), MaintenanceError> {
+    fn upload_snapshot(&self, path: &Path, key: &str, deadline: Deadline) -> Result<(u64, Sha256Hex), BackupError> {
         let file = File::open(path).map_err(file_error("read", path.display()))?;
         let total = file.metadata().map_or(0, |metadata| metadata.len());
         let on_progress = |done| self.bar.bytes("sending", done, total);
@@ -186,7 +181,7 @@ impl<'a> RemoteBackups<'a> {
         Ok((sent.size, sent.sha256))
     }
 
-    fn read_back(&self, key: &str, stored: &StoredSnapshot, deadline: Deadline) -> Result<(), MaintenanceError> {
+    fn read_back(&self, key: &str, stored: &StoredSnapshot, deadline: Deadline) -> Result<(), BackupError> {
         if self.store.size(key)? != Some(stored.size) {
             return Err(self.mismatch_error(key));
         }
@@ -206,20 +201,20 @@ impl<'a> RemoteBackups<'a> {
         }
     }
 
-    fn mismatch_error(&self, key: &str) -> MaintenanceError {
-        MaintenanceError::Damaged {
+    fn mismatch_error(&self, key: &str) -> BackupError {
+        BackupError::Damaged {
             backup: format!("{}/{key}", self.store.display_url()),
             damage: "the stored copy differs from what was uploaded".to_owned(),
         }
     }
 
     /// The storage prefixes of all clusters with backups in the bucket.
-    pub(crate) fn clusters(&self) -> Result<Vec<String>, MaintenanceError> {
+    pub(crate) fn clusters(&self) -> Result<Vec<String>, BackupError> {
         Ok(self.store.hex_named_dirs(&self.remote.prefix)?)
     }
 
     /// The backups of one cluster or of all clusters, newest last.
-    pub(crate) fn list(&self, cluster: Option<&str>) -> Result<Vec<RemoteBackupInfo>, MaintenanceError> {
+    pub(crate) fn list(&self, cluster: Option<&str>) -> Result<Vec<RemoteBackupInfo>, BackupError> {
         let prefix = &self.remote.prefix;
         let clusters = match cluster {
             Some(cluster) => vec![cluster.to_owned()],
@@ -244,7 +239,7 @@ impl<'a> RemoteBackups<'a> {
         name: BackupName,
         cluster: String,
         files: &BTreeMap<String, u64>,
-    ) -> Result<RemoteBackupInfo, MaintenanceError> {
+    ) -> Result<RemoteBackupInfo, BackupError> {
         let meta = if files.contains_key(META) {
             let content = self.store.read_small(&self.key(&cluster, &name.to_string(), META))?;
             serde_json::from_slice::<BackupMeta>(&content).ok()
@@ -276,8 +271,8 @@ impl<'a> RemoteBackups<'a> {
         backup: &RemoteBackupInfo,
         to: &Path,
         deadline: Deadline,
-    ) -> Result<BackupMeta, MaintenanceError> {
-        let damaged = |damage: String| MaintenanceError::Damaged {
+    ) -> Result<BackupMeta, BackupError> {
+        let damaged = |damage: String| BackupError::Damaged {
             backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),
             damage,
         };
@@ -325,7 +320,7 @@ impl<'a> RemoteBackups<'a> {
         }
     }
 
-    fn download(&self, key: &str, size: u64, to: &Path, deadline: Deadline) -> Result<Sha256Hex, MaintenanceError> {
+    fn download(&self, key: &str, size: u64, to: &Path, deadline: Deadline) -> Result<Sha256Hex, BackupError> {
         let mut file = new_file(to)?;
         let mut hasher = Sha256::new();
         let mut done = 0;
@@ -361,15 +356,15 @@ impl<'a> RemoteBackups<'a> {
         to: &Path,
         tool: &ServerTool,
         deadline: Deadline,
-    ) -> Result<BackupMeta, MaintenanceError> {
+    ) -> Result<BackupMeta, BackupError> {
         let result = self.fetch(backup, to, deadline).and_then(|meta| {
-            verify_snapshot(to, meta, tool, deadline)?.map_err(|damage| MaintenanceError::Damaged {
+            verify_snapshot(to, meta, tool, deadline)?.map_err(|damage| BackupError::Damaged {
                 backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),
                 damage,
             })
         });
         self.bar.clear();
-        if let Err(MaintenanceError::Damaged { damage, .. }) = &result {
+        if let Err(BackupError::Damaged { damage, .. }) = &result {
             let key = self.key(&backup.directory, &backup.name, DAMAGED);
             self.store.put(&key, Bytes::from(format!("{damage}\n")))?;
         }
@@ -385,7 +380,7 @@ impl<'a> RemoteBackups<'a> {
         retention: Retention,
         needed: &BTreeSet<String>,
         dry_run: bool,
-    ) -> Result<Vec<String>, MaintenanceError> {
+    ) -> Result<Vec<String>, BackupError> {
         let backups: BTreeMap<BackupName, bool> = self
             .list(Some(cluster))?
             .iter()
@@ -404,7 +399,7 @@ impl<'a> RemoteBackups<'a> {
         Ok(removed)
     }
 
-    fn remove(&self, cluster: &str, name: &str) -> Result<(), MaintenanceError> {
+    fn remove(&self, cluster: &str, name: &str) -> Result<(), BackupError> {
         self.store.remove(&self.key(cluster, name, SUMS))?;
         for object in self.store.list(&self.key(cluster, name, ""))? {
             self.store.remove(&object.key)?;
@@ -454,14 +449,14 @@ fn check_deadline(deadline: Deadline) -> std::io::Result<()> {
     }
 }
 
-fn timeout_error(what: &str) -> MaintenanceError {
-    MaintenanceError::TimedOut {
+fn timeout_error(what: &str) -> BackupError {
+    BackupError::TimedOut {
         what: what.to_owned(),
         key: "backup.timeout",
     }
 }
 
-fn map_store_error(what: &str, error: StoreError) -> MaintenanceError {
+fn map_store_error(what: &str, error: StoreError) -> BackupError {
     match error {
         StoreError::Sink(error) if error.kind() == ErrorKind::TimedOut => timeout_error(what),
         other => other.into(),
@@ -474,7 +469,7 @@ fn decrypt(
     identity: &str,
     is_compressed: bool,
     deadline: Deadline,
-) -> Result<(), MaintenanceError> {
+) -> Result<(), BackupError> {
     let input = File::open(encrypted_path).map_err(file_error("read", encrypted_path.display()))?;
     let reader = encryption::decrypt(std::io::BufReader::new(input), identity)?;
     let mut output = new_file(to)?;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::backup::MaintenanceError;
+use crate::backup::BackupError;
 use crate::client::{MemberAddress, MemberClient, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, MEMBERS_MAX, Spec};
@@ -60,7 +60,7 @@ pub(crate) fn refuse_if_cluster_is_running(
         queried.append(&mut pending);
         for (peer, (state, members)) in results {
             if let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
-                return Err(MaintenanceError::Refused(why).into());
+                return Err(BackupError::Refused(why).into());
             }
             let known = members.into_iter().flat_map(|member| member.peer_urls);
             pending.extend(known.filter(|peer| !queried.contains(peer)));
@@ -69,7 +69,7 @@ pub(crate) fn refuse_if_cluster_is_running(
             let why = format!(
                 "the members report more than {ADDRESSES_MAX} peer URLs, which no cluster has; list the right members in cluster.members, and check which servers respond there"
             );
-            return Err(MaintenanceError::Refused(why).into());
+            return Err(BackupError::Refused(why).into());
         }
     }
     Ok(())

@@ -8,10 +8,9 @@ use serde_json::json;
 use crate::checks;
 use crate::checks::preflight::{CheckOptions, FixMode, findings_and_fixes, has_failed, other_members, show_fix};
 use crate::command::CommandError;
-use crate::command::confirm::reject_root_flag;
 use crate::config::{HttpUrl, SkippedCheck};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::output::{Output, StepStatus};
 

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::path::Path;
 
+use crate::config::Spec;
 use crate::host::is_set_aside;
 
 /// The state of a data directory.
@@ -74,6 +75,11 @@ fn is_database(path: &Path) -> bool {
     let mut second_pages = (10..=16).map(|power| 1_usize << power);
     // An unreadable file is not reported as damaged.
     read.is_err() || head.is_empty() || has_magic(0) || second_pages.any(has_magic)
+}
+
+pub(crate) fn has_data(spec: &Spec) -> bool {
+    let wal = spec.wal_dir.as_ref().map(|dir| dir.as_path());
+    data_state(spec.data_dir.as_path(), wal) != DataState::Empty
 }
 
 #[cfg(test)]

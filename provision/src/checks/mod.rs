@@ -24,7 +24,7 @@ mod updates;
 
 pub(crate) use addresses::own_addresses;
 pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
-pub(crate) use data::{DataState, data_state};
+pub(crate) use data::{DataState, data_state, has_data};
 pub(crate) use device::{existing_ancestor, instance_disks};
 pub(crate) use evaluate::{evaluate, fitting_quota};
 pub(crate) use finding::{Finding, Verdict};

@@ -12,12 +12,9 @@ use crate::backup::commands as backup;
 use crate::backup::commands::{recover_quorum, restore};
 use crate::checks::command as check;
 use crate::cluster::commands::{defrag, lock, members, restart, update_os, upgrade};
-use crate::deploy::commands::{deploy, init_config, inspect, starter};
+use crate::deploy::commands::{all_hosts, deploy, init_config, inspect, starter, update_os as update_all_hosts};
 use crate::exit_code::Exit;
-use crate::host::arguments::{
-    ApplyArguments, BootstrapArguments, GlobalArguments, JoinArguments, MembersArguments, PlanArguments,
-    RenderArguments, ReplaceArguments,
-};
+use crate::host::arguments::GlobalArguments;
 use crate::image::commands::{grow_data, image, package, seeds};
 use crate::image::first_boot;
 use crate::output::{Output, print_clap_error};
@@ -55,25 +52,25 @@ enum Command {
     #[command(hide = true)]
     Inspect,
     /// Write all files into a directory, laid out as on the target, and change nothing else
-    Render(RenderArguments),
+    Render(render::RenderArguments),
     /// Print what apply would do
-    Plan(PlanArguments),
+    Plan(plan::PlanArguments),
     /// Install files, user, directories and units; restart a running server if necessary
-    Apply(ApplyArguments),
+    Apply(apply::ApplyArguments),
     /// Check this host: disk, memory, clock, limits, ports, network to the other members
     Check(check::CheckArguments),
     /// Turn a fresh host into a running member: check, apply, start, wait, enable timers
-    Bootstrap(BootstrapArguments),
+    Bootstrap(bootstrap::BootstrapArguments),
     /// Join a running cluster: as a learner first, then as a voting member
-    Join(JoinArguments),
+    Join(join::JoinArguments),
     /// Replace a member that lost its data with this host; on another host, only remove it
-    Replace(ReplaceArguments),
+    Replace(join::ReplaceArguments),
     /// Remove a healthy member, provided the cluster keeps its quorum
     Remove(remove::RemoveArguments),
     /// Take over an etcd that runs on this host, with its data and settings
     Adopt(adopt::AdoptArguments),
     /// List the members of the cluster
-    Members(MembersArguments),
+    Members(members::MembersArguments),
     /// Write for each host of a cluster file the seed with which an image forms the cluster at its first boot
     Seeds(seeds::SeedsArguments),
     /// Determine this host's identity and make it a member; run by a unit of the image
@@ -184,8 +181,14 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Defrag(arguments) => defrag::run(global, arguments, &output),
         Command::Restart(arguments) => restart::run(global, arguments, &output),
         Command::Upgrade(arguments) => upgrade::run(global, arguments, &output),
-        Command::UpdateOs(arguments) => update_os::run(global, arguments, &output),
+        Command::UpdateOs(arguments) => match arguments.cluster_call() {
+            Some(call) => update_all_hosts::run(global, &call, arguments.plan, &output),
+            None => update_os::run(global, arguments, &output),
+        },
         Command::Lock(command) => lock::run(global, command, &output),
+        Command::Backup(backup::BackupCommand::List(arguments)) if let Some(call) = arguments.cluster_call() => {
+            all_hosts::run(global, &call, &output)
+        }
         Command::Backup(command) => backup::run(global, command, &output),
         Command::Restore(arguments) => restore::run(global, arguments, &output),
         Command::RecoverQuorum(arguments) => recover_quorum::run(global, arguments, &output),

@@ -8,12 +8,30 @@ use crate::client::{
     MemberAddress, MemberClient, MemberList, MembershipClient, PeerMember, ProbeResult, health, parallel_map,
     peer_address, probe_peer,
 };
-use crate::config::{AdvertisedUrl, Cluster, HttpUrl, Spec};
-use crate::host::state::ClusterRecord;
-use crate::setup::membership::ClusterError;
+use crate::command::Failure;
+use crate::config::{AdvertisedUrl, Cluster, ClusterRecord, HttpUrl, Spec};
+use crate::exit_code::Exit;
 
 /// Timeout for probing a member. It is short, because another host either responds at once or is down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why the cluster was not found.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ContactError {
+    #[error("no other member is known; name one with --peer URL, or list some in cluster.members")]
+    NoOtherMember,
+    #[error("no member could list the cluster's members, which needs a quorum:\n  {}", .0.join("\n  "))]
+    NoQuorum(Vec<String>),
+}
+
+impl Failure for ContactError {
+    fn exit(&self) -> Exit {
+        match self {
+            ContactError::NoOtherMember => Exit::BadConfiguration,
+            ContactError::NoQuorum(_) => Exit::Unhealthy,
+        }
+    }
+}
 
 /// A reachable member, and its view of the cluster.
 pub(crate) struct ClusterContact {
@@ -68,7 +86,7 @@ pub(crate) fn contact_any(
     spec: &Spec,
     record: Option<&ClusterRecord>,
     peer: Option<&HttpUrl>,
-) -> Result<ClusterContact, ClusterError> {
+) -> Result<ClusterContact, ContactError> {
     let via = MemberAddress::local(spec);
     let own = MembershipClient::connect(&via).and_then(|mut own| own.list());
     match (own, peer) {
@@ -85,7 +103,7 @@ pub(crate) fn contact(
     spec: &Spec,
     record: Option<&ClusterRecord>,
     peer: Option<&HttpUrl>,
-) -> Result<ClusterContact, ClusterError> {
+) -> Result<ClusterContact, ContactError> {
     let own_peer = own_peer(spec).unwrap_or_default();
     let mut peers: Vec<HttpUrl> = peer
         .filter(|peer| peer.to_string() != own_peer)
@@ -94,9 +112,7 @@ pub(crate) fn contact(
         .collect();
     peers.extend(other_peer_urls(spec, record));
     if peers.is_empty() {
-        return Err(ClusterError::Usage(
-            "no other member is known; name one with --peer URL, or list some in cluster.members".to_owned(),
-        ));
+        return Err(ContactError::NoOtherMember);
     }
     let mut failures = Vec::new();
     for peer in &peers {
@@ -120,10 +136,7 @@ pub(crate) fn contact(
     }
     failures.sort();
     failures.dedup();
-    Err(ClusterError::NoQuorum(format!(
-        "no member could list the cluster's members, which needs a quorum:\n  {}",
-        failures.join("\n  ")
-    )))
+    Err(ContactError::NoQuorum(failures))
 }
 
 /// Peer URLs of the other members that this host knows of.

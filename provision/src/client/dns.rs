@@ -4,26 +4,54 @@
 use std::collections::BTreeSet;
 
 use crate::client::srv::{SrvTarget, srv_targets};
+use crate::command::Failure;
 use crate::config::{AdvertisedUrl, ListedMember, MemberName, Spec};
-use crate::setup::membership::ClusterError;
+use crate::exit_code::Exit;
+
+/// Why DNS does not provide the initial members.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DnsError {
+    #[error("the DNS lookup for {domain} failed: {why}")]
+    Lookup { domain: String, why: String },
+    #[error(
+        "DNS lists these members of {domain}: {known}; but not this host, whose peer URL is {own}. Add a record for it, or correct listen.advertise_peer"
+    )]
+    NotListed { domain: String, known: String, own: String },
+}
+
+impl Failure for DnsError {
+    fn exit(&self) -> Exit {
+        match self {
+            DnsError::Lookup { .. } => Exit::Unhealthy,
+            DnsError::NotListed { .. } => Exit::BadConfiguration,
+        }
+    }
+}
 
 /// The members that DNS lists, in the form of the configuration, including this host under its own name.
 ///
 /// # Errors
 /// When no name server responds, or the records do not list this host.
-pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMember>, ClusterError> {
-    let targets = srv_targets(domain)
-        .map_err(|why| ClusterError::Unavailable(format!("the DNS lookup for {domain} failed: {why}")))?;
+pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMember>, DnsError> {
+    let targets = srv_targets(domain).map_err(|why| DnsError::Lookup {
+        domain: domain.to_owned(),
+        why,
+    })?;
     let fixed = |url: &AdvertisedUrl| match url {
         AdvertisedUrl::Fixed(url) => Some(url.to_string()),
         AdvertisedUrl::HostName { .. } => None,
     };
     let own: Vec<String> = spec.listen.advertise_peer.iter().filter_map(fixed).collect();
-    members(&targets, spec.listen.peer[0].scheme(), spec.fixed_name().unwrap_or_default(), &own).map_err(|known| {
-        ClusterError::Usage(format!(
-            "DNS lists these members of {domain}: {known}; but not this host, whose peer URL is {}. Add a record for it, or correct listen.advertise_peer",
-            own.join(", ")
-        ))
+    members(
+        &targets,
+        spec.listen.peer[0].scheme(),
+        spec.fixed_name().unwrap_or_default(),
+        &own,
+    )
+    .map_err(|known| DnsError::NotListed {
+        domain: domain.to_owned(),
+        known,
+        own: own.join(", "),
     })
 }
 

@@ -12,7 +12,9 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{MemberAddress, TlsError};
 use crate::client::net::root_cause;
+use crate::command::Failure;
 use crate::config::ByteSize;
+use crate::exit_code::Exit;
 
 mod log;
 mod queries;
@@ -92,6 +94,15 @@ pub(crate) enum MemberError {
     Implausible { url: String, what: String },
     #[error("{0}")]
     Sink(#[from] std::io::Error),
+}
+
+impl Failure for MemberError {
+    fn exit(&self) -> Exit {
+        match self {
+            MemberError::Unreachable { .. } => Exit::Unhealthy,
+            _ => Exit::Failed,
+        }
+    }
 }
 
 impl MemberStatus {

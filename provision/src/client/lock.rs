@@ -13,9 +13,11 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::view::ClusterView;
-use crate::client::{MemberAddress, MemberClient, MemberError};
+use crate::client::{MemberAddress, MemberClient, MemberError, inspect_cluster};
 use crate::clock;
-use crate::cluster::rolling::RollingError;
+use crate::command::Failure;
+use crate::config::Spec;
+use crate::exit_code::Exit;
 
 /// The lock's key, with a prefix that clients are unlikely to use.
 pub(crate) const LOCK_KEY: &str = "/provision/lock/maintenance";
@@ -60,6 +62,29 @@ pub(crate) enum ClusterLock {
     /// maintenance, and this host's member is the leader.
     Leader,
     Cluster(LeaseKeeper),
+}
+
+/// Why work under the lock did not start or cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LockError {
+    #[error(transparent)]
+    Member(#[from] MemberError),
+    #[error("not now: {0}; see: provision status")]
+    HeldBy(Box<LockHolder>),
+    #[error(
+        "the cluster's lock was lost ({0}); stopped before the next member. Run the command again when the cluster is healthy"
+    )]
+    Lost(String),
+}
+
+impl Failure for LockError {
+    fn exit(&self) -> Exit {
+        match self {
+            LockError::Member(error) => error.exit(),
+            LockError::HeldBy(_) => Exit::Deferred,
+            LockError::Lost(_) => Exit::PartlyDone,
+        }
+    }
 }
 
 /// The result of an attempt to take the lock.
@@ -156,7 +181,7 @@ pub(crate) fn acquire_lock(
     view: &ClusterView,
     endpoint: &MemberAddress,
     op: &str,
-) -> Result<AcquireResult, RollingError> {
+) -> Result<AcquireResult, MemberError> {
     if view.members.len() == 1 {
         return Ok(AcquireResult::Acquired(ClusterLock::SingleMember));
     }
@@ -171,7 +196,7 @@ pub(crate) fn acquire_lock(
             Ok(outcome @ AcquireResult::Acquired(ClusterLock::Cluster(_))) => return Ok(outcome),
             Ok(outcome) => Ok(outcome),
             Err(error) if is_no_space_error(&error) => Ok(acquire_without_space(view)),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         };
         if let Some(lease) = lease {
             // If the revocation fails, the lease expires by itself.
@@ -259,7 +284,7 @@ impl ClusterLock {
 
     /// Moves the lock to a lease that lasts [`REBOOT_TTL`] and is not revoked when this process ends. Returns that
     /// lease, or `None` if the lock has no key.
-    pub(crate) fn keep_for_reboot(&self) -> Result<Option<i64>, RollingError> {
+    pub(crate) fn keep_for_reboot(&self) -> Result<Option<i64>, LockError> {
         let ClusterLock::Cluster(keeper) = self else {
             return Ok(None);
         };
@@ -275,7 +300,7 @@ impl ClusterLock {
         let lease = client.grant_lease(REBOOT_TTL)?;
         let error = match client.move_to_lease(LOCK_KEY, value, keeper.lease, lease) {
             Ok(true) => return Ok(Some(lease)),
-            Ok(false) => RollingError::LockLost("it expired or was broken".to_owned()),
+            Ok(false) => LockError::Lost("it expired or was broken".to_owned()),
             Err(error) => error.into(),
         };
         // If the revocation fails, the lease expires by itself.
@@ -378,4 +403,30 @@ impl Drop for LeaseKeeper {
             }
         }
     }
+}
+
+/// Takes the lock through the member at `endpoint`. If the cluster is out of space and cannot grant a lock, returns
+/// `None` instead of an error, because the caller's work may be part of the recovery.
+///
+/// # Errors
+/// When another host holds the lock, or the cluster does not respond.
+pub(crate) fn acquire_lock_unless_full(
+    spec: &Spec,
+    endpoint: &MemberAddress,
+    operation: &str,
+) -> Result<Option<ClusterLock>, LockError> {
+    let view = inspect_cluster(spec, endpoint)?;
+    match acquire_lock(&view, endpoint, operation)? {
+        AcquireResult::Acquired(lock) => Ok(Some(lock)),
+        AcquireResult::NotLeader => Ok(None),
+        AcquireResult::HeldBy(holder) => Err(LockError::HeldBy(Box::new(holder))),
+    }
+}
+
+/// Checks that the lock is still held.
+///
+/// # Errors
+/// When the lock was lost.
+pub(crate) fn ensure_held(lock: Option<&ClusterLock>) -> Result<(), LockError> {
+    lock.map_or(Ok(()), ClusterLock::still_held).map_err(LockError::Lost)
 }

@@ -1,7 +1,6 @@
 //! Clients for running members: their HTTP endpoints and gRPC calls, the state of their cluster, and its lock.
 
 mod address;
-pub(crate) mod cluster_lock;
 pub(crate) mod contact;
 mod coordination;
 pub(crate) mod dns;
@@ -24,10 +23,13 @@ mod tls_tests;
 pub(crate) mod view;
 
 pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
-pub(crate) use dns::listed_by_dns;
+pub(crate) use dns::{DnsError, listed_by_dns};
 pub(crate) use grpc::{Alarm, LogPosition, MemberClient, MemberError, MemberStatus};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
-pub(crate) use lock::{AcquireResult, ClusterLock, LockHolder, REBOOT_TTL, acquire_lock, break_lock, holder};
+pub(crate) use lock::{
+    AcquireResult, ClusterLock, LockError, LockHolder, REBOOT_TTL, acquire_lock, acquire_lock_unless_full, break_lock,
+    ensure_held, holder,
+};
 pub(crate) use membership::{MemberList, MembershipClient};
 pub(crate) use parallel::parallel_map;
 pub(crate) use peers::{BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date};

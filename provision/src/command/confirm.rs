@@ -7,7 +7,6 @@ use serde_json::json;
 
 use crate::command::error::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepStatus};
 
 /// The phase of a step, and its text.
@@ -17,15 +16,6 @@ pub(crate) type PlannedStep = (&'static str, String);
 pub(crate) fn show_steps(steps: &[PlannedStep], output: &Output) {
     for (phase, step) in steps {
         output.log(StepStatus::Pending, phase, step, json!({}));
-    }
-}
-
-pub(crate) fn reject_root_flag(global: &GlobalArguments, command: &str) -> Result<(), CommandError> {
-    match global.root {
-        None => Ok(()),
-        Some(_) => Err(CommandError::Usage(format!(
-            "{command} works on this host only and does not accept --root"
-        ))),
     }
 }
 

@@ -1,55 +1,28 @@
 //! Why a command failed, and its exit code.
 
-use crate::backup::MaintenanceError;
-use crate::client::MemberError;
-use crate::cluster::rolling::RollingError;
-use crate::config::ConfigError;
-use crate::deploy::DeployError;
+use std::error::Error;
+
 use crate::exit_code::Exit;
-use crate::host::HostError;
-use crate::host::facts::FactsError;
-use crate::host::os_update::OsUpdateError;
-use crate::host::render::RenderError;
-use crate::image::seed::SeedError;
-use crate::pki::PkiError;
-use crate::setup::execute::ApplyError;
-use crate::setup::membership::ClusterError;
+
+/// An error of a feature that can end a command.
+pub(crate) trait Failure: Error + Send + Sync + 'static {
+    /// The exit code of the command.
+    fn exit(&self) -> Exit {
+        Exit::Failed
+    }
+}
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
-    #[error(transparent)]
-    Config(#[from] ConfigError),
+    #[error("{0}")]
+    Usage(String),
     #[error("cannot read the configuration {path}: {source}{hint}")]
     ConfigUnreadable {
         path: String,
         source: std::io::Error,
         hint: &'static str,
     },
-    #[error(transparent)]
-    Render(#[from] RenderError),
-    #[error(transparent)]
-    Host(#[from] HostError),
-    #[error(transparent)]
-    Facts(#[from] FactsError),
-    #[error(transparent)]
-    Apply(#[from] ApplyError),
-    #[error(transparent)]
-    Member(#[from] MemberError),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error(transparent)]
-    Maintenance(#[from] MaintenanceError),
-    #[error(transparent)]
-    Deploy(#[from] DeployError),
-    #[error(transparent)]
-    Pki(#[from] PkiError),
-    #[error(transparent)]
-    Rolling(#[from] RollingError),
-    #[error(transparent)]
-    OsUpdate(#[from] OsUpdateError),
-    #[error(transparent)]
-    Seed(#[from] SeedError),
     #[error("another provision command is changing this host; wait until it has finished (lock: {0})")]
     Locked(String),
     /// A directory that the setup creates on every host is missing.
@@ -58,34 +31,31 @@ pub(crate) enum CommandError {
     )]
     NotSetUp(String),
     #[error("{0}")]
-    Usage(String),
+    Failed(Box<dyn Failure>),
+}
+
+impl<F: Failure> From<F> for CommandError {
+    fn from(failure: F) -> CommandError {
+        CommandError::Failed(Box::new(failure))
+    }
 }
 
 impl CommandError {
     /// The exit code for this error.
     pub(crate) fn exit(&self) -> Exit {
         match self {
-            CommandError::Config(_)
-            | CommandError::ConfigUnreadable { .. }
-            | CommandError::Render(_)
-            | CommandError::Usage(_) => Exit::BadConfiguration,
-            CommandError::Host(HostError::NotServing(_)) => Exit::Unhealthy,
-            CommandError::Host(HostError::NotBaked(_)) => Exit::RefusedForSafety,
-            CommandError::Apply(ApplyError::PartlyDone(_)) => Exit::PartlyDone,
+            CommandError::Usage(_) | CommandError::ConfigUnreadable { .. } => Exit::BadConfiguration,
             CommandError::Locked(_) => Exit::Deferred,
-            CommandError::Member(MemberError::Unreachable { .. }) => Exit::Unhealthy,
-            CommandError::Cluster(error) => error.exit(),
-            CommandError::Deploy(error) => error.exit,
-            CommandError::Maintenance(error) => error.exit_code(),
-            CommandError::Rolling(error) => error.exit_code(),
-            CommandError::Seed(error) => error.exit(),
-            CommandError::NotSetUp(_)
-            | CommandError::Host(_)
-            | CommandError::Facts(_)
-            | CommandError::Apply(_)
-            | CommandError::Pki(_)
-            | CommandError::OsUpdate(_)
-            | CommandError::Member(_) => Exit::Failed,
+            CommandError::NotSetUp(_) => Exit::Failed,
+            CommandError::Failed(failure) => failure.exit(),
+        }
+    }
+
+    /// The error of a feature, if it has the type `F`.
+    pub(crate) fn downcast_ref<F: Failure>(&self) -> Option<&F> {
+        match self {
+            CommandError::Failed(failure) => (&**failure as &dyn Error).downcast_ref(),
+            _ => None,
         }
     }
 }

@@ -186,6 +186,18 @@ fn is_word(text: &str) -> bool {
     !text.is_empty() && text.len() <= LABEL_BYTES_MAX && text.bytes().all(is_allowed)
 }
 
+impl Alerts {
+    /// Why the metrics cannot be exported, if the directory is missing.
+    pub(crate) fn missing_textfile_dir(&self) -> Option<String> {
+        let dir = self.textfile_dir.as_ref()?;
+        (!dir.as_path().is_dir()).then(|| {
+        format!(
+            "alerts.textfile_dir = \"{dir}\" does not exist; install Debian's prometheus-node-exporter, or create the directory that your node exporter reads"
+        )
+    })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::config::load::{assert_single_issue, issues};

@@ -10,7 +10,7 @@ use super::raw::RawSpec;
 use super::tls::{Tls, UrlKind};
 use super::validated::{AdvertisedUrl, Listen, Spec};
 use super::{ClusterToken, HttpUrl, MemberName};
-use crate::host::state::{ClusterRecord, Stage};
+use crate::config::{ClusterRecord, Stage};
 
 /// The largest recommended cluster size. More members slow down every write without a practical gain in safety.
 const MEMBERS_ADVISED: usize = 7;

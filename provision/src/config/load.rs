@@ -5,6 +5,8 @@ use std::fmt;
 use super::error_messages;
 use super::raw::{Profile, RawSpec};
 use super::validated::Spec;
+use crate::command::Failure;
+use crate::exit_code::Exit;
 
 /// The size limit for a configuration file. A complete configuration is about 8 KiB.
 const CONFIG_BYTES_MAX: usize = 1 << 20;
@@ -35,6 +37,12 @@ pub(crate) struct ConfigIssue {
 pub(crate) struct ConfigError {
     pub(crate) source_name: String,
     pub(crate) issues: Vec<ConfigIssue>,
+}
+
+impl Failure for ConfigError {
+    fn exit(&self) -> Exit {
+        Exit::BadConfiguration
+    }
 }
 
 impl fmt::Display for ConfigError {

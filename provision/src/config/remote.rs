@@ -260,7 +260,7 @@ fn check_prefix(given: &Spanned<String>, validator: &mut Validator<'_>) -> Strin
 fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
     for recipient in &raw.encrypt_to {
         let text = recipient.get_ref();
-        if let Err(why) = crate::backup::encryption::parse_recipient(text) {
+        if let Err(why) = text.parse::<age::x25519::Recipient>() {
             let message = format!(
                 "backup.remote.encrypt_to has {text:?}, which is not an age recipient ({why}); create a key pair with age-keygen, which prints \"age1...\""
             );

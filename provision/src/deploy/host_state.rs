@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::state::{ClusterRecord, Stage};
+use crate::config::{ClusterRecord, Stage};
 use crate::pki::PkiInventory;
 
 /// The two commands may be of different versions, so keep the keys, and add new ones with a default.

@@ -24,6 +24,7 @@ pub(crate) use ssh::{ControlDir, Input, Reply, Ssh};
 pub(crate) use starter::{HostArgument, Starter};
 pub(crate) use takeover::{PresentConfig, SettingChange};
 
+use crate::command::Failure;
 use crate::exit_code::Exit;
 
 /// Why a deployment cannot continue: for each affected host, the cause and the next step.
@@ -32,6 +33,12 @@ use crate::exit_code::Exit;
 pub(crate) struct DeployError {
     pub(crate) exit: Exit,
     pub(crate) problems: Vec<String>,
+}
+
+impl Failure for DeployError {
+    fn exit(&self) -> Exit {
+        self.exit
+    }
 }
 
 impl DeployError {

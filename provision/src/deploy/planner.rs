@@ -6,9 +6,8 @@
 use std::collections::BTreeSet;
 
 use super::{ClusterMember, DeployError, HostEntry, HostState, SettingChange};
-use crate::config::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, TlsMode, quorum};
+use crate::config::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, Stage, TlsMode, quorum};
 use crate::exit_code::Exit;
-use crate::host::state::Stage;
 use crate::paths;
 
 /// The port of `provision pki serve`.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::host::state::{ClusterRecord, RecordedMember, Stage};
+use crate::config::{ClusterRecord, RecordedMember, Stage};
 use crate::pki::PkiInventory;
 
 const CA: &str = "ca";

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::config::{AbsolutePath, HttpUrl, Profile, Spec, TimeSpan};
+use crate::command::CommandError;
+use crate::config::{AbsolutePath, Profile};
 use crate::host::ServerTool;
 use crate::paths;
 
@@ -30,106 +31,6 @@ pub(crate) struct GlobalArguments {
     pub(crate) tls_dir: Option<AbsolutePath>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct RenderArguments {
-    /// The output directory; created if missing
-    #[arg(long, value_name = "DIR", required_unless_present = "show_origin")]
-    pub(crate) out: Option<PathBuf>,
-    /// Print each configured value and the file that sets it
-    #[arg(long)]
-    pub(crate) show_origin: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct PlanArguments {
-    /// Include files that were edited by hand, and plan to overwrite them
-    #[arg(long)]
-    pub(crate) overwrite_drift: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ApplyArguments {
-    /// Print the plan and change nothing
-    #[arg(long, visible_alias = "dry-run")]
-    pub(crate) plan: bool,
-    /// Overwrite files that were edited by hand; a copy is kept as NAME.orig-TIME
-    #[arg(long)]
-    pub(crate) overwrite_drift: bool,
-    /// In a cluster, how long to wait for this host's turn to restart
-    #[arg(long, value_name = "TIME", default_value = "1h")]
-    pub(crate) wait: TimeSpan,
-    /// Restart the server at once if necessary, without waiting for the other members
-    #[arg(long)]
-    pub(crate) now: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct BootstrapArguments {
-    /// Print the plan and change nothing
-    #[arg(long, visible_alias = "dry-run")]
-    pub(crate) plan: bool,
-    /// Overwrite files that were edited by hand; a copy is kept as NAME.orig-TIME
-    #[arg(long)]
-    pub(crate) overwrite_drift: bool,
-    /// In a cluster, how long to wait for the other members, or for this host's turn to restart
-    #[arg(long, value_name = "TIME", default_value = "10m")]
-    pub(crate) wait: TimeSpan,
-    /// Skip the checks of this host, which provision deploy has just run
-    #[arg(long, hide = true)]
-    pub(crate) checked: bool,
-}
-
-/// Arguments of all commands that change the membership of the cluster.
-#[derive(Debug, Default, Args)]
-pub(crate) struct MembershipArguments {
-    /// The peer URL of a member of the cluster; defaults to those in cluster.members
-    #[arg(long, value_name = "URL")]
-    pub(crate) peer: Option<HttpUrl>,
-    /// Print the plan and change nothing
-    #[arg(long, visible_alias = "dry-run")]
-    pub(crate) plan: bool,
-    /// Skip the backup
-    #[arg(long)]
-    pub(crate) no_backup: bool,
-    /// Skip the checks of this host, which provision deploy has just run
-    #[arg(long, hide = true)]
-    pub(crate) checked: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct JoinArguments {
-    #[command(flatten)]
-    pub(crate) membership: MembershipArguments,
-    /// Cancel the addition, provided this host has not started as a member
-    #[arg(long)]
-    pub(crate) undo: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ReplaceArguments {
-    /// The name of the lost member
-    pub(crate) name: String,
-    #[command(flatten)]
-    pub(crate) membership: MembershipArguments,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    pub(crate) yes: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct MembersArguments {
-    /// Query the member at this peer URL instead of this host's own
-    #[arg(long, value_name = "URL")]
-    pub(crate) peer: Option<HttpUrl>,
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct BackupDirArguments {
-    /// The backup directory; defaults to backup.dir
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: Option<PathBuf>,
-}
-
 /// Paths that tests replace.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TestPaths {
@@ -141,12 +42,6 @@ pub(crate) struct TestPaths {
     pub(crate) server: PathBuf,
 }
 
-impl BackupDirArguments {
-    pub(crate) fn dir<'a>(&'a self, spec: &'a Spec) -> &'a Path {
-        self.dir.as_deref().unwrap_or(spec.backup.dir.as_path())
-    }
-}
-
 impl TestPaths {
     pub(crate) fn tool(&self) -> ServerTool {
         ServerTool::new(&self.server)
@@ -155,5 +50,38 @@ impl TestPaths {
     /// The file in the state directory that corresponds to `path` on a host.
     pub(crate) fn state_file(&self, path: &str) -> PathBuf {
         self.state_dir.join(Path::new(path).file_name().unwrap_or_default())
+    }
+}
+
+pub(crate) fn reject_root_flag(global: &GlobalArguments, command: &str) -> Result<(), CommandError> {
+    match global.root {
+        None => Ok(()),
+        Some(_) => Err(CommandError::Usage(format!(
+            "{command} works on this host only and does not accept --root"
+        ))),
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ClusterArgument {
+    /// Run over ssh on all hosts of this file; see provision deploy
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cluster: Option<PathBuf>,
+}
+
+/// A command that was given `--cluster`.
+pub(crate) struct ClusterCall<'a> {
+    pub(crate) file: &'a Path,
+    /// The command line for each host.
+    pub(crate) arguments: Vec<String>,
+}
+
+impl ClusterArgument {
+    /// The call of `provision` with `arguments` on all hosts, if `--cluster` is given.
+    pub(crate) fn call(&self, arguments: &[&str]) -> Option<ClusterCall<'_>> {
+        Some(ClusterCall {
+            file: self.cluster.as_ref()?,
+            arguments: arguments.iter().map(ToString::to_string).collect(),
+        })
     }
 }

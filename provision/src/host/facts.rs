@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::command::Failure;
+use crate::config::Stage;
 use crate::host::render::DesiredState;
-use crate::host::state::{Stage, State, StateError};
+use crate::host::state::{State, StateError};
 use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts};
 use crate::paths;
 
@@ -32,6 +34,8 @@ pub(crate) enum FactsError {
     #[error(transparent)]
     State(#[from] StateError),
 }
+
+impl Failure for FactsError {}
 
 impl Facts {
     /// Examines everything that `desired` or an earlier run names.

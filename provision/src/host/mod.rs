@@ -44,7 +44,8 @@ pub(crate) use secret::read_secret;
 #[cfg(test)]
 pub(crate) use server_tool::tests::built as server_tool_built;
 pub(crate) use server_tool::{
-    CheckSummary, HistoryQuery, KeyHash, LogSources, ReplaySummary, RestoreOptions, ServerTool, ToolError,
+    CheckSummary, EffectiveSettings, EtcdProcess, HistoryQuery, KeyHash, LogSources, ReplaySummary, RestoreOptions,
+    ServerTool, ToolError,
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
 pub(crate) use systemd::{main_pid, unit_failure, unit_state};
@@ -53,6 +54,8 @@ pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_byte
 use provision_base::builder;
 
 use crate::client::MemberAddress;
+use crate::command::Failure;
+use crate::exit_code::Exit;
 use crate::host::render::Access;
 
 /// The kind of target.
@@ -223,6 +226,8 @@ pub(crate) enum HostError {
         "the credential {0} does not exist; store it in /etc/credstore/{0} (mode 0600). If it is encrypted in /etc/credstore.encrypted, only the unit can read it: systemctl start holdfast-backup.service"
     )]
     NoCredential(String),
+    #[error("the history {path} is damaged ({cause}); remove it: the next run creates a new one")]
+    DamagedHistory { path: String, cause: serde_json::Error },
     /// The image builder is not installed; production hosts do not need it.
     #[error(
         "{program}, which builds images and packages, is neither beside this program nor in PATH; install the Debian package {package}, or in a checkout of the sources run: cargo build -p {program}",
@@ -252,6 +257,16 @@ pub(crate) enum HostError {
     #[cfg(test)]
     #[error("the power is off")]
     PowerOff,
+}
+
+impl Failure for HostError {
+    fn exit(&self) -> Exit {
+        match self {
+            HostError::NotServing(_) => Exit::Unhealthy,
+            HostError::NotBaked(_) => Exit::RefusedForSafety,
+            _ => Exit::Failed,
+        }
+    }
 }
 
 fn hint(source: &std::io::Error) -> &'static str {

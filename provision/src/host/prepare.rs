@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::command::CommandError;
-use crate::config::{self, ConfigSource, Layer, Origin, Spec, StartMode};
+use crate::config::{self, ClusterRecord, ConfigSource, Layer, Origin, Spec, StartMode};
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::{Facts, recorded_state};
 use crate::host::render::{self, DesiredState, RenderError};
-use crate::host::state::ClusterRecord;
 use crate::host::{self, RealHost, read_only_usr};
 use crate::paths;
 

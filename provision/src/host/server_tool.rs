@@ -3,6 +3,7 @@
 //! Using these tools ensures that a backup or data directory is verified by the same binary that later has to start
 //! from it.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,12 +14,29 @@ use serde::{Deserialize, Serialize};
 
 use super::{ChildCommand, ChildError};
 use crate::client::MemberAddress;
-use crate::setup::adopt::{EffectiveSettings, EtcdProcess};
 
 /// The server's binary, run for its tools.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerTool {
     program: PathBuf,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EtcdProcess {
+    /// The command line arguments, without the program name.
+    pub(crate) arguments: Vec<String>,
+    pub(crate) environment: Vec<(String, String)>,
+    /// The working directory, for relative paths.
+    pub(crate) folder: PathBuf,
+}
+
+/// The settings that result from flags, environment and configuration file, as the server reads them. They are keyed by
+/// etcd's flag names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub(crate) struct EffectiveSettings {
+    pub(crate) settings: BTreeMap<String, String>,
+    /// Settings that holdfast accepts and ignores.
+    pub(crate) ignored: Vec<String>,
 }
 
 /// The output of `holdfast snapshot status` for a valid backup.

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::config::ClusterRecord;
+
 /// The version of the file format. Increase it when a key changes its meaning.
 const STATE_SCHEMA: u32 = 1;
 
@@ -21,37 +23,6 @@ pub(crate) struct State {
     /// This host's cluster membership; absent for a single member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster: Option<ClusterRecord>,
-}
-
-/// A host's cluster membership.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterRecord {
-    pub(crate) stage: Stage,
-    /// The cluster ID in hexadecimal, as etcdctl prints it; absent until known.
-    pub(crate) cluster_id: Option<String>,
-    /// The member ID, in the same format as `cluster_id`.
-    pub(crate) member_id: Option<String>,
-    /// All members of the cluster at the time this host's member started.
-    pub(crate) members: Vec<RecordedMember>,
-}
-
-/// A member at the time this host's member started.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecordedMember {
-    pub(crate) name: String,
-    pub(crate) peer: String,
-}
-
-/// A host's progress in becoming a cluster member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Stage {
-    /// The host may start as one of the first members of a new cluster.
-    Founding,
-    /// The host has been added to the cluster as a learner.
-    Joining,
-    /// The host has been a member. If its data is lost, it must not start again as an empty member.
-    Member,
 }
 
 /// A run in progress, or one interrupted by a crash.

@@ -54,6 +54,7 @@ pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 
 use std::path::PathBuf;
 
+use crate::command::Failure;
 use crate::host::HostError;
 
 /// Why certificates cannot be created, read or used.
@@ -82,3 +83,5 @@ pub(crate) enum PkiError {
     )]
     NoAuthority(PathBuf),
 }
+
+impl Failure for PkiError {}

@@ -8,10 +8,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::host::prepare::PreparedTarget;
-use crate::host::{ChildError, DropInSetting, ServerTool, ToolError, server_drop_ins};
+use crate::host::{ChildError, DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
 use crate::output::{Output, StepStatus};
 use crate::paths::{CLUSTER_FILE, CONFIG_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
-use crate::setup::adopt::EtcdProcess;
 
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(20);
 

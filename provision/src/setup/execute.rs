@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use crate::command::Failure;
+use crate::config::ClusterRecord;
+use crate::exit_code::Exit;
 use crate::host::facts::{FactsError, recorded_state};
 use crate::host::render::{Access, DesiredState};
-use crate::host::state::{ClusterRecord, Sha256Hex, State, UnfinishedRun};
+use crate::host::state::{Sha256Hex, State, UnfinishedRun};
 use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
 use crate::setup::plan::{Phase, Plan, Step, WriteReason};
 use crate::{clock, paths};
@@ -36,6 +39,15 @@ pub(crate) enum ApplyError {
     /// The state file cannot be read or written.
     #[error(transparent)]
     State(#[from] FactsError),
+}
+
+impl Failure for ApplyError {
+    fn exit(&self) -> Exit {
+        match self {
+            ApplyError::PartlyDone(_) => Exit::PartlyDone,
+            _ => Exit::Failed,
+        }
+    }
 }
 
 /// The completed and the missing steps of a run that stopped.

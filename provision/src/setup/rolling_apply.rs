@@ -108,15 +108,16 @@ fn running_endpoint(prepared: &PreparedTarget) -> MemberAddress {
 }
 
 fn suggest_now_flag(error: CommandError) -> CommandError {
-    match error {
-        CommandError::Rolling(RollingError::Deferred(mut blockers)) => {
+    match error.downcast_ref() {
+        Some(RollingError::Deferred(blockers)) => {
+            let mut blockers = blockers.clone();
             blockers.push(
                 "nothing was changed. To restart this member without waiting for the others: provision apply --now"
                     .to_owned(),
             );
             RollingError::Deferred(blockers).into()
         }
-        other => other,
+        _ => error,
     }
 }
 

@@ -6,17 +6,18 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::backup::local_member::OwnUrls;
-use crate::checks::{DataState, data_state};
+use crate::checks::has_data;
 use crate::client::{
     BootstrapReady, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient, ProbeResult,
     listed_by_dns, parallel_map, peer_address, probe_peer,
 };
 use crate::clock;
 use crate::command::CommandError;
-use crate::config::{Cluster, ListedMember, Spec, StartMode, initial_cluster_id, quorum};
+use crate::config::{
+    Cluster, ClusterRecord, ListedMember, RecordedMember, Spec, Stage, StartMode, initial_cluster_id, quorum,
+};
 use crate::host::facts::{Facts, recorded_state};
 use crate::host::prepare::PreparedTarget;
-use crate::host::state::{ClusterRecord, RecordedMember, Stage};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::execute::record_cluster;
 use crate::setup::membership::{
@@ -91,11 +92,6 @@ pub(crate) fn resolve_srv_members(prepared: &mut PreparedTarget) -> Result<(), C
         };
     }
     Ok(())
-}
-
-pub(crate) fn has_data(spec: &Spec) -> bool {
-    let wal = spec.wal_dir.as_ref().map(|dir| dir.as_path());
-    data_state(spec.data_dir.as_path(), wal) != DataState::Empty
 }
 
 /// Waits until enough initial members are ready, then records that this host's member may start.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::super::MaintenanceError;
+use super::super::BackupError;
 use super::super::remote::open_store;
 use super::Segment;
 use crate::backup::encryption::{self, EncryptionError};
@@ -40,11 +40,7 @@ struct Bucket<'s> {
 ///
 /// # Errors
 /// When the credentials of the remote cannot be read.
-pub(crate) fn open<'s>(
-    backup: &'s Backup,
-    directory: &Path,
-    cluster: &str,
-) -> Result<ArchiveStore<'s>, MaintenanceError> {
+pub(crate) fn open<'s>(backup: &'s Backup, directory: &Path, cluster: &str) -> Result<ArchiveStore<'s>, BackupError> {
     let Some(remote) = &backup.remote else {
         return Ok(ArchiveStore::local(directory, cluster));
     };
@@ -77,7 +73,7 @@ impl ArchiveStore<'_> {
     }
 
     /// Lists all segments, ordered by their entry indexes.
-    pub(crate) fn list(&self) -> Result<Vec<Segment>, MaintenanceError> {
+    pub(crate) fn list(&self) -> Result<Vec<Segment>, BackupError> {
         match &self.location {
             ArchiveLocation::Directory(path) => match fs::read_dir(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
@@ -93,7 +89,7 @@ impl ArchiveStore<'_> {
 
     /// Lists the segments whose names sort after the name of `segment`. In a bucket this takes one request, whereas a
     /// full listing takes one request per thousand segments.
-    pub(crate) fn list_after(&self, segment: Segment) -> Result<Vec<Segment>, MaintenanceError> {
+    pub(crate) fn list_after(&self, segment: Segment) -> Result<Vec<Segment>, BackupError> {
         let mut segments = match &self.location {
             ArchiveLocation::Directory(_) => self.list()?,
             ArchiveLocation::Bucket(bucket) => {
@@ -107,7 +103,7 @@ impl ArchiveStore<'_> {
     }
 
     /// Stores a segment atomically and durably. Returns the segment with its checksum filled in.
-    pub(super) fn put(&self, segment: Segment, content: &[u8]) -> Result<Segment, MaintenanceError> {
+    pub(super) fn put(&self, segment: Segment, content: &[u8]) -> Result<Segment, BackupError> {
         let segment = segment.with_checksum(&self.cluster, content);
         match &self.location {
             ArchiveLocation::Directory(path) => {
@@ -129,7 +125,7 @@ impl ArchiveStore<'_> {
     }
 
     /// Reads the compressed content of a segment and verifies its checksum.
-    pub(crate) fn read(&self, segment: Segment) -> Result<Vec<u8>, MaintenanceError> {
+    pub(crate) fn read(&self, segment: Segment) -> Result<Vec<u8>, BackupError> {
         let content = match &self.location {
             ArchiveLocation::Directory(path) => {
                 let path = path.join(segment.to_string());
@@ -148,11 +144,11 @@ impl ArchiveStore<'_> {
             None => "was removed meanwhile; run the command again",
         };
         let text = format!("{}{segment} {problem}", self.display_location());
-        Err(MaintenanceError::Refused(text))
+        Err(BackupError::Refused(text))
     }
 
     /// Removes a segment; does nothing if it does not exist.
-    pub(crate) fn remove(&self, segment: Segment) -> Result<(), MaintenanceError> {
+    pub(crate) fn remove(&self, segment: Segment) -> Result<(), BackupError> {
         match &self.location {
             ArchiveLocation::Directory(path) => {
                 let path = path.join(segment.to_string());
@@ -193,7 +189,7 @@ impl Bucket<'_> {
 
     /// Finds the object key of a segment, and whether the object is encrypted. Encryption may have been turned on or
     /// off since the segment was stored.
-    fn find(&self, segment: Segment) -> Result<Option<(String, bool)>, MaintenanceError> {
+    fn find(&self, segment: Segment) -> Result<Option<(String, bool)>, BackupError> {
         for is_encrypted in [self.encrypts(), !self.encrypts()] {
             let key = self.key(segment, is_encrypted);
             if self.store.size(&key)?.is_some() {
@@ -203,7 +199,7 @@ impl Bucket<'_> {
         Ok(None)
     }
 
-    fn put(&self, segment: Segment, content: &[u8]) -> Result<(), MaintenanceError> {
+    fn put(&self, segment: Segment, content: &[u8]) -> Result<(), BackupError> {
         let content = if self.encrypts() {
             encryption::encrypt(&self.remote.encrypt_to, Vec::new())
                 .and_then(|mut writer| {
@@ -218,7 +214,7 @@ impl Bucket<'_> {
         Ok(self.store.put(&key, Bytes::from(content))?)
     }
 
-    fn read(&self, segment: Segment) -> Result<Option<Vec<u8>>, MaintenanceError> {
+    fn read(&self, segment: Segment) -> Result<Option<Vec<u8>>, BackupError> {
         let Some((key, is_encrypted)) = self.find(segment)? else {
             return Ok(None);
         };

@@ -8,7 +8,7 @@ use prost::Message;
 use proto::holdfastpb::{PastLogResponse, PastMoment};
 use timespec::timeline::{ClockId, ClockReading};
 
-use super::super::MaintenanceError;
+use super::super::BackupError;
 use super::{ArchiveStore, Segment};
 
 /// Appends segments to a chain.
@@ -50,7 +50,7 @@ impl<'s> SegmentWriter<'s> {
         storage: &'s ArchiveStore<'s>,
         index: u64,
         time: u64,
-    ) -> Result<SegmentWriter<'s>, MaintenanceError> {
+    ) -> Result<SegmentWriter<'s>, BackupError> {
         let before = Segment {
             last: index,
             clock: Some(ClockId::LOCAL),
@@ -74,7 +74,7 @@ impl<'s> SegmentWriter<'s> {
     ///
     /// # Errors
     /// When a segment cannot be stored. The writer must then be discarded.
-    pub(crate) fn push(&mut self, mut message: PastLogResponse) -> Result<(), MaintenanceError> {
+    pub(crate) fn push(&mut self, mut message: PastLogResponse) -> Result<(), BackupError> {
         for moment in std::mem::take(&mut message.moments) {
             let time = reading(&moment);
             let last = self.open.clock.map(|clock| ClockReading {
@@ -125,14 +125,14 @@ impl<'s> SegmentWriter<'s> {
     ///
     /// # Errors
     /// When the segment cannot be stored. The writer must then be discarded.
-    pub(crate) fn flush(&mut self) -> Result<(), MaintenanceError> {
+    pub(crate) fn flush(&mut self) -> Result<(), BackupError> {
         if self.has_entries() || self.open.until != self.head.until {
             self.seal()?;
         }
         Ok(())
     }
 
-    fn seal(&mut self) -> Result<(), MaintenanceError> {
+    fn seal(&mut self) -> Result<(), BackupError> {
         // Use the fastest compression level: in a busy cluster, a higher one would take CPU time from the leader's
         // host.
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::super::MaintenanceError;
+use super::super::BackupError;
 use crate::client::LogPosition;
 use crate::host::maintenance::runs::{read_history, write_state_file};
 
@@ -49,7 +49,7 @@ pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
 }
 
 /// Adds the storage prefix `id` to [`recorded_incarnations`].
-pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), MaintenanceError> {
+pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), BackupError> {
     let mut ids = recorded_incarnations(state);
     if ids.iter().any(|known| known == id) {
         return Ok(());
@@ -57,5 +57,5 @@ pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), Maintenan
     ids.push(id.to_owned());
     let ids = &ids[ids.len().saturating_sub(RECORDED_MAX)..];
     let text = serde_json::to_vec(ids).expect("strings serialize");
-    write_state_file(&state.join(INCARNATIONS_FILE), &text)
+    Ok(write_state_file(&state.join(INCARNATIONS_FILE), &text)?)
 }

@@ -18,7 +18,7 @@ pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
 pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan};
 
 use super::archive::{self, ArchiveStore, SegmentChain};
-use super::{BackupInfo, MaintenanceError, RemoteBackups};
+use super::{BackupError, BackupInfo, RemoteBackups};
 use crate::config::Backup;
 use crate::progress::ProgressLine;
 
@@ -46,7 +46,7 @@ impl<'a> BackupRepository<'a> {
         settings: &'a Backup,
         directory: &'a Path,
         bar: ProgressLine,
-    ) -> Result<BackupRepository<'a>, MaintenanceError> {
+    ) -> Result<BackupRepository<'a>, BackupError> {
         let remote = settings.remote.as_ref();
         Ok(BackupRepository {
             settings,
@@ -60,7 +60,7 @@ impl<'a> BackupRepository<'a> {
         })
     }
 
-    pub(crate) fn storage(&self, id: &str) -> Result<ArchiveStore<'a>, MaintenanceError> {
+    pub(crate) fn storage(&self, id: &str) -> Result<ArchiveStore<'a>, BackupError> {
         archive::open(self.settings, self.directory, id)
     }
 
@@ -72,7 +72,7 @@ impl<'a> BackupRepository<'a> {
     }
 
     /// The storage prefixes of the incarnations that have backups in this repository.
-    pub(crate) fn ids(&self) -> Result<BTreeSet<String>, MaintenanceError> {
+    pub(crate) fn ids(&self) -> Result<BTreeSet<String>, BackupError> {
         let remote = self
             .remote
             .as_ref()
@@ -83,7 +83,7 @@ impl<'a> BackupRepository<'a> {
     }
 
     /// The verified backups and the log of one incarnation.
-    pub(crate) fn incarnation(&self, id: &str) -> Result<Incarnation, MaintenanceError> {
+    pub(crate) fn incarnation(&self, id: &str) -> Result<Incarnation, BackupError> {
         let remote = self
             .remote
             .as_ref()
@@ -116,7 +116,7 @@ impl<'a> BackupRepository<'a> {
     }
 
     /// The lineage of this host.
-    pub(crate) fn lineage(&self, host: &HostIdentity) -> Result<Lineage, MaintenanceError> {
+    pub(crate) fn lineage(&self, host: &HostIdentity) -> Result<Lineage, BackupError> {
         let current = match (&host.running, host.incarnation) {
             (Some(id), _) => Some(id.clone()),
             (None, Some(incarnation)) => {
@@ -136,12 +136,12 @@ impl<'a> BackupRepository<'a> {
     }
 
     /// The lineage of the incarnation `id`, which the operator has named: that incarnation and its predecessors.
-    pub(crate) fn lineage_of(&self, id: &str) -> Result<Lineage, MaintenanceError> {
+    pub(crate) fn lineage_of(&self, id: &str) -> Result<Lineage, BackupError> {
         let incarnations = self.with_predecessors(vec![id.to_owned()])?;
         Ok(Lineage::new(incarnations, Some(id), None))
     }
 
-    fn with_predecessors(&self, mut open: Vec<String>) -> Result<Vec<Incarnation>, MaintenanceError> {
+    fn with_predecessors(&self, mut open: Vec<String>) -> Result<Vec<Incarnation>, BackupError> {
         let mut found: Vec<Incarnation> = Vec::new();
         while let Some(id) = open.pop() {
             if found.iter().all(|known| known.id != id) {
@@ -154,7 +154,7 @@ impl<'a> BackupRepository<'a> {
     }
 
     /// The newest incarnation of each other cluster that has backups in this repository.
-    pub(crate) fn others(&self, own: &Lineage) -> Result<Vec<Incarnation>, MaintenanceError> {
+    pub(crate) fn others(&self, own: &Lineage) -> Result<Vec<Incarnation>, BackupError> {
         let all: Vec<Incarnation> = self
             .ids()?
             .into_iter()

@@ -13,11 +13,12 @@ use clap::Args;
 use serde_json::json;
 
 use crate::backup::archive::{self, Segment, SegmentChain};
-use crate::backup::{self, MaintenanceError, catalog};
+use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::{self, BackupError, catalog};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance;
 use crate::host::maintenance::ArchiveState;
 use crate::host::prepare::{Configuration, WhenMissing, configuration};
@@ -102,7 +103,7 @@ pub(crate) fn run(
             Err(error) => error,
         };
         // A restarting member is back quickly, so do not back off.
-        let is_member_error = matches!(error, CommandError::Maintenance(MaintenanceError::Member(_)));
+        let is_member_error = session::member_error(&error).is_some();
         let is_first = archiver.failing.is_none();
         backoff = if is_first || is_member_error {
             POLL_INTERVAL
@@ -139,17 +140,14 @@ impl Archiver<'_> {
     /// Waits until this host should be the archiver, then archives the log until that is no longer the case.
     fn run_session(&mut self) -> Result<(), CommandError> {
         let address = MemberAddress::local(&self.configuration.spec);
-        let mut member = backup::connect(&address).map_err(MaintenanceError::from)?;
+        let mut member = backup::connect(&address).map_err(BackupError::from)?;
         match self.await_turn(&mut member)? {
             Some((role, position)) => session::run(self, member, role, &position),
             None => Ok(()),
         }
     }
 
-    fn await_turn(
-        &mut self,
-        member: &mut MemberClient,
-    ) -> Result<Option<(ArchiverRole, LogPosition)>, MaintenanceError> {
+    fn await_turn(&mut self, member: &mut MemberClient) -> Result<Option<(ArchiverRole, LogPosition)>, BackupError> {
         let spec = &self.configuration.spec;
         let mut head: Option<(String, Segment)> = None;
         let mut checked: Option<Instant> = None;
@@ -162,7 +160,7 @@ impl Archiver<'_> {
                 self.record_incarnation(&position);
             }
             if position.incarnation.is_none() {
-                return Err(MaintenanceError::Refused(
+                return Err(BackupError::Refused(
                     "the log entries have no timestamps: this member or the leader runs etcd or an earlier release of Holdfast".to_owned(),
                 ));
             }

@@ -1,5 +1,9 @@
 //! Definitions that several backup commands use.
 
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
 use crate::command::CommandError;
 use crate::config::{Remote, Spec};
 
@@ -7,6 +11,19 @@ use crate::config::{Remote, Spec};
 pub(super) const PHASE: &str = "backup";
 /// Scratch directory inside the backup directory, which has enough space and is writable by the unit.
 pub(super) const SCRATCH: &str = "trial.scratch";
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct BackupDirArguments {
+    /// The backup directory; defaults to backup.dir
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+}
+
+impl BackupDirArguments {
+    pub(crate) fn dir<'a>(&'a self, spec: &'a Spec) -> &'a Path {
+        self.dir.as_deref().unwrap_or(spec.backup.dir.as_path())
+    }
+}
 
 pub(super) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
     spec.backup

@@ -7,16 +7,16 @@ use serde_json::json;
 
 use super::common::{PHASE, SCRATCH};
 use super::prune::remove_old;
+use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::{
-    self, BackupMeta, BackupOptions, CreatedBackup, MaintenanceError, RemoteBackups, ScratchDir, SnapshotSource,
-    catalog,
+    self, BackupError, BackupMeta, BackupOptions, CreatedBackup, RemoteBackups, ScratchDir, SnapshotSource, catalog,
 };
 use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};
 use crate::command::CommandError;
 use crate::config::{ByteSize, HttpUrl, Remote, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
 use crate::host::maintenance::report::{deferred, record_run};
 use crate::host::prepare::{Configuration, WhenMissing, configuration};
@@ -116,7 +116,7 @@ pub(super) fn base_for_archive(
 
 /// [`before_change`] may have created files before the service account existed. This gives those files the owner of
 /// their directory, so that the timer units can use them.
-pub(crate) fn fix_ownership(spec: &Spec) -> Result<(), MaintenanceError> {
+pub(crate) fn fix_ownership(spec: &Spec) -> Result<(), BackupError> {
     // The backup directory may also contain unrelated files, so change only the owner of the backups.
     let dir = spec.backup.dir.as_path();
     for backup in backup::list(dir)? {
@@ -169,7 +169,7 @@ fn save(
     let created = match backup::create(&mut client, &backup_job) {
         // The previous run may have stopped after its backup, before it removed older backups. So prune now, and retry
         // if any backup was removed.
-        Err(error @ MaintenanceError::InsufficientSpace { .. }) => match remove_old(backup_job.dir, spec, output)? {
+        Err(error @ BackupError::InsufficientSpace { .. }) => match remove_old(backup_job.dir, spec, output)? {
             0 => return Err(error.into()),
             _ => backup::create(&mut client, &backup_job)?,
         },

@@ -5,13 +5,14 @@ use serde_json::json;
 
 use super::common::SCRATCH;
 use super::point_in_time::{Recovery, RestoreTarget};
-use crate::backup::{self, BackupMeta, LastDrill, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::{self, BackupError, BackupMeta, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};
 use crate::command::CommandError;
 use crate::config::{ByteSize, Remote, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, TestPaths};
+use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
 use crate::output::{Output, StepStatus};
@@ -94,7 +95,7 @@ fn test_newest_backup(
     arguments: &DrillArguments,
     drill: &mut LastDrill,
     output: &Output,
-) -> Result<(), MaintenanceError> {
+) -> Result<(), BackupError> {
     let dir = arguments.backup_dir.dir(spec);
     let local_backups = backup::list(dir)?;
     let newest = local_backups.iter().rev().find_map(|backup| backup.verified_meta());
@@ -118,7 +119,7 @@ fn test_newest_backup(
                 backups = remote.list(Some(&newest.storage_key()))?;
             }
             let Some(backup) = backups.iter().rev().find(|backup| backup.verified) else {
-                return Err(MaintenanceError::NoBackup(remote.display_url()));
+                return Err(BackupError::NoBackup(remote.display_url()));
             };
             drill.backup.clone_from(&backup.name);
             let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed_for(backup))?;
@@ -129,7 +130,7 @@ fn test_newest_backup(
         None => {
             "this host".clone_into(&mut drill.origin);
             let Some(meta) = newest else {
-                return Err(MaintenanceError::NoBackup(dir.display().to_string()));
+                return Err(BackupError::NoBackup(dir.display().to_string()));
             };
             drill.backup.clone_from(&meta.name);
             let space_needed = ByteSize::from_bytes(meta.size).plus(SPARE_SPACE);
@@ -172,7 +173,7 @@ fn test_point_in_time_restore(
     meta: &BackupMeta,
     deadline: Deadline,
     output: &Output,
-) -> Result<Result<Option<u64>, String>, MaintenanceError> {
+) -> Result<Result<Option<u64>, String>, BackupError> {
     let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
     let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
     let id = meta.storage_key();
@@ -190,7 +191,7 @@ fn test_point_in_time_restore(
         return Ok(Ok(None));
     };
     let restored = match recovery.replay(&plan, RestoreTarget::Second(second), deadline) {
-        Err(error @ (MaintenanceError::Tool(_) | MaintenanceError::Refused(_))) => {
+        Err(error @ (BackupError::Tool(_) | BackupError::Refused(_))) => {
             return Ok(Err(error.to_string()));
         }
         other => other?,

@@ -4,14 +4,15 @@
 use clap::Args;
 
 use super::point_in_time::{BackupSelection, Recovery, parse_time};
-use crate::backup::MaintenanceError;
+use crate::backup::BackupError;
 use crate::backup::catalog::{Lineage, RestorePlan};
+use crate::backup::commands::common::BackupDirArguments;
 use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::HistoryQuery;
-use crate::host::arguments::{BackupDirArguments, TestPaths};
+use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::output::Output;
 
@@ -50,7 +51,7 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
     let lineage = recovery.lineage(BackupSelection::default(), |own| restore_plan(own, times).is_some())?;
     let Some(plan) = restore_plan(&lineage, times) else {
         let text = "the log archive has nothing from that time; see: provision backup list";
-        return Err(MaintenanceError::Refused(text.to_owned()).into());
+        return Err(BackupError::Refused(text.to_owned()).into());
     };
     let first = plan.base.meta.usable_from();
     if first > since {
@@ -72,7 +73,7 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
     };
     let history = tool
         .history(&fetched.sources, &query, deadline.remaining())
-        .map_err(MaintenanceError::Tool)?;
+        .map_err(BackupError::Tool)?;
     match serde_json::from_str(&history) {
         Ok(history) if output.is_json() => output.result(history),
         _ => output.raw(&history),

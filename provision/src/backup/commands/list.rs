@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use super::common::remote_of;
 use super::point_in_time::{BackupSelection, Recovery};
 use crate::backup::catalog::{Incarnation, Lineage};
+use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::{self, RemoteBackups};
 use crate::command::CommandError;
 use crate::config::{ByteSize, Spec};
-use crate::deploy::commands::all_hosts::{self, ClusterArgument};
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::host::arguments::{ClusterArgument, ClusterCall, TestPaths};
 use crate::host::maintenance::report::pluralize;
 use crate::output::Output;
 
@@ -28,19 +28,18 @@ pub(crate) struct ListArguments {
     all_hosts: ClusterArgument,
 }
 
-/// Lists the backups of every host, if `--cluster` is given.
-pub(super) fn run_on_all_hosts(
-    global: &GlobalArguments,
-    arguments: &ListArguments,
-    output: &Output,
-) -> Option<Result<Exit, CommandError>> {
-    let file = arguments.all_hosts.cluster.as_ref()?;
-    let dir = arguments.backup_dir.dir.as_ref();
-    let dir = dir.map(|dir| format!("--dir={}", dir.display()));
-    let mut line = vec!["backup", "list"];
-    line.extend(arguments.remote.then_some("--remote"));
-    line.extend(dir.as_deref());
-    Some(all_hosts::run(global, file, &line, output))
+impl ListArguments {
+    pub(crate) fn cluster_call(&self) -> Option<ClusterCall<'_>> {
+        let dir = self
+            .backup_dir
+            .dir
+            .as_ref()
+            .map(|dir| format!("--dir={}", dir.display()));
+        let mut line = vec!["backup", "list"];
+        line.extend(self.remote.then_some("--remote"));
+        line.extend(dir.as_deref());
+        self.all_hosts.call(&line)
+    }
 }
 
 pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Result<Exit, CommandError> {

@@ -47,11 +47,6 @@ pub(crate) enum BackupCommand {
 }
 
 pub(crate) fn run(global: &GlobalArguments, command: &BackupCommand, output: &Output) -> Result<Exit, CommandError> {
-    if let BackupCommand::List(arguments) = command
-        && let Some(result) = list::run_on_all_hosts(global, arguments, output)
-    {
-        return result;
-    }
     let configuration = configuration(global, WhenMissing::Defaults)?;
     let spec = &configuration.spec;
     match command {

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::common::SCRATCH;
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, RestorePlan};
-use crate::backup::{self, BackupMeta, MaintenanceError, ScratchDir};
+use crate::backup::{self, BackupError, BackupMeta, ScratchDir};
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::command::CommandError;
@@ -92,7 +92,7 @@ impl<'a> Recovery<'a> {
         (directory, data): (&'a Path, &'a Path),
         test_paths: &TestPaths,
         output: &'a Output,
-    ) -> Result<Recovery<'a>, MaintenanceError> {
+    ) -> Result<Recovery<'a>, BackupError> {
         let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT);
         let position = member.and_then(|mut member| member.position()).ok();
         Ok(Recovery {
@@ -188,7 +188,7 @@ impl<'a> Recovery<'a> {
             text.push_str(". Other clusters are restored only with --cluster or the name of a backup.");
             text.push_str(&newest_of_each(&others));
         }
-        MaintenanceError::Refused(text).into()
+        BackupError::Refused(text).into()
     }
 
     /// Builds a snapshot of the data at a past point in time.
@@ -224,7 +224,7 @@ impl<'a> Recovery<'a> {
         plan: &RestorePlan<'_>,
         target: RestoreTarget,
         deadline: Deadline,
-    ) -> Result<RestoredSnapshot, MaintenanceError> {
+    ) -> Result<RestoredSnapshot, BackupError> {
         let FetchedBackup { scratch, sources } = self.fetch(plan, deadline)?;
         let bar = self.output.bar(PHASE);
         bar.message("applying the log");
@@ -250,7 +250,7 @@ impl<'a> Recovery<'a> {
         base: &BaseBackup,
         copies: u64,
         deadline: Deadline,
-    ) -> Result<(ScratchDir, PathBuf), MaintenanceError> {
+    ) -> Result<(ScratchDir, PathBuf), BackupError> {
         let BackupRepository { directory, remote, .. } = &self.repository;
         let copies = copies + 2 * u64::from(base.remote.is_some());
         let space = ByteSize::from_bytes(base.meta.size.saturating_mul(copies));
@@ -266,7 +266,7 @@ impl<'a> Recovery<'a> {
         Ok((scratch, path))
     }
 
-    pub(crate) fn fetch(&self, plan: &RestorePlan<'_>, deadline: Deadline) -> Result<FetchedBackup, MaintenanceError> {
+    pub(crate) fn fetch(&self, plan: &RestorePlan<'_>, deadline: Deadline) -> Result<FetchedBackup, BackupError> {
         let (scratch, backup) = self.fetch_backup(plan.base, 2, deadline)?;
         let log = scratch.path().join("log");
         std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;

@@ -8,12 +8,13 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::backup::catalog::BackupRepository;
+use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::store::StoreError;
-use crate::backup::{self, MaintenanceError, RemoteBackups};
+use crate::backup::{self, BackupError, RemoteBackups};
 use crate::command::CommandError;
 use crate::config::Spec;
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, TestPaths};
+use crate::host::arguments::TestPaths;
 use crate::host::maintenance;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::{deferred, pluralize};
@@ -54,7 +55,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
             remote.list(Some(&cluster))?;
             match remote.prune(&cluster, spec.backup.retention, &needed, arguments.plan) {
                 // A bucket may refuse deletes by design, so a refusal is only a warning.
-                Err(error @ MaintenanceError::Remote(StoreError::Refused { status: 400..500, .. })) => {
+                Err(error @ BackupError::Remote(StoreError::Refused { status: 400..500, .. })) => {
                     let text = format!("old backups stay in the remote: {error}");
                     output.log(StepStatus::Warning, PHASE, &text, json!({}));
                     Vec::new()
@@ -89,7 +90,7 @@ fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandErr
     let runs = maintenance::last_runs(&test_paths.state_file(paths::BACKUP_RUNS))?;
     match runs.and_then(|runs| runs.result) {
         Some(code) if code != Exit::Done.code() => {
-            Err(MaintenanceError::Refused(format!(
+            Err(BackupError::Refused(format!(
                 "the last backup failed (exit code {code}), so nothing is removed; first make a new one: provision backup create"
             ))
             .into())
@@ -99,7 +100,7 @@ fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandErr
 }
 
 /// Removes the backups that the retention policy does not keep, and returns how many were removed.
-pub(super) fn remove_old(dir: &Path, spec: &Spec, output: &Output) -> Result<usize, MaintenanceError> {
+pub(super) fn remove_old(dir: &Path, spec: &Spec, output: &Output) -> Result<usize, BackupError> {
     let needed = needed_by_archive(spec, dir, None, output)?;
     let removed = backup::prune(dir, spec.backup.retention, &needed, false)?;
     for name in &removed {
@@ -116,7 +117,7 @@ fn needed_by_archive(
     dir: &Path,
     in_remote: Option<&str>,
     output: &Output,
-) -> Result<BTreeSet<String>, MaintenanceError> {
+) -> Result<BTreeSet<String>, BackupError> {
     let mut needed = BTreeSet::new();
     if !spec.backup.archive.enabled || in_remote.is_some() != spec.backup.remote.is_some() {
         return Ok(needed);

@@ -9,14 +9,15 @@ use clap::Args;
 use serde_json::json;
 
 use crate::backup::catalog::{HostIdentity, record_incarnation};
+use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::local_member::{LocalMember, OwnUrls, ServiceArguments};
-use crate::backup::{self, MaintenanceError, MemberDirs, split_brain_check};
+use crate::backup::{self, BackupError, MemberDirs, split_brain_check};
 use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::command::confirm::{confirm, finish_plan_only};
 use crate::config::Spec;
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::output::{Output, StepStatus};
@@ -54,7 +55,7 @@ pub(crate) fn run(
     let member = LocalMember::new(&spec, &arguments.service)?;
     let _host = if arguments.look { None } else { member.lock(global)? };
     if let Some(description) = member.describe_if_has_leader() {
-        return Err(MaintenanceError::Refused(format!(
+        return Err(BackupError::Refused(format!(
             "the cluster has a leader ({description}), so a majority of its members is running; replace the lost members instead"
         ))
         .into());
@@ -142,7 +143,7 @@ fn inspect(
             let tool = arguments.test_paths.tool();
             let checked = tool
                 .check(member.data_dir(), member.wal_dir(), deadline.remaining())
-                .map_err(MaintenanceError::Tool)?;
+                .map_err(BackupError::Tool)?;
             (
                 format!(
                     "stopped, data intact: revision {}, {} keys",

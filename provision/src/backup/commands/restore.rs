@@ -8,14 +8,15 @@ use serde_json::json;
 
 use super::common::remote_of;
 use super::point_in_time::{BackupSelection, Recovery, RestoreTarget};
+use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::local_member::{LocalMember, OwnUrls, ServiceArguments};
-use crate::backup::{self, MaintenanceError, MemberDirs, NewMember, ScratchDir, catalog, split_brain_check};
+use crate::backup::{self, BackupError, MemberDirs, NewMember, ScratchDir, catalog, split_brain_check};
 use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::command::confirm::confirm;
 use crate::config::{ByteSize, Spec, cluster_id_from_flags};
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::output::{Output, StepStatus};
@@ -93,7 +94,7 @@ pub(crate) fn run(
     let member = LocalMember::new(&spec, &arguments.service)?;
     let _host = if arguments.plan { None } else { member.lock(global)? };
     let running = member.describe_if_has_leader().map(|description| {
-        MaintenanceError::Refused(format!(
+        BackupError::Refused(format!(
             "the server answers at {} ({description}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
             spec.local_client()
         ))
@@ -257,7 +258,7 @@ fn select_snapshot(
     let tool = arguments.test_paths.tool();
     if let Some(file) = &arguments.file {
         let meta = tool.snapshot_status(file, deadline.remaining());
-        let status = meta.map_err(MaintenanceError::Tool)?;
+        let status = meta.map_err(BackupError::Tool)?;
         return Ok(SelectedSnapshot {
             snapshot: file.clone(),
             description: file.display().to_string(),
@@ -302,9 +303,9 @@ fn select_snapshot(
             )),
             None if spec.backup.remote.is_some() => {
                 let location = format!("{} (--remote restores from the bucket)", dir.display());
-                MaintenanceError::NoBackup(location).into()
+                BackupError::NoBackup(location).into()
             }
-            None => MaintenanceError::NoBackup(dir.display().to_string()).into(),
+            None => BackupError::NoBackup(dir.display().to_string()).into(),
         });
     };
     let bar = output.bar(PHASE);
@@ -384,7 +385,7 @@ fn newest(
     let Some(base) = lineage.newest_backup() else {
         let location = remote.unwrap_or(local);
         if repository.others(&lineage)?.is_empty() {
-            return Err(MaintenanceError::NoBackup(location).into());
+            return Err(BackupError::NoBackup(location).into());
         }
         let text = format!("{location} has no verified backup of this host's cluster");
         return Err(recovery.no_backup_error(text, &lineage));

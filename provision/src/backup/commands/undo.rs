@@ -3,13 +3,14 @@
 use clap::Args;
 
 use super::point_in_time::{BackupSelection, Recovery, RestoreTarget, parse_time};
-use crate::backup::MaintenanceError;
+use crate::backup::BackupError;
+use crate::backup::commands::common::BackupDirArguments;
 use crate::client::MemberAddress;
 use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::config::Spec;
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, TestPaths};
+use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::output::Output;
 
@@ -56,7 +57,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
         .host
         .running
         .as_deref()
-        .ok_or_else(|| MaintenanceError::Refused(format!("no member responds at {}", spec.local_client())))?;
+        .ok_or_else(|| BackupError::Refused(format!("no member responds at {}", spec.local_client())))?;
     let lineage = recovery.repository.lineage(&recovery.host)?;
     let choice = BackupSelection {
         cluster: (arguments.cluster.as_deref()).or(Some(own).filter(|_| lineage.restore_plan(second).is_none())),
@@ -80,7 +81,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     flags.extend(arguments.plan_revision.map(|it| format!("--plan-revision={it}")));
     let (tool, member) = (arguments.test_paths.tool(), MemberAddress::local(spec));
     let code = tool.undo(&member, &restored.snapshot, &flags, &arguments.key);
-    Ok(match code.map_err(MaintenanceError::Tool)? {
+    Ok(match code.map_err(BackupError::Tool)? {
         Some(0) => Exit::Done,
         Some(2) => Exit::BadConfiguration,
         _ => Exit::Failed,

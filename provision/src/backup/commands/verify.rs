@@ -4,12 +4,13 @@ use clap::Args;
 use serde_json::json;
 
 use super::common::{PHASE, SCRATCH, remote_of};
-use crate::backup::{self, BackupInfo, BackupMeta, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::{BackupDirArguments, TestPaths};
+use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
 use crate::output::{Output, StepStatus};
@@ -90,7 +91,7 @@ fn select_backups<'a, B>(
 }
 
 fn report_verification(
-    results: Vec<(String, Result<BackupMeta, MaintenanceError>)>,
+    results: Vec<(String, Result<BackupMeta, BackupError>)>,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let (mut intact, mut damaged) = (0, Vec::new());
@@ -101,7 +102,7 @@ fn report_verification(
                 let text = format!("{name} is intact, revision {}", meta.revision);
                 (StepStatus::Ok, text)
             }
-            Err(error @ MaintenanceError::Damaged { .. }) => {
+            Err(error @ BackupError::Damaged { .. }) => {
                 damaged.push(name.clone());
                 (StepStatus::Failed, error.to_string())
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use super::super::MaintenanceError;
+use super::super::BackupError;
 use super::super::name::BackupName;
 use super::meta::{BackupInfo, BackupMeta, META_SCHEMA};
 use super::prune::remove_leftovers;
@@ -53,10 +53,7 @@ pub(crate) struct CreatedBackup {
 /// # Errors
 /// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the directory
 /// contains only the old backups.
-pub(crate) fn create(
-    client: &mut MemberClient,
-    options: &BackupOptions<'_>,
-) -> Result<CreatedBackup, MaintenanceError> {
+pub(crate) fn create(client: &mut MemberClient, options: &BackupOptions<'_>) -> Result<CreatedBackup, BackupError> {
     let started = clock::now();
     let dir = options.dir;
     let before = client.position()?;
@@ -89,12 +86,12 @@ pub(crate) fn create(
         let after = client.position()?;
         if after.storage_key() != before.storage_key() {
             let why = "the cluster was replaced while the snapshot was being saved".to_owned();
-            return Err(MaintenanceError::InvalidSnapshot(why));
+            return Err(BackupError::InvalidSnapshot(why));
         }
         options.bar.message("verifying the snapshot");
         let summary = summarize_snapshot(options.tool, &snapshot, options.deadline)?;
         if summary.revision < name.revision {
-            return Err(MaintenanceError::InvalidSnapshot(format!(
+            return Err(BackupError::InvalidSnapshot(format!(
                 "it ends at revision {}, but the member was at {}",
                 summary.revision, name.revision
             )));
@@ -142,13 +139,13 @@ pub(crate) fn create(
     })
 }
 
-fn create_private_dir(path: &Path) -> Result<(), MaintenanceError> {
+fn create_private_dir(path: &Path) -> Result<(), BackupError> {
     let made = DirBuilder::new().mode(0o700).create(path);
     Ok(made.map_err(file_error("create", path.display()))?)
 }
 
 /// Writes a snapshot's accompanying files into the snapshot's directory.
-pub(super) fn write_sidecar_files(dir: &Path, meta: &BackupMeta, config: &str) -> Result<(), MaintenanceError> {
+pub(super) fn write_sidecar_files(dir: &Path, meta: &BackupMeta, config: &str) -> Result<(), BackupError> {
     let mut meta_text = serde_json::to_string_pretty(meta).expect("strings and numbers serialize");
     meta_text.push('\n');
     let sums = sums_text(&[
@@ -167,7 +164,7 @@ fn download_snapshot(
     client: &mut MemberClient,
     path: &Path,
     options: &BackupOptions<'_>,
-) -> Result<(u64, Sha256Hex), MaintenanceError> {
+) -> Result<(u64, Sha256Hex), BackupError> {
     let mut file = new_file(path)?;
     let mut check = TrailerCheck::default();
     let mut remaining = None;
@@ -188,11 +185,11 @@ fn download_snapshot(
         file.write_all(chunk)
     })?;
     if let Some(left @ 1..) = remaining {
-        return Err(MaintenanceError::InvalidSnapshot(format!(
+        return Err(BackupError::InvalidSnapshot(format!(
             "{left} bytes are missing at the end of the stream"
         )));
     }
-    let whole = check.finish().map_err(MaintenanceError::InvalidSnapshot)?;
+    let whole = check.finish().map_err(BackupError::InvalidSnapshot)?;
     file.sync_all().map_err(file_error("sync", path.display()))?;
     Ok(whole)
 }

@@ -23,7 +23,7 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use super::MaintenanceError;
+use super::BackupError;
 use super::name::BackupName;
 use crate::clock;
 use crate::config::ByteSize;
@@ -48,7 +48,7 @@ pub(super) const DAMAGED: &str = "DAMAGED";
 const PART: &str = ".part";
 
 /// The backups in `dir`, the newest last.
-pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
+pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, BackupError> {
     let mut names: Vec<BackupName> = file_names(dir)?
         .iter()
         .filter_map(|name| BackupName::parse(name))
@@ -60,7 +60,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
 }
 
 /// The storage prefix of the newest verified backup in `dir`.
-pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<String>, MaintenanceError> {
+pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<String>, BackupError> {
     let backups = list(dir)?;
     let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);
     Ok(newest.map(BackupMeta::storage_key))
@@ -85,7 +85,7 @@ fn info(dir: &Path, name: BackupName) -> BackupInfo {
     }
 }
 
-fn file_names(dir: &Path) -> Result<Vec<String>, MaintenanceError> {
+fn file_names(dir: &Path) -> Result<Vec<String>, BackupError> {
     let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     // Backup names are always UTF-8, so other names are skipped.
     Ok(entries
@@ -94,12 +94,12 @@ fn file_names(dir: &Path) -> Result<Vec<String>, MaintenanceError> {
 }
 
 /// Checks that `size` plus a margin fits into the directory.
-pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), MaintenanceError> {
+pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), BackupError> {
     let found = nix::sys::statvfs::statvfs(dir).map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
     let available = ByteSize::from_bytes(found.blocks_available().saturating_mul(found.fragment_size()));
     let needed = size.plus(FREE_SPACE_MARGIN);
     if available < needed {
-        return Err(MaintenanceError::InsufficientSpace {
+        return Err(BackupError::InsufficientSpace {
             dir: dir.display().to_string(),
             available: available.rounded(),
             needed: needed.rounded(),
@@ -109,19 +109,19 @@ pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), Mainten
 }
 
 /// Removes a directory with its content; does nothing if it does not exist.
-pub(super) fn remove_tree(path: &Path) -> Result<(), MaintenanceError> {
+pub(super) fn remove_tree(path: &Path) -> Result<(), BackupError> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         removed => Ok(removed.map_err(file_error("remove", path.display()))?),
     }
 }
 
-pub(super) fn new_file(path: &Path) -> Result<File, MaintenanceError> {
+pub(super) fn new_file(path: &Path) -> Result<File, BackupError> {
     let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     Ok(made.map_err(file_error("create", path.display()))?)
 }
 
-pub(super) fn write_private(path: &Path, text: &str) -> Result<(), MaintenanceError> {
+pub(super) fn write_private(path: &Path, text: &str) -> Result<(), BackupError> {
     let ownership = Ownership { ids: None, mode: 0o600 };
     Ok(replace_file(path, text.as_bytes(), ownership)?)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::super::MaintenanceError;
+use super::super::BackupError;
 use super::super::name::BackupName;
 use super::super::retention::to_prune;
 use super::meta::BackupInfo;
@@ -22,7 +22,7 @@ pub(crate) fn prune(
     retention: Retention,
     needed: &BTreeSet<String>,
     dry_run: bool,
-) -> Result<Vec<String>, MaintenanceError> {
+) -> Result<Vec<String>, BackupError> {
     let existing = list(dir)?;
     let backups: BTreeMap<BackupName, bool> = existing
         .iter()
@@ -50,7 +50,7 @@ pub(crate) fn prune(
 }
 
 /// Removes a backup. Renames it first, so that a partly removed backup is not taken for a complete one.
-fn remove(dir: &Path, name: &str) -> Result<(), MaintenanceError> {
+fn remove(dir: &Path, name: &str) -> Result<(), BackupError> {
     let (path, part) = (dir.join(name), dir.join(format!("{name}{PART}")));
     std::fs::rename(&path, &part).map_err(file_error("remove", path.display()))?;
     sync_parent(&path)?;
@@ -59,7 +59,7 @@ fn remove(dir: &Path, name: &str) -> Result<(), MaintenanceError> {
 }
 
 /// Removes the leftovers of interrupted runs. The caller holds the lock, so no other run is using them.
-pub(super) fn remove_leftovers(dir: &Path) -> Result<(), MaintenanceError> {
+pub(super) fn remove_leftovers(dir: &Path) -> Result<(), BackupError> {
     for name in file_names(dir)? {
         let ours = name.strip_suffix(PART).and_then(BackupName::parse);
         if ours.is_some() {

@@ -135,7 +135,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-fn create_in(dir: &Path, client: &mut MemberClient) -> MaintenanceError {
+fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
     let tool = built();
     let options = BackupOptions {
         incarnations: &[],

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use super::super::MaintenanceError;
+use super::super::BackupError;
 use super::meta::BackupMeta;
 use super::{CONFIG, DAMAGED, META, SNAPSHOT, SUMS, write_private};
 use crate::clock::Deadline;
@@ -21,19 +21,14 @@ const READ_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// When the backup is damaged, or could not be examined.
-pub(crate) fn verify(
-    dir: &Path,
-    name: &str,
-    tool: &ServerTool,
-    deadline: Deadline,
-) -> Result<BackupMeta, MaintenanceError> {
+pub(crate) fn verify(dir: &Path, name: &str, tool: &ServerTool, deadline: Deadline) -> Result<BackupMeta, BackupError> {
     let path = dir.join(name);
     let damage = match verify_files(&path, tool, deadline)? {
         Ok(meta) => return Ok(meta),
         Err(damage) => damage,
     };
     write_private(&path.join(DAMAGED), &format!("{damage}\n"))?;
-    Err(MaintenanceError::Damaged {
+    Err(BackupError::Damaged {
         backup: path.display().to_string(),
         damage,
     })
@@ -41,11 +36,7 @@ pub(crate) fn verify(
 
 /// Verifies the files of a backup. The inner result holds the backup's metadata if the backup is intact, or else a
 /// description of the damage.
-fn verify_files(
-    path: &Path,
-    tool: &ServerTool,
-    deadline: Deadline,
-) -> Result<Result<BackupMeta, String>, MaintenanceError> {
+fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Result<BackupMeta, String>, BackupError> {
     let read = |name: &str| match std::fs::read_to_string(path.join(name)) {
         Ok(text) => Ok(Ok(text)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
@@ -86,10 +77,10 @@ pub(in crate::backup) fn verify_snapshot(
     meta: BackupMeta,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Result<BackupMeta, String>, MaintenanceError> {
+) -> Result<Result<BackupMeta, String>, BackupError> {
     let summary = match summarize_snapshot(tool, snapshot, deadline) {
         Ok(summary) => summary,
-        Err(MaintenanceError::InvalidSnapshot(damage)) => return Ok(Err(damage)),
+        Err(BackupError::InvalidSnapshot(damage)) => return Ok(Err(damage)),
         Err(error) => return Err(error),
     };
     let found = (summary.revision, summary.pairs, summary.content_hash);
@@ -129,7 +120,7 @@ pub(super) fn summarize_snapshot(
     tool: &ServerTool,
     snapshot: &Path,
     deadline: Deadline,
-) -> Result<SnapshotSummary, MaintenanceError> {
+) -> Result<SnapshotSummary, BackupError> {
     let status = tool
         .snapshot_status(snapshot, deadline.remaining())
         .map_err(classify_tool_error)?;
@@ -146,10 +137,10 @@ pub(super) fn summarize_snapshot(
     })
 }
 
-fn classify_tool_error(error: ToolError) -> MaintenanceError {
+fn classify_tool_error(error: ToolError) -> BackupError {
     if error.is_corruption() {
-        MaintenanceError::InvalidSnapshot(error.to_string())
+        BackupError::InvalidSnapshot(error.to_string())
     } else {
-        MaintenanceError::Tool(error)
+        BackupError::Tool(error)
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit,
 impl From<ExplainError> for CommandError {
     fn from(error: ExplainError) -> CommandError {
         match error {
-            ExplainError::Render(error) => CommandError::Render(error),
+            ExplainError::Render(error) => error.into(),
             unknown @ ExplainError::Unknown { .. } => CommandError::Usage(unknown.to_string()),
         }
     }

@@ -1,15 +1,23 @@
 //! `provision members`: lists the members of the cluster and their health.
 
+use clap::Args;
 use serde_json::json;
 
 use crate::client::contact::{ClusterContact, MemberHealth, contact_any};
 use crate::client::{Alarm, MemberAddress, PeerMember, inspect_cluster, no_space_advice};
 use crate::command::CommandError;
-use crate::config::{Spec, quorum};
+use crate::config::{HttpUrl, Spec, quorum};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, MembersArguments};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::spec_and_record;
 use crate::output::{Output, StepLine, StepStatus};
+
+#[derive(Debug, Args)]
+pub(crate) struct MembersArguments {
+    /// Query the member at this peer URL instead of this host's own
+    #[arg(long, value_name = "URL")]
+    pub(crate) peer: Option<HttpUrl>,
+}
 
 pub(crate) fn run(
     global: &GlobalArguments,

@@ -11,12 +11,9 @@ use crate::cluster::rolling::reboot::{self, Reboot};
 use crate::cluster::rolling::turn::wait_for_turn;
 use crate::cluster::rolling::{self, LiveCluster, RollingError};
 use crate::command::CommandError;
-use crate::command::confirm::reject_root_flag;
 use crate::config::{RebootPolicy, Spec, TimeSpan};
-use crate::deploy::commands;
-use crate::deploy::commands::all_hosts::ClusterArgument;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ClusterArgument, ClusterCall, GlobalArguments, reject_root_flag};
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::os_update::apt::{self, Update};
 use crate::host::os_update::{OsUpdateError, reboot_reason, window};
@@ -48,19 +45,22 @@ pub(crate) struct UpdateOsArguments {
     all_hosts: ClusterArgument,
 }
 
+impl UpdateOsArguments {
+    pub(crate) fn cluster_call(&self) -> Option<ClusterCall<'_>> {
+        let reboot = self.reboot.to_possible_value().expect("no value is hidden");
+        let wait = self.wait.to_string();
+        let mut line = vec![PHASE, "--wait", &wait, "--reboot", reboot.get_name()];
+        line.extend(self.plan.then_some("--plan"));
+        self.all_hosts.call(&line)
+    }
+}
+
 pub(crate) fn run(
     global: &GlobalArguments,
     arguments: &UpdateOsArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, PHASE)?;
-    if let Some(file) = &arguments.all_hosts.cluster {
-        let reboot = arguments.reboot.to_possible_value().expect("no value is hidden");
-        let wait = arguments.wait.to_string();
-        let mut line = vec![PHASE, "--wait", &wait, "--reboot", reboot.get_name()];
-        line.extend(arguments.plan.then_some("--plan"));
-        return commands::update_os::run(global, file, (&line, arguments.plan), output);
-    }
     if !apt::is_installed() {
         return Err(OsUpdateError::NoApt.into());
     }

@@ -9,20 +9,20 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use crate::backup::{MaintenanceError, commands};
+use crate::backup::{BackupError, commands};
+use crate::checks::has_data;
 use crate::client::{LockHolder, MemberAddress, MemberClient, inspect_cluster};
 use crate::cluster::rolling::{self, GateStep, LiveCluster, LocalOperation, RollingError, find_blockers, turn};
 use crate::command::CommandError;
-use crate::command::confirm::{finish_plan_only, reject_root_flag};
+use crate::command::confirm::finish_plan_only;
 use crate::config::{Spec, TimeSpan};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
-use crate::setup::wait_for_members;
 
 const PHASE: &str = "upgrade";
 /// The key prefix under which failed versions are recorded by hash, so that hosts whose turn comes later skip them.
@@ -211,7 +211,7 @@ fn start_stopped_server(
     new: ServerBinary,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if !wait_for_members::has_data(spec) {
+    if !has_data(spec) {
         let text = format!("{SERVER_UNIT} is not running and has no data; first: provision bootstrap");
         return Err(HostError::NotServing(text).into());
     }
@@ -261,7 +261,7 @@ fn refuse_failed(endpoint: &MemberAddress, key: &str, new: &ServerBinary) -> Res
         return Ok(());
     };
     let LockHolder { host, since, .. } = LockHolder::parse(&value);
-    Err(MaintenanceError::Refused(format!(
+    Err(BackupError::Refused(format!(
         "version {} did not become healthy on {host} at {since} and was rolled back there, so it is not tried here; see journalctl -u holdfast on that host. To try it anyway: --again",
         new.version
     ))

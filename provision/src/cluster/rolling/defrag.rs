@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{ClusterOps, GateStep, RollingError, find_blockers};
-use crate::client::{ClusterView, MemberView};
+use crate::client::{ClusterView, LockError, MemberView};
 use crate::cluster::defrag_policy::DefragDecision;
 use crate::config::ByteSize;
 
@@ -143,7 +143,7 @@ pub(crate) fn run(
                 if !blockers.is_empty() {
                     return Err(stop(blockers.join("; ")));
                 }
-                cluster.check_lock().map_err(RollingError::LockLost)?;
+                cluster.check_lock().map_err(LockError::Lost)?;
                 on_step(&view, &step);
                 let name = view.member(member).map(MemberView::name).unwrap_or_default();
                 let failed = |why: String| failed(&done, &name, why);
@@ -156,7 +156,7 @@ pub(crate) fn run(
                 done.push(result);
             }
             DefragStep::MoveLeader { to } => {
-                cluster.check_lock().map_err(RollingError::LockLost)?;
+                cluster.check_lock().map_err(LockError::Lost)?;
                 on_step(&view, &step);
                 cluster
                     .move_leader(&view, to)

@@ -1,7 +1,7 @@
 //! Why an operation on all members was not done, or not completed.
 
-use crate::backup::MaintenanceError;
-use crate::client::MemberError;
+use crate::client::{LockError, MemberError};
+use crate::command::Failure;
 use crate::exit_code::Exit;
 use crate::host::HostError;
 
@@ -12,14 +12,12 @@ pub(crate) enum RollingError {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
-    Maintenance(#[from] MaintenanceError),
+    Lock(#[from] LockError),
     /// The operation was postponed before anything was changed.
     #[error("not now: {}; see: provision status", .0.join("; "))]
     Deferred(Vec<String>),
-    #[error(
-        "the cluster's lock was lost ({0}); stopped before the next member. Run the command again when the cluster is healthy"
-    )]
-    LockLost(String),
+    #[error("the member at {url} cannot be defragmented: {why}; see provision status and the server's log")]
+    Unhealthy { url: String, why: String },
     /// The operation failed and was rolled back, so this host's member runs as before.
     #[error(
         "the member did not become healthy ({0}) and was rolled back; all members are healthy. No other member was changed"
@@ -32,17 +30,16 @@ pub(crate) enum RollingError {
     Stopped { done: String, why: String },
 }
 
-impl RollingError {
-    pub(crate) fn exit_code(&self) -> Exit {
+impl Failure for RollingError {
+    fn exit(&self) -> Exit {
         match self {
             RollingError::Deferred(_) => Exit::Deferred,
             RollingError::RolledBack(_) => Exit::VerificationFailed,
-            RollingError::LockLost(_) | RollingError::Stopped { .. } => Exit::PartlyDone,
-            RollingError::Member(MemberError::Unreachable { .. }) | RollingError::Host(HostError::NotServing(_)) => {
-                Exit::Unhealthy
-            }
-            RollingError::Maintenance(error) => error.exit_code(),
-            RollingError::Member(_) | RollingError::Host(_) => Exit::Failed,
+            RollingError::Stopped { .. } => Exit::PartlyDone,
+            RollingError::Unhealthy { .. } => Exit::Unhealthy,
+            RollingError::Member(error) => error.exit(),
+            RollingError::Host(error) => error.exit(),
+            RollingError::Lock(error) => error.exit(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::defrag::settle;
 use super::{ClusterOps, GateStep, RollingError, find_blockers};
-use crate::client::{ClusterView, MemberView};
+use crate::client::{ClusterView, LockError, MemberView};
 
 /// The result of a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ fn prepare_stop(cluster: &mut dyn ClusterOps) -> Result<(ClusterView, Option<Str
     }
     let mut new_leader = None;
     if let Some(to) = successor(&view) {
-        cluster.check_lock().map_err(RollingError::LockLost)?;
+        cluster.check_lock().map_err(LockError::Lost)?;
         cluster.move_leader(&view, to)?;
         new_leader = view.member(to).map(MemberView::name);
         let moved = |why| RollingError::Stopped {
@@ -98,7 +98,7 @@ fn prepare_stop(cluster: &mut dyn ClusterOps) -> Result<(ClusterView, Option<Str
             return Err(moved(blockers.join("; ")));
         }
     }
-    cluster.check_lock().map_err(RollingError::LockLost)?;
+    cluster.check_lock().map_err(LockError::Lost)?;
     Ok((view, new_leader))
 }
 

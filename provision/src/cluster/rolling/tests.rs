@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::*;
-use crate::client::{Alarm, ClusterView, MemberStatus, MemberView, PeerMember, SlowDisk};
+use crate::client::{Alarm, ClusterView, LockError, MemberStatus, MemberView, PeerMember, SlowDisk};
 use crate::cluster::defrag_policy::DefragDecision;
+use crate::command::Failure;
 use crate::config::ByteSize;
 use crate::exit_code::Exit;
 
@@ -315,7 +316,7 @@ fn defrag_stops_at_first_failure_and_resumes() {
         let mut cluster = FakeCluster::new();
         cluster.fails_at = Some(fails_at);
         let error = defragment_all(&mut cluster).expect_err("it fails");
-        assert_eq!(error.exit_code(), Exit::PartlyDone, "{error}");
+        assert_eq!(error.exit(), Exit::PartlyDone, "{error}");
         assert_eq!(cluster.calls, ALL[..fails_at]);
         cluster.fails_at = None;
         defragment_all(&mut cluster).expect("the rest");
@@ -340,13 +341,13 @@ fn defrag_stops_when_a_member_goes_down_or_the_cluster_lock_is_lost() {
         let mut cluster = FakeCluster::new();
         cluster.loses_the_lock_after = Some(changes);
         let error = defragment_all(&mut cluster).expect_err("it is lost");
-        assert!(matches!(error, RollingError::LockLost(_)), "{error}");
+        assert!(matches!(error, RollingError::Lock(LockError::Lost(_))), "{error}");
         assert_eq!(cluster.calls, ALL[..changes]);
     }
     let mut cluster = FakeCluster::new();
     cluster.view.members[0].listed.is_learner = true;
     let error = defragment_all(&mut cluster).expect_err("a learner");
-    assert_eq!(error.exit_code(), Exit::Deferred);
+    assert_eq!(error.exit(), Exit::Deferred);
     assert!(cluster.calls.is_empty());
 }
 
@@ -391,7 +392,7 @@ fn unhealthy_upgrade_is_rolled_back_locally() {
         let mut cluster = FakeCluster::new();
         change(&mut cluster);
         let outcome = restart_or_roll_back(&mut cluster, Duration::ZERO);
-        let code = outcome.as_ref().map_or_else(RollingError::exit_code, |_| Exit::Done);
+        let code = outcome.as_ref().map_or_else(RollingError::exit, |_| Exit::Done);
         assert_eq!(cluster.calls, expected, "{outcome:?}");
         assert_eq!(code, exit, "{outcome:?}");
     }

@@ -2,9 +2,8 @@
 //!
 //! These commands are needed most when a host is down, so an unreachable host is reported and the others still run.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use clap::Args;
 use serde_json::{Value, json};
 
 use crate::client::parallel_map;
@@ -12,15 +11,8 @@ use crate::command::CommandError;
 use crate::deploy::fleet::{Fleet, exit_for, read_file};
 use crate::deploy::{DeployError, Reply};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ClusterCall, GlobalArguments};
 use crate::output::Output;
-
-#[derive(Debug, Args)]
-pub(crate) struct ClusterArgument {
-    /// Run over ssh on all hosts of this file; see provision deploy
-    #[arg(long, value_name = "FILE")]
-    pub(crate) cluster: Option<PathBuf>,
-}
 
 /// The name of a host, and the result of the command there.
 pub(crate) type HostReply = (String, Result<Reply, DeployError>);
@@ -40,16 +32,12 @@ pub(crate) fn collect(
 }
 
 /// Prints the output of each host under its name. With `--json`, each event gets the key `host`.
-pub(crate) fn run(
-    global: &GlobalArguments,
-    path: &Path,
-    arguments: &[&str],
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let arguments = [arguments, output.is_json().then_some("--json").as_slice()].concat();
+pub(crate) fn run(global: &GlobalArguments, call: &ClusterCall<'_>, output: &Output) -> Result<Exit, CommandError> {
+    let mut arguments: Vec<&str> = call.arguments.iter().map(String::as_str).collect();
+    arguments.extend(output.is_json().then_some("--json"));
     let mut results = serde_json::Map::new();
     let mut exits = Vec::new();
-    for (name, reply) in collect(global, path, &arguments)? {
+    for (name, reply) in collect(global, call.file, &arguments)? {
         output.line(&output.paint("1", &format!("=== {name}")));
         let mut result = Value::Null;
         let exit = match reply {

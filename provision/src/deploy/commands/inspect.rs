@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::checks::own_addresses;
+use crate::checks::{has_data, own_addresses};
 use crate::client::contact::{MemberHealth, contact_any};
 use crate::client::{MemberAddress, MemberClient, PeerMember};
 use crate::command::CommandError;
@@ -18,7 +18,6 @@ use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory};
 use crate::setup::commands::adopt;
-use crate::setup::wait_for_members::has_data;
 use crate::{clock, paths};
 
 /// How long a running member may take to find its leader: it may have just started, or an election may be under way.

@@ -1,6 +1,5 @@
 //! `provision update-os --cluster`: updates and reboots the hosts one at a time, the leader last.
 
-use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
@@ -10,7 +9,7 @@ use crate::command::CommandError;
 use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT, Progress, Remote, read_file, show};
 use crate::deploy::{ClusterFile, DeployError, HostState, Input};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ClusterCall, GlobalArguments};
 use crate::output::{Output, StepStatus};
 
 const PHASE: &str = "update-os";
@@ -18,17 +17,16 @@ const PHASE: &str = "update-os";
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// `arguments` is the command line for each host.
 pub(crate) fn run(
     global: &GlobalArguments,
-    path: &Path,
-    (arguments, is_plan): (&[&str], bool),
+    call: &ClusterCall<'_>,
+    is_plan: bool,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     // The hosts keep their version of Holdfast.
     let file = ClusterFile {
         packages: Vec::new(),
-        ..read_file(global, path)?
+        ..read_file(global, call.file)?
     };
     let mut fleet = Fleet::connect(&file, LOCK_TIMEOUT, output)?;
     let states = fleet.on_all("inspect", output, |host, progress| host.inspect(progress))?;
@@ -40,6 +38,7 @@ pub(crate) fn run(
     DeployError::collect(health)?;
     hosts.sort_by_key(|(_, state)| state.is_leader());
 
+    let arguments: Vec<&str> = call.arguments.iter().map(String::as_str).collect();
     let (mut results, mut exit, mut has_changed) = (serde_json::Map::new(), Exit::Done, false);
     for (host, _) in hosts {
         let name = host.entry.name.as_str();
@@ -53,7 +52,7 @@ pub(crate) fn run(
         };
         let table = output.progress_table(PHASE);
         let row = table.row(name);
-        let outcome = host.provision(arguments, Input::None, &|text| row.show(text));
+        let outcome = host.provision(&arguments, Input::None, &|text| row.show(text));
         drop(row);
         let mut outcome = outcome.map_err(|error| stop(has_changed, error))?;
         for event in &outcome.events {

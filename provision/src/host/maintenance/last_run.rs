@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::runs::{read_history, write_history, write_state_file};
-use crate::backup::MaintenanceError;
 use crate::config::ByteSize;
+use crate::host::HostError;
 
 /// Minimum number of copied bytes for a run to count as a sample of the copy rate. Smaller runs are dominated by
 /// opening the files.
@@ -52,23 +52,23 @@ pub(crate) struct ArchiveState {
 }
 
 /// The recorded state of the log archive; `None` if the archive has not been checked yet.
-pub(crate) fn archive_state(path: &Path) -> Result<Option<ArchiveState>, MaintenanceError> {
+pub(crate) fn archive_state(path: &Path) -> Result<Option<ArchiveState>, HostError> {
     read_history(path)
 }
 
 /// Records the state of the log archive.
-pub(crate) fn record_archive_state(path: &Path, state: &ArchiveState) -> Result<(), MaintenanceError> {
+pub(crate) fn record_archive_state(path: &Path, state: &ArchiveState) -> Result<(), HostError> {
     let bytes = serde_json::to_vec(state).expect("strings and numbers serialize");
     write_state_file(path, &bytes)
 }
 
 /// The last recorded defragmentation; `None` if none has run yet.
-pub(crate) fn last_defrag(path: &Path) -> Result<Option<LastDefrag>, MaintenanceError> {
+pub(crate) fn last_defrag(path: &Path) -> Result<Option<LastDefrag>, HostError> {
     read_history(path)
 }
 
 /// Records a defragmentation.
-pub(crate) fn record_defrag(path: &Path, defrag: LastDefrag) -> Result<(), MaintenanceError> {
+pub(crate) fn record_defrag(path: &Path, defrag: LastDefrag) -> Result<(), HostError> {
     write_history(path, &defrag)
 }
 

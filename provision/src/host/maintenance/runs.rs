@@ -4,9 +4,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::MaintenanceError;
 use crate::exit_code::Exit;
-use crate::host::{Ownership, file_error, replace_file};
+use crate::host::{HostError, Ownership, file_error, replace_file};
 
 /// Results of the last runs of one command. Times are in seconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,44 +41,44 @@ impl RunHistory {
 }
 
 /// Reads the results of the last runs; `None` if the command has not run yet.
-pub(crate) fn last_runs(path: &Path) -> Result<Option<RunHistory>, MaintenanceError> {
+pub(crate) fn last_runs(path: &Path) -> Result<Option<RunHistory>, HostError> {
     read_history(path)
 }
 
 /// Adds a run to the file at `path`. A damaged file is replaced, as its content is not essential.
-pub(crate) fn record_run(path: &Path, exit: Exit, now: u64) -> Result<(), MaintenanceError> {
+pub(crate) fn record_run(path: &Path, exit: Exit, now: u64) -> Result<(), HostError> {
     let before = last_runs(path).ok().flatten().unwrap_or_default();
     let runs = before.with_run(exit, now);
     write_history(path, &runs)
 }
 
 /// Replaces a history file with `record` as indented JSON.
-pub(crate) fn write_history(path: &Path, record: &impl Serialize) -> Result<(), MaintenanceError> {
+pub(crate) fn write_history(path: &Path, record: &impl Serialize) -> Result<(), HostError> {
     let mut bytes = serde_json::to_vec_pretty(record).expect("strings and numbers serialize");
     bytes.push(b'\n');
     write_state_file(path, &bytes)
 }
 
 /// Replaces a file in the state directory. The file gets the directory's owner.
-pub(crate) fn write_state_file(path: &Path, bytes: &[u8]) -> Result<(), MaintenanceError> {
+pub(crate) fn write_state_file(path: &Path, bytes: &[u8]) -> Result<(), HostError> {
     let ownership = Ownership::from_parent_dir(path, 0o640)?;
-    Ok(replace_file(path, bytes, ownership)?)
+    replace_file(path, bytes, ownership)
 }
 
 /// Reads a history file; `None` before the first run.
 ///
 /// # Errors
 /// When the file at `path` cannot be read or is damaged.
-pub(crate) fn read_history<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, MaintenanceError> {
+pub(crate) fn read_history<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, HostError> {
     match std::fs::read(path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map(Some)
-            .map_err(|cause| MaintenanceError::DamagedHistory {
+            .map_err(|cause| HostError::DamagedHistory {
                 path: path.display().to_string(),
                 cause,
             }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(file_error("read", path.display())(error).into()),
+        Err(error) => Err(file_error("read", path.display())(error)),
     }
 }
 

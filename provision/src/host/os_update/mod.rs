@@ -5,6 +5,7 @@ pub(crate) mod apt;
 pub(crate) mod reboot_reason;
 pub(crate) mod window;
 
+use crate::command::Failure;
 use crate::host::ChildError;
 
 /// Why updates could not be found or installed.
@@ -33,3 +34,5 @@ pub(crate) enum OsUpdateError {
     #[error("cannot find the maintenance window in the output of systemd-analyze calendar: {0}")]
     Calendar(String),
 }
+
+impl Failure for OsUpdateError {}

@@ -1,7 +1,9 @@
 //! The complete desired state of a host or directory tree.
 
 use super::{backup, monitoring, os_update, templates};
+use crate::command::Failure;
 use crate::config::{Cluster, Spec, TlsMode};
+use crate::exit_code::Exit;
 use crate::paths::{self, SERVER_UNIT};
 
 /// The desired state of a target.
@@ -115,6 +117,12 @@ impl Account {
 )]
 pub(crate) struct RenderError {
     pub(crate) template: &'static str,
+}
+
+impl Failure for RenderError {
+    fn exit(&self) -> Exit {
+        Exit::BadConfiguration
+    }
 }
 
 /// The defragmentation timer. Like all timers, it starts once the server responds.

@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 
 use super::quoting_tests::content;
 use super::{DesiredState, FileRole, commented_out_config, desired, desired_for, init_config};
-use crate::config::{self, Profile, Spec, StartMode};
+use crate::config::{self, ClusterRecord, Profile, Spec, StartMode};
 use crate::host::facts::{Facts, unit_name};
 use crate::host::fake::FakeHost;
-use crate::host::state::ClusterRecord;
 use crate::host::{ChildCommand, Target};
 use crate::paths;
 use crate::setup::plan::{Goal, PlanOptions, plan};

@@ -13,6 +13,7 @@ pub(crate) use directory::{SeedFiles, SeedSet, write_seeds};
 
 use serde::{Deserialize, Serialize};
 
+use crate::command::Failure;
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::pki::{PkiError, StoredToken, TokenSecret};
@@ -57,8 +58,8 @@ pub(crate) enum SeedError {
     Pki(#[from] PkiError),
 }
 
-impl SeedError {
-    pub(crate) fn exit(&self) -> Exit {
+impl Failure for SeedError {
+    fn exit(&self) -> Exit {
         match self {
             SeedError::Invalid(_) => Exit::BadConfiguration,
             SeedError::Conflict(_) => Exit::RefusedForSafety,

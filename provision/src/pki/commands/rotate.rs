@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::common::PHASE;
-use crate::client::{MemberAddress, MemberClient, cluster_lock};
+use crate::client::{MemberAddress, MemberClient, acquire_lock_unless_full};
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{Spec, TimeSpan};
@@ -36,7 +36,7 @@ pub(super) fn run(
     // Before the cluster exists, no lock is needed.
     let endpoint = MemberAddress::local(spec);
     let _cluster = match MemberClient::connect(&endpoint) {
-        Ok(_) => cluster_lock::acquire(spec, &endpoint, "rotate-ca")?,
+        Ok(_) => acquire_lock_unless_full(spec, &endpoint, "rotate-ca")?,
         Err(_) => None,
     };
     let cert_dir = CertDir::for_host(&spec.tls);

@@ -9,10 +9,9 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use crate::host::{
-    ChildCommand, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file, sync_parent,
-    systemd,
+    ChildCommand, EtcdProcess, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file,
+    sync_parent, systemd,
 };
-use crate::setup::adopt::EtcdProcess;
 use crate::{clock, paths};
 
 /// The static pod manifest that kubeadm writes for kubelet.

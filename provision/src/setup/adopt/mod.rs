@@ -2,14 +2,13 @@
 //!
 //! The settings come from the process itself, so this works with any unit, manifest or environment file.
 
-use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use crate::client::{PeerMember, TlsFiles};
 use crate::config::{API_SERVER_CLIENT, HttpUrl, LOG_OUTPUTS, LeafRole, is_unreserved_flag, log_files};
+use crate::host::EffectiveSettings;
 
 pub(crate) mod config_management;
 pub(crate) mod etcd;
@@ -26,24 +25,6 @@ const AUTO_TLS_FLAGS: [&str; 2] = ["auto-tls", "peer-auto-tls"];
 const DISCOVERY_PREFIX: &str = "discovery";
 /// The file name of the peer CA, used if it differs from the client CA.
 const PEER_CA: &str = "peer-ca.crt";
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EtcdProcess {
-    /// The command line arguments, without the program name.
-    pub(crate) arguments: Vec<String>,
-    pub(crate) environment: Vec<(String, String)>,
-    /// The working directory, for relative paths.
-    pub(crate) folder: PathBuf,
-}
-
-/// The settings that result from flags, environment and configuration file, as the server reads them. They are keyed by
-/// etcd's flag names.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct EffectiveSettings {
-    settings: BTreeMap<String, String>,
-    /// Settings that holdfast accepts and ignores.
-    pub(crate) ignored: Vec<String>,
-}
 
 /// The settings of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,10 +5,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{EtcdProcess, Settings};
+use super::Settings;
 use crate::client::PeerMember;
 use crate::config::{self, Spec};
-use crate::host::server_tool_built;
+use crate::host::{EtcdProcess, server_tool_built};
 
 fn lines(case: &Path, name: &str) -> Vec<String> {
     let text = std::fs::read_to_string(case.join(name)).expect(name);

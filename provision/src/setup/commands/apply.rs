@@ -1,22 +1,37 @@
 //! `provision apply`: makes the plan and executes it.
 
+use clap::Args;
 use serde_json::json;
 
 use super::bootstrap;
 use crate::checks;
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
 use crate::command::CommandError;
-use crate::config::CheckId;
+use crate::config::{CheckId, Stage, TimeSpan};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ApplyArguments, GlobalArguments};
+use crate::host::arguments::GlobalArguments;
 use crate::host::attach_data_disk;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
-use crate::host::state::Stage;
 use crate::output::Output;
 use crate::setup::plan::Goal;
 use crate::setup::rolling_apply::{self, ReadyPlan, RestartPolicy};
 use crate::setup::{drop_ins, planning, wait_for_members};
-use crate::status::commands::metrics;
+
+#[derive(Debug, Args)]
+pub(crate) struct ApplyArguments {
+    /// Print the plan and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    pub(crate) plan: bool,
+    /// Overwrite files that were edited by hand; a copy is kept as NAME.orig-TIME
+    #[arg(long)]
+    pub(crate) overwrite_drift: bool,
+    /// In a cluster, how long to wait for this host's turn to restart
+    #[arg(long, value_name = "TIME", default_value = "1h")]
+    pub(crate) wait: TimeSpan,
+    /// Restart the server at once if necessary, without waiting for the other members
+    #[arg(long)]
+    pub(crate) now: bool,
+}
 
 pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: &Output) -> Result<Exit, CommandError> {
     // With `--root`, a directory tree can be prepared before it has a configuration, so the defaults are used.
@@ -73,7 +88,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         if let Some(status) = status_with_leader(&MemberAddress::local(spec)) {
             wait_for_members::update_peer_urls(spec, &status, output);
         }
-        if let Some(missing) = metrics::missing_dir(spec) {
+        if let Some(missing) = spec.alerts.missing_textfile_dir() {
             output.progress(&missing);
         }
     }

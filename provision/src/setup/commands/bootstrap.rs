@@ -1,14 +1,15 @@
 //! `provision bootstrap`: turns a fresh host into a running member.
 
+use clap::Args;
 use serde_json::json;
 
 use crate::checks::preflight;
 use crate::client::{self, MemberAddress, MemberClient};
 use crate::clock;
 use crate::command::CommandError;
-use crate::config::{self, TlsMode};
+use crate::config::{self, TimeSpan, TlsMode};
 use crate::exit_code::Exit;
-use crate::host::arguments::{BootstrapArguments, GlobalArguments};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
 use crate::host::{Entry, Host, HostError, UnitAction, attach_data_disk};
 use crate::output::{Output, StepLine, StepStatus};
@@ -18,6 +19,22 @@ use crate::pki::{self, CertDir};
 use crate::setup::plan::{Goal, Plan};
 use crate::setup::rolling_apply::{self, RestartPolicy};
 use crate::setup::{planning, wait_for_members};
+
+#[derive(Debug, Args)]
+pub(crate) struct BootstrapArguments {
+    /// Print the plan and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    pub(crate) plan: bool,
+    /// Overwrite files that were edited by hand; a copy is kept as NAME.orig-TIME
+    #[arg(long)]
+    pub(crate) overwrite_drift: bool,
+    /// In a cluster, how long to wait for the other members, or for this host's turn to restart
+    #[arg(long, value_name = "TIME", default_value = "10m")]
+    pub(crate) wait: TimeSpan,
+    /// Skip the checks of this host, which provision deploy has just run
+    #[arg(long, hide = true)]
+    pub(crate) checked: bool,
+}
 
 pub(crate) fn run(
     global: &GlobalArguments,

@@ -3,20 +3,23 @@
 use std::path::Path;
 use std::time::Duration;
 
+use clap::Args;
 use serde_json::json;
 
 use crate::backup::commands as backup;
-use crate::checks::{DataState, data_state, preflight};
+use crate::checks::{DataState, data_state, has_data, preflight};
 use crate::client::contact::{ClusterContact, contact, contact_any, own_peer};
-use crate::client::{ClusterLock, MemberAddress, MemberClient, MemberError, MembershipClient, cluster_lock, health};
+use crate::client::{
+    ClusterLock, MemberAddress, MemberClient, MemberError, MembershipClient, acquire_lock_unless_full, ensure_held,
+    health,
+};
 use crate::clock;
 use crate::command::CommandError;
-use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, reject_root_flag, show_steps};
-use crate::config::{HttpUrl, MemberName, size_warning};
+use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
+use crate::config::{ClusterRecord, HttpUrl, MemberName, RecordedMember, Stage, size_warning};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, JoinArguments, MembershipArguments, ReplaceArguments};
+use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
-use crate::host::state::{ClusterRecord, RecordedMember, Stage};
 use crate::host::{Host, UnitAction, attach_data_disk, set_aside};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
@@ -26,13 +29,49 @@ use crate::setup::membership::{
     plan_steps,
 };
 use crate::setup::plan::Goal;
-use crate::setup::wait_for_members::has_data;
 use crate::setup::{first_boot_state, planning};
 
 /// How long a learner may take to catch up: a large database on a slow network needs minutes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Pause between two attempts to promote a learner.
 const PROMOTE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Arguments of all commands that change the membership of the cluster.
+#[derive(Debug, Default, Args)]
+pub(crate) struct MembershipArguments {
+    /// The peer URL of a member of the cluster; defaults to those in cluster.members
+    #[arg(long, value_name = "URL")]
+    pub(crate) peer: Option<HttpUrl>,
+    /// Print the plan and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    pub(crate) plan: bool,
+    /// Skip the backup
+    #[arg(long)]
+    pub(crate) no_backup: bool,
+    /// Skip the checks of this host, which provision deploy has just run
+    #[arg(long, hide = true)]
+    pub(crate) checked: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JoinArguments {
+    #[command(flatten)]
+    pub(crate) membership: MembershipArguments,
+    /// Cancel the addition, provided this host has not started as a member
+    #[arg(long)]
+    pub(crate) undo: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReplaceArguments {
+    /// The name of the lost member
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) membership: MembershipArguments,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
 
 pub(crate) fn run_join(
     global: &GlobalArguments,
@@ -147,12 +186,12 @@ fn remove_other(
         output.line("Nothing was changed.");
         return Ok(Exit::Done);
     }
-    let lock = cluster_lock::acquire(&prepared.configuration.spec, &contact.via, "replace")?;
+    let lock = acquire_lock_unless_full(&prepared.configuration.spec, &contact.via, "replace")?;
     if !membership.no_backup {
         backup::before_change(global, &contact.via, paths::SERVER_BINARY.as_ref(), output)?;
         // The lost member may have come back meanwhile, so check again that the removal is safe.
         check(&refresh()?)?;
-        cluster_lock::ensure_held(lock.as_ref())?;
+        ensure_held(lock.as_ref())?;
     }
     MembershipClient::connect(&contact.via)?.remove(old.id)?;
     report_step(output, &remove, None);
@@ -263,7 +302,7 @@ impl<'a> HostJoinEnvironment<'a> {
         let held = match &self.lock {
             Some(Some(lock)) => lock.still_held(),
             Some(None) => Ok(()),
-            None => cluster_lock::acquire(spec, self.via(), "a new member")
+            None => acquire_lock_unless_full(spec, self.via(), "a new member")
                 .map(|lock| self.lock = Some(lock))
                 .map_err(|error| error.to_string()),
         };

@@ -1,12 +1,21 @@
 //! `provision plan`: shows what apply would do, step by step.
 
+use clap::Args;
+
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, PlanArguments};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::output::Output;
 use crate::setup::plan::Goal;
 use crate::setup::{drop_ins, planning};
+
+#[derive(Debug, Args)]
+pub(crate) struct PlanArguments {
+    /// Include files that were edited by hand, and plan to overwrite them
+    #[arg(long)]
+    pub(crate) overwrite_drift: bool,
+}
 
 pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &Output) -> Result<Exit, CommandError> {
     let prepared = prepare(global, WhenMissing::Refuse)?;

@@ -7,16 +7,18 @@ use super::join::preparations;
 use crate::backup::commands as backup;
 use crate::client::contact::contact_any;
 use crate::client::{
-    ClusterView, MemberAddress, MemberClient, MembershipClient, PeerMember, cluster_lock, inspect_cluster,
+    ClusterView, MemberAddress, MemberClient, MembershipClient, PeerMember, acquire_lock_unless_full, ensure_held,
+    inspect_cluster,
 };
 use crate::command::CommandError;
-use crate::command::confirm::{finish_plan_only, prompt_yes_no, reject_root_flag, show_steps};
+use crate::command::confirm::{finish_plan_only, prompt_yes_no, show_steps};
 use crate::config::{Spec, size_warning};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, MembershipArguments};
+use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::output::{Output, StepStatus};
 use crate::paths;
+use crate::setup::commands::join::MembershipArguments;
 use crate::setup::membership::{ClusterError, check_departure};
 
 const PHASE: &str = "remove";
@@ -73,13 +75,13 @@ pub(crate) fn run(
         output.line("Nothing was changed.");
         return Ok(Exit::Done);
     }
-    let lock = cluster_lock::acquire(spec, &endpoint, PHASE)?;
+    let lock = acquire_lock_unless_full(spec, &endpoint, PHASE)?;
     if !arguments.membership.no_backup {
         backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
         // Another member may have been lost meanwhile, so query the cluster again.
         let now = contact_any(spec, prepared.record(), peer)?;
         check_departure(&now.list.members, &now.serving(), leaving)?;
-        cluster_lock::ensure_held(lock.as_ref())?;
+        ensure_held(lock.as_ref())?;
     }
     transfer_leadership(spec, &endpoint, leaving.id, output)?;
     MembershipClient::connect(&endpoint)?.remove(leaving.id)?;

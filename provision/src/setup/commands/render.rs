@@ -1,17 +1,28 @@
 //! `provision render`: writes all files into a directory, for inspection and for golden trees.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Args;
 use serde_json::json;
 
 use crate::command::CommandError;
 use crate::config::Origin;
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, RenderArguments};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::{self, file_error, render};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::sandbox;
+
+#[derive(Debug, Args)]
+pub(crate) struct RenderArguments {
+    /// The output directory; created if missing
+    #[arg(long, value_name = "DIR", required_unless_present = "show_origin")]
+    pub(crate) out: Option<PathBuf>,
+    /// Print each configured value and the file that sets it
+    #[arg(long)]
+    pub(crate) show_origin: bool,
+}
 
 pub(crate) fn run(
     global: &GlobalArguments,

@@ -7,8 +7,7 @@ use std::fmt;
 
 use super::{BootstrapRefusal, ClusterError};
 use crate::client::PeerMember;
-use crate::config::{HttpUrl, quorum};
-use crate::host::state::{ClusterRecord, Stage};
+use crate::config::{ClusterRecord, HttpUrl, Stage, quorum};
 
 /// A step limit above the length of any valid sequence; reaching it means that the steps loop.
 const STEPS_MAX: usize = 20;

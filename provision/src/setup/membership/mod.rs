@@ -14,7 +14,9 @@ pub(crate) use join::{
 };
 pub(crate) use ready::ReadyListener;
 
-use crate::client::MemberError;
+use crate::client::contact::ContactError;
+use crate::client::{DnsError, MemberError};
+use crate::command::Failure;
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::host::facts::FactsError;
@@ -52,15 +54,18 @@ pub(crate) enum ClusterError {
     Member(#[from] MemberError),
     #[error(transparent)]
     Render(#[from] RenderError),
+    #[error(transparent)]
+    Contact(#[from] ContactError),
+    #[error(transparent)]
+    Dns(#[from] DnsError),
     /// Only in tests: the run was interrupted.
     #[cfg(test)]
     #[error("cut off")]
     Interrupted,
 }
 
-impl ClusterError {
-    /// The exit code for this error.
-    pub(crate) fn exit(&self) -> Exit {
+impl Failure for ClusterError {
+    fn exit(&self) -> Exit {
         match self {
             ClusterError::Refused(BootstrapRefusal::ConfigMismatch { .. }) | ClusterError::Usage(_) => {
                 Exit::BadConfiguration
@@ -70,6 +75,8 @@ impl ClusterError {
             | ClusterError::NoQuorum(_)
             | ClusterError::Member(MemberError::Unreachable { .. })
             | ClusterError::Host(HostError::NotServing(_)) => Exit::Unhealthy,
+            ClusterError::Contact(error) => error.exit(),
+            ClusterError::Dns(error) => error.exit(),
             ClusterError::Busy(_) => Exit::Deferred,
             ClusterError::Conflicts => Exit::ChangesPending,
             ClusterError::Apply(ApplyError::PartlyDone(_)) => Exit::PartlyDone,

@@ -7,12 +7,13 @@ use super::{
     JoinState, JoinStep, check_departure, decide_bootstrap, join_cluster, plan_steps, unknown_members,
 };
 use crate::client::{BootstrapReady, MemberAddress, PeerMember, ProbeResult};
-use crate::config::{self, Cluster, StartMode, initial_cluster_id};
+use crate::command::Failure;
+use crate::config::{self, Cluster, ClusterRecord, StartMode, initial_cluster_id};
+use crate::config::{RecordedMember, Stage};
 use crate::exit_code::Exit;
 use crate::host::facts::{Facts, recorded_state};
 use crate::host::fake::FakeHost;
 use crate::host::render::{DesiredState, desired};
-use crate::host::state::{ClusterRecord, RecordedMember, Stage};
 use crate::host::{Entry, Target};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::{execute, record_cluster};

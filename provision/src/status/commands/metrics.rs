@@ -7,10 +7,9 @@ use serde_json::json;
 
 use crate::client::{Alarm, MemberAddress, MemberClient, MemberError};
 use crate::command::CommandError;
-use crate::command::confirm::reject_root_flag;
 use crate::config::{AbsolutePath, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::prepare::{WhenMissing, configuration, prepare};
 use crate::host::{Ownership, replace_file};
 use crate::output::Output;
@@ -45,7 +44,7 @@ pub(crate) fn run(
     }
     match &spec.alerts.textfile_dir {
         Some(dir) if !arguments.stdout => {
-            if let Some(missing) = missing_dir(&spec) {
+            if let Some(missing) = spec.alerts.missing_textfile_dir() {
                 return Err(CommandError::Usage(missing));
             }
             write(dir, &collected, output)?;
@@ -77,16 +76,6 @@ fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
 
 fn alarms(spec: &Spec) -> Result<Vec<Alarm>, MemberError> {
     MemberClient::connect(&MemberAddress::local(spec))?.alarms()
-}
-
-/// Why the metrics cannot be exported, if the directory is missing.
-pub(crate) fn missing_dir(spec: &Spec) -> Option<String> {
-    let dir = spec.alerts.textfile_dir.as_ref()?;
-    (!dir.as_path().is_dir()).then(|| {
-        format!(
-            "alerts.textfile_dir = \"{dir}\" does not exist; install Debian's prometheus-node-exporter, or create the directory that your node exporter reads"
-        )
-    })
 }
 
 /// Atomically replaces node exporter's file, readable by all users.

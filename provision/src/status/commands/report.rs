@@ -11,10 +11,9 @@ use clap::Args;
 use serde_json::json;
 
 use crate::command::CommandError;
-use crate::command::confirm::reject_root_flag;
-use crate::deploy::commands::all_hosts::{self, ClusterArgument};
+use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag};
 use crate::host::{ChildCommand, file_error};
 use crate::output::{Output, sanitize};
 use crate::{clock, paths};

@@ -10,18 +10,16 @@ use crate::client::contact::other_peer_urls;
 use crate::client::{self, MemberAddress, MemberClient, MemberStatus};
 use crate::cluster::fragmentation;
 use crate::command::CommandError;
-use crate::command::confirm::reject_root_flag;
-use crate::config::{ByteSize, HttpUrl, Spec, TimeSpan};
-use crate::deploy::commands::all_hosts::{self, ClusterArgument};
+use crate::config::{ByteSize, ClusterRecord, HttpUrl, Spec, TimeSpan};
+use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag};
 use crate::host::maintenance::report::pluralize;
 use crate::host::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use crate::host::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, METRICS_TIMER,
     OS_UPDATE_TIMER,
 };
-use crate::host::state::ClusterRecord;
 use crate::host::{ChildCommand, Host, HostError, maintenance, unit_failure};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
@@ -54,11 +52,11 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, "status")?;
-    if let Some(file) = &arguments.all_hosts.cluster {
-        return all_hosts::run(global, file, &["status"], output);
+    if let Some(call) = arguments.all_hosts.call(&["status"]) {
+        return all_hosts::run(global, &call, output);
     }
     let prepared = match prepare(global, WhenMissing::Refuse) {
-        Err(CommandError::Host(HostError::NoSystemd)) => {
+        Err(error) if matches!(error.downcast_ref(), Some(HostError::NoSystemd)) => {
             return without_systemd(global, arguments, output);
         }
         prepared => prepared?,

@@ -5,7 +5,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use crate::backup::catalog::{BackupRepository, HostIdentity};
-use crate::backup::{self, MaintenanceError};
+use crate::backup::{self, BackupError};
 use crate::client::{MemberAddress, MemberClient};
 use crate::config::Spec;
 use crate::host::maintenance;
@@ -54,7 +54,7 @@ pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
         .collect()
 }
 
-fn repository(spec: &Spec) -> Result<BackupRepository<'_>, MaintenanceError> {
+fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
     let bar = Output::from_process(true).bar("status");
     BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), bar)
 }
@@ -69,7 +69,7 @@ fn bucket(spec: &Spec) -> Result<String, String> {
     Ok(format!("{} responds", remote.unwrap_or_default()))
 }
 
-fn archive(spec: &Spec) -> Result<Result<String, String>, MaintenanceError> {
+fn archive(spec: &Spec) -> Result<Result<String, String>, BackupError> {
     const ADVICE: &str = "see: journalctl -u holdfast-archive";
     let state = maintenance::archive_state(Path::new(paths::ARCHIVE_STATE))?;
     if let Some(problem) = state.and_then(|state| state.problem) {

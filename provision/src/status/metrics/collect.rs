@@ -369,7 +369,7 @@ pub(super) mod tests {
             write("data/member/snap/db", "0123456789");
             for (path, exit) in [(paths::DEFRAG_RUNS, Exit::Done), (paths::BACKUP_RUNS, Exit::Failed)] {
                 let path = relocate(&fixture.dir.path().join("maintenance"), path);
-                maintenance::record_run(&path, exit, 11).expect("recorded");
+                maintenance::runs::record_run(&path, exit, 11).expect("recorded");
             }
             fixture
         }

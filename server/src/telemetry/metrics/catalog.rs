@@ -618,7 +618,7 @@ mod tests {
     use super::*;
 
     /// The expected metric names and types: etcd's, on which alerts and dashboards depend, and Holdfast's own.
-    /// `provision/src/render/alert_tests.rs` parses these rows as text.
+    /// `provision/src/host/render/alert_tests.rs` parses these rows as text.
     const EXPECTED: &[(&str, &str)] = &[
         ("holdfast_peer_messages_refused_total", "counter"),
         ("holdfast_disk_leader_transfers_total", "counter"),

@@ -9,7 +9,7 @@ use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::backup::archive::{self, ArchiveStore, Segment, SegmentChain, SegmentWriter};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity};
 use crate::backup::commands::create::base_for_archive;
-use crate::backup::{self, BackupMeta, MaintenanceError};
+use crate::backup::{self, BackupError, BackupMeta};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::clock;
 use crate::command::CommandError;
@@ -76,12 +76,12 @@ pub(super) fn run(
     };
     let local = MemberAddress::local(spec);
     let log_error = match session.follow(&local, &mut writer) {
-        Err(CommandError::Maintenance(MaintenanceError::Member(error))) if error.is_other_log() => error,
+        Err(error) if member_error(&error).is_some_and(MemberError::is_other_log) => error,
         result => return result,
     };
     // A member that has received a snapshot lacks entries that other members still have, so try to fetch the entries
     // from those members.
-    if log_error.lacks_entries() && session.fill_from_others(&mut writer)? {
+    if member_error(&log_error).is_some_and(MemberError::lacks_entries) && session.fill_from_others(&mut writer)? {
         return Ok(());
     }
     session.archiver.warn(&format!(
@@ -97,7 +97,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     /// member's log continues. Without such a backup, it starts at the member's applied index and needs a new backup.
     /// The first segment is then written before that backup is taken, so that no snapshot is wasted on a storage that
     /// rejects writes.
-    fn start_chain(&mut self, end: u64) -> Result<SegmentWriter<'a>, MaintenanceError> {
+    fn start_chain(&mut self, end: u64) -> Result<SegmentWriter<'a>, BackupError> {
         let position = self.member.position()?;
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
         let (index, time, base) = match self.continued_backup(end)? {
@@ -111,7 +111,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         Ok(writer)
     }
 
-    fn continued_backup(&mut self, end: u64) -> Result<Option<(u64, BackupMeta)>, MaintenanceError> {
+    fn continued_backup(&mut self, end: u64) -> Result<Option<(u64, BackupMeta)>, BackupError> {
         let spec = &self.archiver.configuration.spec;
         let directory = self.archiver.arguments.backup_dir.dir(spec);
         let repository = BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
@@ -141,17 +141,17 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         Ok(None)
     }
 
-    fn check_incarnation(&self, found: u64) -> Result<(), MaintenanceError> {
+    fn check_incarnation(&self, found: u64) -> Result<(), BackupError> {
         if Some(found) == self.position.incarnation {
             return Ok(());
         }
         let text = "the member belongs to a new incarnation of the cluster".to_owned();
-        Err(MaintenanceError::Refused(text))
+        Err(BackupError::Refused(text))
     }
 
     /// Archives entries from another member, up to the applied index of this host's member. Returns whether any other
     /// member had the entries.
-    fn fill_from_others(&mut self, writer: &mut SegmentWriter<'_>) -> Result<bool, MaintenanceError> {
+    fn fill_from_others(&mut self, writer: &mut SegmentWriter<'_>) -> Result<bool, BackupError> {
         let spec = &self.archiver.configuration.spec;
         let (own, applied) = (self.member.status()?.member_id, self.member.position()?.applied_index);
         let others = self.member.members()?.into_iter().filter(|it| it.id != own);
@@ -173,11 +173,11 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                         break;
                     }
                 }
-                Ok::<_, MaintenanceError>(writer.head().last > head.last)
+                Ok::<_, BackupError>(writer.head().last > head.last)
             };
             match fill() {
                 Ok(true) => return Ok(true),
-                Ok(false) | Err(MaintenanceError::Member(_) | MaintenanceError::Refused(_)) => {}
+                Ok(false) | Err(BackupError::Member(_) | BackupError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -187,11 +187,11 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     fn follow(&mut self, address: &MemberAddress, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
         let spec = &self.archiver.configuration.spec;
         let interval = spec.backup.archive.interval.as_duration();
-        let mut source = backup::connect(address).map_err(MaintenanceError::from)?;
+        let mut source = backup::connect(address).map_err(BackupError::from)?;
         let mut checked_head = writer.head();
         let mut log = source
             .log(checked_head.last, checked_head.entry_checksum)
-            .map_err(MaintenanceError::from)?;
+            .map_err(BackupError::from)?;
         let (mut stored, mut changed) = (clock::now(), clock::now());
         let mut checked: Option<Instant> = None;
         let mut last_run: Option<(LogPosition, Instant)> = None;
@@ -200,7 +200,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 Ok(message) => message,
                 Err(error) => {
                     writer.flush()?;
-                    return Err(MaintenanceError::from(error).into());
+                    return Err(BackupError::from(error).into());
                 }
             };
             self.check_incarnation(message.incarnation)?;
@@ -275,7 +275,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
 
     /// Whether another host is now the active archiver. `since` is the segment that was the chain's head at the
     /// previous call.
-    fn has_other_archiver(&mut self, since: Segment, writer: &mut SegmentWriter<'_>) -> Result<bool, MaintenanceError> {
+    fn has_other_archiver(&mut self, since: Segment, writer: &mut SegmentWriter<'_>) -> Result<bool, BackupError> {
         let own = writer.take_stored();
         if self.role == ArchiverRole::Alone {
             return Ok(false);
@@ -305,7 +305,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let spec = &configuration.spec;
         let keep = spec.backup.archive.keep.as_duration();
         self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
-        let position = self.member.position().map_err(MaintenanceError::from)?;
+        let position = self.member.position().map_err(BackupError::from)?;
         let since = position.now.saturating_sub(keep.as_secs());
         let directory = arguments.backup_dir.dir(spec);
         let repository = BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?;
@@ -341,10 +341,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             *failed = match base_for_archive(configuration, &arguments.backup_dir, &arguments.test_paths, output) {
                 Ok(()) => None,
                 // A member error may be transient, so do not delay the next attempt.
-                Err(
-                    error @ (CommandError::Member(MemberError::Unreachable { .. })
-                    | CommandError::Maintenance(MaintenanceError::Member(_))),
-                ) => return Err(error),
+                Err(error)
+                    if member_error(&error).is_some()
+                        || matches!(error.downcast_ref(), Some(MemberError::Unreachable { .. })) =>
+                {
+                    return Err(error);
+                }
                 Err(error) if arguments.once => return Err(error),
                 Err(error) => Some((
                     clock::now(),
@@ -383,5 +385,13 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                     .warn(&format!("old segments stay in the archive: {error}"));
             }
         }
+    }
+}
+
+/// The failed call, if a backup or the archive has failed because of a member.
+pub(super) fn member_error(error: &CommandError) -> Option<&MemberError> {
+    match error.downcast_ref()? {
+        BackupError::Member(error) => Some(error),
+        _ => None,
     }
 }

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use super::common::{
     DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip, report_would_run,
 };
-use crate::backup::MaintenanceError;
 use crate::client::{self, Alarm, MemberAddress, MemberClient, MemberError, MemberStatus};
 use crate::cluster::defrag_policy::{DefragDecision, DefragInputs, decide_defrag, fragmentation};
+use crate::cluster::rolling::RollingError;
 use crate::command::CommandError;
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
@@ -47,7 +47,7 @@ pub(super) fn run(
         DefragDecision::Defer { why } => Ok(report_defer(output, &why)),
         DefragDecision::Unhealthy { why } => {
             output.result(json!({ "decision": "refuse", "why": why }));
-            Err(MaintenanceError::Unhealthy {
+            Err(RollingError::Unhealthy {
                 url: url.to_string(),
                 why,
             }

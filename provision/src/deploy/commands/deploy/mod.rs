@@ -73,7 +73,11 @@ pub(crate) fn run(
     let result = Fleet::connect(&file, arguments.wait.as_duration(), output)
         .map_err(CommandError::from)
         .and_then(|mut fleet| converge(&mut fleet, arguments, &mut changes, output));
-    let Err(CommandError::Deploy(mut error)) = result else {
+    let failure = result
+        .as_ref()
+        .err()
+        .and_then(CommandError::downcast_ref::<DeployError>);
+    let Some(mut error) = failure.cloned() else {
         return result;
     };
     if changes == 0 {

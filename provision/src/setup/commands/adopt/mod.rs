@@ -13,9 +13,8 @@ mod takeover;
 pub(crate) use common::AdoptArguments;
 
 use crate::command::CommandError;
-use crate::command::confirm::reject_root_flag;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::output::Output;
 use crate::setup::adopt::RunningEtcd;
 

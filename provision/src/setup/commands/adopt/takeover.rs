@@ -9,7 +9,7 @@ use super::common::{AdoptArguments, to_rolling_error};
 use super::discovery::{DiscoveredEtcd, discover};
 use super::kubeadm::{self, ConfigUpdate};
 use super::rollback::{AdoptionRecord, write_private_file};
-use crate::backup::{MaintenanceError, commands};
+use crate::backup::{BackupError, commands};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, health};
 use crate::clock;
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
@@ -98,7 +98,7 @@ fn refuse_managed(arguments: &AdoptArguments, supervisor: &Supervisor) -> Result
         return Ok(());
     }
     let lines = managers.iter().map(manager_warning);
-    Err(MaintenanceError::Refused(format!(
+    Err(BackupError::Refused(format!(
         "{}\nThen run this again with --unmanaged",
         lines.collect::<Vec<_>>().join("\n")
     ))
