@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::client::{MemberAddress, MemberClient, MemberError, MemberStatus};
+use crate::client::{MemberAddress, MemberClient, MemberError, MemberStatus, reach_member};
 use crate::config::Spec;
 
 /// The connection timeout. It is long enough for a TLS handshake on a host whose CPUs are all busy.
@@ -73,27 +73,20 @@ pub(crate) fn choose_source(spec: &Spec, endpoint: &MemberAddress) -> Result<Sna
         if member.id == first.member_id || member.is_learner {
             continue;
         }
-        for url in member.client_urls.iter().filter_map(|url| url.parse().ok()) {
-            let other = MemberAddress::new(spec, url);
-            // If this member is down, try the next.
-            let result = connect(&other).and_then(|mut client| Ok((client.status()?, client)));
-            if let Ok((status, client)) = result
-                && status.member_id == member.id
-                && is_suitable(&status, &first)
-            {
-                return Ok(SnapshotSource {
-                    client,
-                    address: other,
-                    why: "a follower",
-                });
-            }
+        if let Ok(other) = reach_member(spec, &member, CONNECT_TIMEOUT)
+            && is_suitable(&other.status, &first)
+        {
+            return Ok(SnapshotSource {
+                client: other.client,
+                address: other.address,
+                why: "a follower",
+            });
         }
     }
     here(client, "no suitable follower is available")
 }
 
-/// All backup code connects to members through this function. Its timeout is longer than that of interactive commands,
-/// so that a busy host does not miss a backup.
+/// Connects with a longer timeout than interactive commands have, so that a busy host does not miss a backup.
 pub(crate) fn connect(address: &MemberAddress) -> Result<MemberClient, MemberError> {
     MemberClient::connect_with_timeout(address, CONNECT_TIMEOUT)
 }

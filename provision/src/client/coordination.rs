@@ -14,7 +14,7 @@ use proto::etcdserverpb::{
 use proto::mvccpb::KeyValue;
 use tonic::codegen::tokio_stream;
 
-use super::{Alarm, MemberClient, MemberError, PeerMember};
+use super::{MemberClient, MemberError, PeerMember};
 
 /// The timeout for a call that changes the cluster's state. Such a call waits for a quorum, and possibly for an
 /// election.
@@ -33,16 +33,6 @@ impl MemberClient {
         let call = cluster.member_list(request);
         let response = self.call("Cluster.MemberList", CHANGE_TIMEOUT, call)?;
         self.convert_members(response.members)
-    }
-
-    /// The alarms of the cluster, each with the ID of the member for which it was raised.
-    pub(crate) fn raised_alarms(&mut self) -> Result<Vec<(u64, Alarm)>, MemberError> {
-        let response = self.alarm_call(alarm_request::AlarmAction::Get, 0, AlarmType::None)?;
-        Ok(response
-            .alarms
-            .iter()
-            .map(|raised| (raised.member_id, Alarm::from_proto(raised.alarm)))
-            .collect())
     }
 
     /// Clears the NOSPACE alarm of a member.

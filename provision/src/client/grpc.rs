@@ -106,15 +106,24 @@ impl Failure for MemberError {
 }
 
 impl MemberStatus {
-    /// The alarms of the cluster. A member reports them among the errors in its status, in the form `memberID:1
-    /// alarm:NOSPACE `.
-    pub(crate) fn alarms(&self) -> Vec<Alarm> {
-        let alarm = |error: &String| match error.trim().split_once("alarm:")?.1 {
-            "NOSPACE" => Some(Alarm::NoSpace),
-            "CORRUPT" => Some(Alarm::Corrupt),
-            _ => None,
+    /// The alarms of the cluster, each with the member for which it was raised. A member reports them among the errors
+    /// in its status, in the form `memberID:1 alarm:NOSPACE `. An ID of 0 is omitted.
+    pub(crate) fn raised_alarms(&self) -> Vec<(u64, Alarm)> {
+        let parse = |error: &String| {
+            let field = |name: &str| error.split_whitespace().find_map(|word| word.strip_prefix(name));
+            let alarm = match field("alarm:")? {
+                "NOSPACE" => Alarm::NoSpace,
+                "CORRUPT" => Alarm::Corrupt,
+                number => Alarm::Unknown(number.parse().ok()?),
+            };
+            Some((field("memberID:").and_then(|id| id.parse().ok()).unwrap_or(0), alarm))
         };
-        self.errors.iter().filter_map(alarm).collect()
+        self.errors.iter().filter_map(parse).collect()
+    }
+
+    /// The raised alarms, without their members.
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        self.raised_alarms().into_iter().map(|(_, alarm)| alarm).collect()
     }
 }
 

@@ -4,6 +4,7 @@ mod address;
 pub(crate) mod contact;
 mod coordination;
 pub(crate) mod dns;
+mod gather;
 mod grpc;
 pub(crate) mod health;
 #[cfg(test)]
@@ -24,14 +25,15 @@ pub(crate) mod view;
 
 pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
 pub(crate) use dns::{DnsError, listed_by_dns};
+pub(crate) use gather::{MEMBER_TIMEOUT, ReachError, inspect_cluster, reach_member};
 pub(crate) use grpc::{Alarm, LogPosition, MemberClient, MemberError, MemberStatus};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
 pub(crate) use lock::{
     AcquireResult, ClusterLock, LockError, LockHolder, REBOOT_TTL, acquire_lock, acquire_lock_unless_full, break_lock,
     ensure_held, holder,
 };
-pub(crate) use membership::{MemberList, MembershipClient};
+pub(crate) use membership::MembershipClient;
 pub(crate) use parallel::parallel_map;
 pub(crate) use peers::{BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date};
 pub(crate) use slow_disk::{SlowDisk, slow_disk};
-pub(crate) use view::{ClusterView, MemberView, inspect_cluster, no_space_advice};
+pub(crate) use view::{ClusterView, MemberHealth, MemberView, no_space_advice};

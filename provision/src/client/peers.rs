@@ -33,14 +33,6 @@ pub(crate) struct PeerMember {
     pub(crate) is_learner: bool,
 }
 
-impl PeerMember {
-    /// The address of the member's first valid client URL.
-    pub(crate) fn client_address(&self, spec: &Spec) -> Option<MemberAddress> {
-        let url = self.client_urls.iter().find_map(|url| url.parse().ok())?;
-        Some(MemberAddress::new(spec, url))
-    }
-}
-
 /// The response of a host that has no data and is running a bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootstrapReady {

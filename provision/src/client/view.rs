@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::client::{
-    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, SlowDisk, parallel_map, slow_disk,
-};
-use crate::config::Spec;
+use crate::client::{Alarm, MemberAddress, MemberStatus, PeerMember, SlowDisk};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
+    pub(crate) cluster_id: u64,
     /// The member that was queried first: this host's member, or the member given on the command line.
     pub(crate) local_id: u64,
     pub(crate) members: Vec<MemberView>,
@@ -19,14 +17,64 @@ pub(crate) struct ClusterView {
 #[derive(Clone, Debug)]
 pub(crate) struct MemberView {
     pub(crate) listed: PeerMember,
-    /// The address at which the member was queried; absent if none of its URLs is valid.
+    /// The address at which the member has responded.
     pub(crate) address: Option<MemberAddress>,
     /// The status, or why it could not be read.
     pub(crate) status: Result<MemberStatus, String>,
+    /// Why a linearizable read through the member has failed.
+    pub(crate) read_error: Option<String>,
     pub(crate) slow_disk: Option<SlowDisk>,
 }
 
+/// The health of a member, as clients see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MemberHealth {
+    Healthy,
+    /// The member serves reads and counts towards the quorum, but the NOSPACE alarm blocks writes.
+    OutOfSpace,
+    /// The member responds but does not serve, for the given reason.
+    Unhealthy(String),
+    /// The member does not respond, for the given reason.
+    Unreachable(String),
+}
+
+impl MemberHealth {
+    /// Whether the member counts towards a quorum.
+    pub(crate) fn is_serving(&self) -> bool {
+        matches!(self, MemberHealth::Healthy | MemberHealth::OutOfSpace)
+    }
+}
+
 impl MemberView {
+    pub(super) fn unreachable(listed: PeerMember, why: String) -> MemberView {
+        MemberView {
+            listed,
+            address: None,
+            status: Err(why),
+            read_error: None,
+            slow_disk: None,
+        }
+    }
+
+    /// The verdict that the member's `/health` would give, with the same reasons for an alarm or a missing leader.
+    pub(crate) fn health(&self) -> MemberHealth {
+        let status = match &self.status {
+            Ok(status) => status,
+            Err(why) => return MemberHealth::Unreachable(why.clone()),
+        };
+        if status.alarms().contains(&Alarm::Corrupt) {
+            MemberHealth::Unhealthy("ALARM CORRUPT".to_owned())
+        } else if status.leader_id.is_none() {
+            MemberHealth::Unhealthy("RAFT NO LEADER".to_owned())
+        } else if let Some(error) = &self.read_error {
+            MemberHealth::Unhealthy(error.clone())
+        } else if status.alarms().contains(&Alarm::NoSpace) {
+            MemberHealth::OutOfSpace
+        } else {
+            MemberHealth::Healthy
+        }
+    }
+
     /// The name, or the id if the member has no name yet.
     pub(crate) fn name(&self) -> String {
         if self.listed.name.is_empty() {
@@ -43,6 +91,20 @@ impl MemberView {
 }
 
 impl ClusterView {
+    /// The members as the cluster lists them.
+    pub(crate) fn listed(&self) -> Vec<PeerMember> {
+        self.members.iter().map(|member| member.listed.clone()).collect()
+    }
+
+    /// The members that now count towards the quorum.
+    pub(crate) fn serving(&self) -> BTreeSet<u64> {
+        self.members
+            .iter()
+            .filter(|member| member.health().is_serving())
+            .map(|member| member.listed.id)
+            .collect()
+    }
+
     pub(crate) fn member(&self, id: u64) -> Option<&MemberView> {
         self.members.iter().find(|member| member.listed.id == id)
     }
@@ -87,15 +149,6 @@ impl ClusterView {
             .max()
             .unwrap_or(0)
     }
-
-    /// The ids of all reported clusters; more than one if members of different clusters respond.
-    pub(crate) fn clusters(&self) -> BTreeSet<u64> {
-        self.members
-            .iter()
-            .flat_map(|member| &member.status)
-            .map(|status| status.cluster_id)
-            .collect()
-    }
 }
 
 /// How to clear the NOSPACE alarm, and on which host. A cluster that is out of space cannot grant a lock, so only the
@@ -112,58 +165,5 @@ pub(crate) fn no_space_advice(view: &ClusterView) -> String {
             )
         }
         _ => COMMAND.to_owned(),
-    }
-}
-
-/// Gathers the state of all members, using the member list from the member at `endpoint`.
-///
-/// # Errors
-/// When that member does not respond, or there is no quorum.
-pub(crate) fn inspect_cluster(spec: &Spec, endpoint: &MemberAddress) -> Result<ClusterView, MemberError> {
-    let mut client = MemberClient::connect(endpoint)?;
-    let own = client.status()?;
-    let listed = client.members_linearizable()?;
-    let alarms = match client.raised_alarms() {
-        // A server that does not implement the alarm call is treated as having no alarms.
-        Err(MemberError::Refused {
-            code: tonic::Code::Unimplemented,
-            ..
-        }) => Vec::new(),
-        other => other?,
-    };
-    let query = |listed: PeerMember| {
-        let address = if listed.id == own.member_id {
-            Some(endpoint.clone())
-        } else {
-            listed.client_address(spec)
-        };
-        let status = status(address.as_ref(), &listed);
-        let responding = address.as_ref().filter(|_| status.is_ok());
-        MemberView {
-            slow_disk: responding.and_then(slow_disk),
-            listed,
-            address,
-            status,
-        }
-    };
-    Ok(ClusterView {
-        local_id: own.member_id,
-        members: parallel_map(listed, query),
-        alarms,
-    })
-}
-
-fn status(address: Option<&MemberAddress>, listed: &PeerMember) -> Result<MemberStatus, String> {
-    let Some(address) = address else {
-        return Err(match listed.client_urls.first() {
-            None => "it has not started yet".to_owned(),
-            Some(url) => format!("its client URL {url} is invalid"),
-        });
-    };
-    let status = MemberClient::status_at(address).map_err(|error| error.to_string())?;
-    if status.member_id == listed.id {
-        Ok(status)
-    } else {
-        Err(format!("another member responds at {address}: {:x}", status.member_id))
     }
 }

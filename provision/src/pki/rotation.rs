@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::probe::{self, ProbeError};
 use super::renewal::renew;
 use super::{CertDir, CertificateAuthority, CertificateSpec, PkiError, cert_dir, common_name};
-use crate::client::{MemberAddress, MemberClient, PeerMember};
+use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, PeerMember, reach_member};
 use crate::config::{HttpUrl, LeafRole, Spec, TimeSpan};
 
 /// Validity of a certificate that is only used to test a member.
@@ -219,10 +219,12 @@ fn failing_members(
 ) -> Result<Vec<String>, PkiError> {
     let mut failing = Vec::new();
     for member in members(spec)? {
-        let urls = [
-            (LeafRole::Client, &member.client_urls),
-            (LeafRole::Peer, &member.peer_urls),
-        ];
+        // All client URLs of a member have the same certificates, and this host may reach only some of them.
+        let client_urls = match reach_member(spec, &member, MEMBER_TIMEOUT) {
+            Ok(reached) => vec![reached.address.to_string()],
+            Err(_) => member.client_urls.clone(),
+        };
+        let urls = [(LeafRole::Client, &client_urls), (LeafRole::Peer, &member.peer_urls)];
         let results = urls.iter().flat_map(|(role, urls)| {
             urls.iter().map(|url| {
                 let parsed: HttpUrl = url.parse()?;

@@ -104,6 +104,13 @@ impl Member {
         block_on(self.server.wait_until_ready());
     }
 
+    pub(crate) fn restart_with(&mut self, flags: &[&str]) {
+        self.server.terminate();
+        self.server.add_flags(flags);
+        self.server.launch();
+        self.wait_until_ready();
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         self.server.signal(signal);
     }

@@ -4,6 +4,7 @@ use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{AuthStatusRequest, Member, MemberListRequest, RangeRequest, ResponseHeader};
+use tonic::Code;
 
 use super::{MemberClient, MemberError, READ_TIMEOUT};
 use crate::client::PeerMember;
@@ -44,6 +45,23 @@ impl MemberClient {
         let call = auth.auth_status(AuthStatusRequest {});
         let response = self.call("Auth.AuthStatus", self.read_timeout, call)?;
         Ok((response.header.unwrap_or_default(), response.enabled))
+    }
+
+    /// Reads one key linearizably. As in `etcdctl endpoint health`, a missing user or permission is no failure.
+    pub(crate) fn check_linearizable_read(&mut self) -> Result<(), MemberError> {
+        let mut kv = KvClient::new(self.channel.clone());
+        let request = RangeRequest {
+            key: "health".into(),
+            count_only: true,
+            ..Default::default()
+        };
+        match self.call("KV.Range", READ_TIMEOUT, kv.range(request)) {
+            Err(MemberError::Refused {
+                code: Code::PermissionDenied | Code::InvalidArgument | Code::Unauthenticated,
+                ..
+            }) => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// The number of keys; `None` if authentication is enabled and this client has no user.

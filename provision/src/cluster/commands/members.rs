@@ -3,10 +3,10 @@
 use clap::Args;
 use serde_json::json;
 
-use crate::client::contact::{ClusterContact, MemberHealth, contact_any};
-use crate::client::{Alarm, MemberAddress, PeerMember, inspect_cluster, no_space_advice};
+use crate::client::contact::contact_any;
+use crate::client::{Alarm, MemberHealth, MemberView, PeerMember, no_space_advice};
 use crate::command::CommandError;
-use crate::config::{HttpUrl, Spec, quorum};
+use crate::config::{HttpUrl, quorum};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::spec_and_record;
@@ -25,22 +25,22 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let (spec, record) = spec_and_record(global)?;
-    let ClusterContact { via, list, health } = contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?;
-    for member in &list.members {
-        show(member, &health[&member.id], output);
+    let view = contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?.view;
+    for member in &view.members {
+        show(&member.listed, &member.health(), output);
     }
-    let voters: Vec<&MemberHealth> = list
+    let voters: Vec<MemberHealth> = view
         .members
         .iter()
-        .filter(|member| !member.is_learner)
-        .map(|member| &health[&member.id])
+        .filter(|member| !member.listed.is_learner)
+        .map(MemberView::health)
         .collect();
-    let healthy = voters.iter().filter(|it| ***it == MemberHealth::Healthy).count();
+    let healthy = voters.iter().filter(|it| **it == MemberHealth::Healthy).count();
     let serving = voters.iter().filter(|it| it.is_serving()).count();
     let needed = quorum(voters.len());
-    let is_out_of_space = voters.contains(&&MemberHealth::OutOfSpace);
+    let is_out_of_space = voters.contains(&MemberHealth::OutOfSpace);
     output.result(json!({
-        "cluster_id": format!("{:x}", list.cluster_id),
+        "cluster_id": format!("{:x}", view.cluster_id),
         "voters": voters.len(),
         "healthy_voters": healthy,
         "serving_voters": serving,
@@ -50,30 +50,22 @@ pub(crate) fn run(
     let word = if is_out_of_space { "answer" } else { "are healthy" };
     output.line(&format!(
         "Cluster {:x}: {serving} of {} voting members {word}, {needed} are needed; {} more may fail.",
-        list.cluster_id,
+        view.cluster_id,
         voters.len(),
         serving.saturating_sub(needed)
     ));
     if is_out_of_space {
-        output.line(&out_of_space(&spec, &via));
+        output.line(&format!(
+            "The NOSPACE alarm is raised for {}: the cluster rejects writes. To recover, {}",
+            view.raised_for(Alarm::NoSpace).join(" and "),
+            no_space_advice(&view)
+        ));
     }
     Ok(if healthy == voters.len() {
         Exit::Done
     } else {
         Exit::Unhealthy
     })
-}
-
-/// Builds a message that names the members that are out of space and explains how to recover.
-fn out_of_space(spec: &Spec, via: &MemberAddress) -> String {
-    match inspect_cluster(spec, via) {
-        Ok(view) => format!(
-            "The NOSPACE alarm is raised for {}: the cluster rejects writes. To recover, {}",
-            view.raised_for(Alarm::NoSpace).join(" and "),
-            no_space_advice(&view)
-        ),
-        Err(error) => format!("The NOSPACE alarm is raised, and the leader is unknown: {error}"),
-    }
 }
 
 fn show(member: &PeerMember, health: &MemberHealth, output: &Output) {

@@ -44,9 +44,9 @@ fn check_availability(view: &ClusterView, blockers: &mut Vec<String>) {
         if let Err(why) = &member.status {
             blockers.push(format!("{} is unavailable ({why})", member.name()));
         }
-    }
-    if view.clusters().len() > 1 {
-        blockers.push("the members belong to different clusters".to_owned());
+        if let Some(why) = &member.read_error {
+            blockers.push(format!("{} does not serve reads ({why})", member.name()));
+        }
     }
 }
 

@@ -19,6 +19,7 @@ fn member(id: u64, size_mib: u64) -> MemberView {
             ..PeerMember::default()
         },
         address: None,
+        read_error: None,
         slow_disk: None,
         status: Ok(MemberStatus {
             version: "3.5.30".to_owned(),
@@ -40,6 +41,7 @@ fn member(id: u64, size_mib: u64) -> MemberView {
 /// Three members; member 1 is the leader.
 fn three() -> ClusterView {
     ClusterView {
+        cluster_id: 9,
         local_id: 2,
         members: vec![member(1, 100), member(2, 300), member(3, 200)],
         alarms: Vec::new(),
@@ -103,8 +105,8 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     check(&["n3 is a learner", "1 of 2 members would be left"], |view| {
         view.members[2].listed.is_learner = true;
     });
-    check(&["different clusters"], |view| {
-        status(view, 0).cluster_id = 8;
+    check(&["n1 does not serve reads"], |view| {
+        view.members[0].read_error = Some("timed out".to_owned());
     });
     // With one of two members left there is no quorum. A single-member cluster passes the gate, because the length of
     // its pause is judged separately.
@@ -429,11 +431,12 @@ mod real {
     use holdfast_tests::member::{Member, Product};
     use holdfast_tests::tools::EtcdVersion;
 
+    use crate::client::inspect_cluster;
     use crate::client::lock::LOCK_KEY;
     use crate::client::test_server::{settings_of, spec_of};
     use crate::client::{
         AcquireResult, Alarm, ClusterView, LockHolder, MemberAddress, MemberClient, acquire_lock, break_lock, health,
-        holder, inspect_cluster, is_holdfast, no_space_advice,
+        holder, is_holdfast, no_space_advice,
     };
     use crate::config::Spec;
     use crate::exit_code::Exit;

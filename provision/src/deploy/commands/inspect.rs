@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::checks::{has_data, own_addresses};
-use crate::client::contact::{MemberHealth, contact_any};
-use crate::client::{MemberAddress, MemberClient, PeerMember};
+use crate::client::contact::contact_any;
+use crate::client::{MemberAddress, MemberClient, MemberHealth, MemberView};
 use crate::command::CommandError;
 use crate::config::{self, Spec};
 use crate::deploy::{ClusterMember, ConfigFile, HostState, MemberState};
@@ -78,18 +78,18 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
     if status.is_learner {
         return Some(());
     }
-    let contact = contact_any(spec, state.record.as_ref(), None).ok()?;
-    let member = |member: &PeerMember| ClusterMember {
-        id: format!("{:x}", member.id),
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-        client_urls: member.client_urls.clone(),
-        is_learner: member.is_learner,
-        is_serving: contact.health[&member.id].is_serving(),
-        is_out_of_space: contact.health[&member.id] == MemberHealth::OutOfSpace,
+    let view = contact_any(spec, state.record.as_ref(), None).ok()?.view;
+    let member = |member: &MemberView| ClusterMember {
+        id: format!("{:x}", member.listed.id),
+        name: member.listed.name.clone(),
+        peer_urls: member.listed.peer_urls.clone(),
+        client_urls: member.listed.client_urls.clone(),
+        is_learner: member.listed.is_learner,
+        is_serving: member.health().is_serving(),
+        is_out_of_space: member.health() == MemberHealth::OutOfSpace,
     };
-    state.members = contact.list.members.iter().map(member).collect();
-    contact.serving().contains(&status.member_id).then_some(())
+    state.members = view.members.iter().map(member).collect();
+    view.serving().contains(&status.member_id).then_some(())
 }
 
 /// The files of the configuration, in the order in which they are merged.

@@ -167,12 +167,18 @@ fn remove_other(
     let refresh = || contact_any(spec, prepared.record(), membership.peer.as_ref());
     let contact = refresh()?;
     let next = format!("On the rebuilt host: provision replace {name}");
-    let Some(old) = contact.list.members.iter().find(|it| it.name == *name) else {
+    let Some(old) = contact
+        .view
+        .members
+        .iter()
+        .map(|it| &it.listed)
+        .find(|it| it.name == *name)
+    else {
         output.result(json!({ "changed": 0 }));
         output.line(&format!("There is no member {name}. {next}"));
         return Ok(Exit::Done);
     };
-    let check = |contact: &ClusterContact| check_removal(&contact.list.members, &contact.serving(), old);
+    let check = |contact: &ClusterContact| check_removal(&contact.view.listed(), &contact.view.serving(), old);
     check(&contact)?;
     let remove = JoinStep::Remove { id: old.id };
     let mut steps = preparations(membership);
@@ -468,7 +474,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         };
         let url = MemberAddress::local(spec);
         let own = MemberClient::status_at(&url).ok();
-        let cluster_id = contact.list.cluster_id;
+        let cluster_id = contact.view.cluster_id;
         if let Some(own) = own.as_ref().filter(|own| own.cluster_id != cluster_id)
             && own.leader_id.is_some()
         {
@@ -486,7 +492,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         let own = own.filter(|own| own.cluster_id == cluster_id);
         // An unhealthy member does not count as serving, whatever its status says.
         let own = own.filter(|own| own.is_learner || health(&url).is_ok_and(|health| health.is_serving()));
-        let healthy = contact.serving();
+        let healthy = contact.view.serving();
         self.via = Some(contact.via);
         Ok(JoinState {
             name: self.name.clone(),
@@ -498,8 +504,8 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
                 .facts
                 .is_pending(&self.prepared.desired, paths::CLUSTER_FILE),
             serving: own.map(|own| own.member_id),
-            cluster_id: contact.list.cluster_id,
-            members: contact.list.members,
+            cluster_id: contact.view.cluster_id,
+            members: contact.view.listed(),
             healthy,
         })
     }

@@ -44,7 +44,7 @@ pub(crate) fn run(
     let spec = &prepared.configuration.spec;
     let peer = arguments.membership.peer.as_ref();
     let contact = contact_any(spec, prepared.record(), peer)?;
-    let (name, members) = (&arguments.name, &contact.list.members);
+    let (name, members) = (&arguments.name, &contact.view.listed());
     let by_name = members.iter().find(|member| member.name == *name);
     let by_id = || members.iter().find(|it| format!("{:x}", it.id) == *name);
     let Some(leaving) = by_name.or_else(by_id) else {
@@ -52,17 +52,17 @@ pub(crate) fn run(
         output.line(&format!("There is no member {name}. Next: provision members"));
         return Ok(Exit::Done);
     };
-    let serving = contact.serving();
+    let serving = contact.view.serving();
     check_departure(members, &serving, leaving)?;
     // The leaving member may exit before it has responded, so send the request to a member that stays.
-    let stays = |member: &&PeerMember| member.id != leaving.id && serving.contains(&member.id);
+    let stays = |member: &&PeerMember| member.id != leaving.id && !member.is_learner && serving.contains(&member.id);
     let endpoint = members
         .iter()
         .filter(stays)
-        .find_map(|member| member.client_address(spec))
+        .find_map(|member| contact.view.member(member.id)?.address.clone())
         .ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
     let mut steps = preparations(&arguments.membership);
-    if leader(&inspect_cluster(spec, &endpoint)?, leaving.id).is_some() {
+    if leader(&contact.view, leaving.id).is_some() {
         steps.push((PHASE, format!("hand leadership over from {name}")));
     }
     steps.push((PHASE, format!("remove {name}; its server then exits")));
@@ -80,7 +80,7 @@ pub(crate) fn run(
         backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
         // Another member may have been lost meanwhile, so query the cluster again.
         let now = contact_any(spec, prepared.record(), peer)?;
-        check_departure(&now.list.members, &now.serving(), leaving)?;
+        check_departure(&now.view.listed(), &now.view.serving(), leaving)?;
         ensure_held(lock.as_ref())?;
     }
     transfer_leadership(spec, &endpoint, leaving.id, output)?;

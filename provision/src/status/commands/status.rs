@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::client::contact::other_peer_urls;
-use crate::client::{self, MemberAddress, MemberClient, MemberStatus};
+use crate::client::{self, MemberAddress, MemberClient, MemberStatus, reach_member};
 use crate::cluster::fragmentation;
 use crate::command::CommandError;
 use crate::config::{ByteSize, ClusterRecord, HttpUrl, Spec, TimeSpan};
@@ -335,7 +335,7 @@ fn show_slow_disks(spec: &Spec, output: &Output) -> Vec<String> {
     let local = MemberClient::connect_for_probe(&MemberAddress::local(spec), QUERY_TIMEOUT);
     let members = local.and_then(|mut it| it.members()).unwrap_or_default();
     let found = client::parallel_map(members, |listed| {
-        let disk = client::slow_disk(&listed.client_address(spec)?)?;
+        let disk = client::slow_disk(&reach_member(spec, &listed, QUERY_TIMEOUT).ok()?.address)?;
         Some((listed.name, disk))
     });
     let mut names = Vec::new();

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use super::MemberOverview;
 use crate::client::{
-    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, ProbeResult, parallel_map, peer_address,
-    probe_peer,
+    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, ProbeResult, ReachError, parallel_map,
+    peer_address, probe_peer, reach_member,
 };
-use crate::clock;
 use crate::config::{HttpUrl, Spec};
 
 /// Which members to query, and the timeout.
@@ -78,36 +77,14 @@ impl ClusterQuery<'_> {
                 "" => format!("{:x}, not started", member.id),
                 name => name.to_owned(),
             },
-            response: self.first_status(member),
+            response: match reach_member(self.spec, member, self.timeout) {
+                Ok(reached) => Ok((reached.status, reached.latency)),
+                Err(ReachError::Member(error)) => Err(short_error(&error)),
+                Err(error) => Err(error.to_string()),
+            },
         });
         found.sort_by(|left, right| left.name.cmp(&right.name));
         found
-    }
-
-    /// Returns the member's status from the first client URL that responds. A member may have several client URLs, some
-    /// of which this host cannot reach.
-    fn first_status(self, member: &PeerMember) -> Result<(MemberStatus, Duration), String> {
-        let mut why = "it has no client URL".to_owned();
-        let started = clock::now();
-        for url in &member.client_urls {
-            let result = url.parse::<HttpUrl>().and_then(|url| {
-                let left = self.timeout.saturating_sub(started.elapsed());
-                let address = MemberAddress::new(self.spec, url);
-                let mut client = MemberClient::connect_for_probe(&address, left).map_err(|it| short_error(&it))?;
-                let before = clock::now();
-                let status = client.status().map_err(|it| short_error(&it))?;
-                // Another member may have taken over the address, and a URL such as localhost reaches this host's own.
-                if status.member_id != member.id {
-                    return Err(format!("another member responds at {address}"));
-                }
-                Ok((status, before.elapsed()))
-            });
-            match result {
-                Ok(response) => return Ok(response),
-                Err(error) => why = error,
-            }
-        }
-        Err(why)
     }
 }
 
@@ -140,30 +117,5 @@ fn short_error(error: &MemberError) -> String {
             format!("no response within {:.1} s", timeout.as_secs_f64())
         }
         other => other.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use holdfast_tests::fixture::{PRODUCTION, block_on};
-    use holdfast_tests::member::Product;
-
-    use super::*;
-    use crate::client::test_server::spec_of;
-
-    #[test]
-    fn status_of_another_member_is_rejected() {
-        let server = block_on(PRODUCTION.start(Product::Holdfast));
-        let spec = spec_of(&server);
-        let query = ClusterQuery {
-            spec: &spec,
-            peers: &[],
-            timeout: Duration::from_secs(30),
-        };
-        let mut member = query.members_from_local().expect("members").remove(0);
-        query.first_status(&member).expect("its own status");
-        member.id ^= 1;
-        let error = query.first_status(&member).expect_err("another ID");
-        assert!(error.starts_with("another member responds at"), "{error}");
     }
 }

@@ -12,7 +12,7 @@ use super::common::{AdoptArguments, server_tool, to_rolling_error, tool_message}
 use super::kubeadm::{self, ConfigUpdate};
 use super::rollback::AdoptionRecord;
 use crate::backup::commands as backup;
-use crate::client::{MemberAddress, MemberClient, runs_holdfast};
+use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, reach_member, runs_holdfast};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::CommandError;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
@@ -191,8 +191,8 @@ fn holdfast_member(spec: &Spec) -> Result<Option<String>, String> {
     let members = MemberClient::connect(&MemberAddress::local(spec)).and_then(|mut client| client.members());
     let mut unreachable = None;
     for member in members.map_err(|error| error.to_string())? {
-        let mut urls = member.client_urls.iter().filter_map(|url| url.parse().ok());
-        match urls.find_map(|url| runs_holdfast(&MemberAddress::new(spec, url))) {
+        let reached = reach_member(spec, &member, MEMBER_TIMEOUT).ok();
+        match reached.and_then(|it| runs_holdfast(&it.address)) {
             Some(true) => return Ok(Some(member.name)),
             Some(false) => {}
             None => unreachable = Some(format!("member {} does not respond", member.name)),

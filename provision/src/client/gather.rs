@@ -1,0 +1,188 @@
+//! Gathers the state of a cluster from its members. All commands use this module, so that they agree about it.
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use super::slow_disk::slow_disk;
+use super::view::{ClusterView, MemberView};
+use super::{MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, parallel_map};
+use crate::clock;
+use crate::config::Spec;
+
+/// The usual timeout for the connection to a member, and for each call.
+pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a URL is tried alone, as in RFC 8305. One that drops packets must not use up the timeout of the others.
+const NEXT_URL_DELAY: Duration = Duration::from_millis(250);
+
+/// A member that has responded.
+#[derive(Debug)]
+pub(crate) struct ReachedMember {
+    pub(crate) address: MemberAddress,
+    pub(crate) client: MemberClient,
+    pub(crate) status: MemberStatus,
+    /// How long the call for the status took.
+    pub(crate) latency: Duration,
+}
+
+/// Why a member has not responded at a URL.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReachError {
+    #[error("it has not started yet")]
+    NotStarted,
+    #[error("its client URLs are invalid")]
+    InvalidUrls,
+    #[error("another member responds at {0}")]
+    OtherMember(String),
+    #[error(transparent)]
+    Member(#[from] MemberError),
+    /// One error for each of several URLs.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    AllUrls(Vec<ReachError>),
+}
+
+/// Connects to a member at the first of its client URLs that responds. This host may reach only some of them.
+pub(crate) fn reach_member(spec: &Spec, member: &PeerMember, timeout: Duration) -> Result<ReachedMember, ReachError> {
+    let (sender, results) = mpsc::channel();
+    let mut errors = Vec::new();
+    for url in member.client_urls.iter().filter_map(|url| url.parse().ok()) {
+        let (address, id, sender) = (MemberAddress::new(spec, url), member.id, sender.clone());
+        // An attempt that is no longer needed ends with its timeout.
+        thread::spawn(move || drop(sender.send(reach_at(address, id, timeout))));
+        match results.recv_timeout(NEXT_URL_DELAY) {
+            Ok(Ok(reached)) => return Ok(reached),
+            Ok(Err(error)) => errors.push(error),
+            Err(_) => {}
+        }
+    }
+    drop(sender);
+    for result in results {
+        match result {
+            Ok(reached) => return Ok(reached),
+            Err(error) => errors.push(error),
+        }
+    }
+    Err(match errors.len() {
+        0 if member.client_urls.is_empty() => ReachError::NotStarted,
+        0 => ReachError::InvalidUrls,
+        1 => errors.remove(0),
+        _ => ReachError::AllUrls(errors),
+    })
+}
+
+fn reach_at(address: MemberAddress, id: u64, timeout: Duration) -> Result<ReachedMember, ReachError> {
+    let mut client = MemberClient::connect_for_probe(&address, timeout)?;
+    let started = clock::now();
+    let status = client.status()?;
+    // Another member may have taken over the address, and a URL such as localhost reaches this host's own.
+    if status.member_id != id {
+        return Err(ReachError::OtherMember(address.to_string()));
+    }
+    Ok(ReachedMember {
+        address,
+        client,
+        status,
+        latency: started.elapsed(),
+    })
+}
+
+/// Gathers the state of all members that the member at `endpoint` lists.
+///
+/// # Errors
+/// When that member does not respond, or there is no quorum.
+pub(crate) fn inspect_cluster(spec: &Spec, endpoint: &MemberAddress) -> Result<ClusterView, MemberError> {
+    let mut client = MemberClient::connect(endpoint)?;
+    let listed = client.members_linearizable()?;
+    // After a linearizable call, the status has the current alarms.
+    let own = client.status()?;
+    let members = parallel_map(listed, |member| {
+        let reached = if member.id == own.member_id {
+            reach_at(endpoint.clone(), member.id, MEMBER_TIMEOUT)
+        } else {
+            reach_member(spec, &member, MEMBER_TIMEOUT)
+        };
+        inspect_member(member, reached, own.cluster_id)
+    });
+    Ok(ClusterView {
+        cluster_id: own.cluster_id,
+        local_id: own.member_id,
+        members,
+        alarms: own.raised_alarms(),
+    })
+}
+
+fn inspect_member(listed: PeerMember, reached: Result<ReachedMember, ReachError>, cluster_id: u64) -> MemberView {
+    let ReachedMember {
+        address,
+        mut client,
+        status,
+        ..
+    } = match reached {
+        Ok(reached) => reached,
+        Err(error) => return MemberView::unreachable(listed, error.to_string()),
+    };
+    // A member keeps its ID when it is restored into another cluster.
+    if status.cluster_id != cluster_id {
+        return MemberView::unreachable(listed, format!("a member of another cluster responds at {address}"));
+    }
+    // A learner refuses linearizable reads, and a member without a leader would let them time out.
+    let read_error = if status.is_learner || status.leader_id.is_none() {
+        None
+    } else {
+        client.check_linearizable_read().err()
+    };
+    MemberView {
+        listed,
+        slow_disk: slow_disk(&address),
+        address: Some(address),
+        status: Ok(status),
+        read_error: read_error.map(|error| error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use holdfast_tests::fixture::{PRODUCTION, block_on};
+    use holdfast_tests::member::Product;
+
+    use super::*;
+    use crate::client::net::refusing_port;
+    use crate::client::test_server::spec_of;
+
+    /// Longer than the test may run, so that it fails if it waits for a URL that does not respond.
+    const NEVER: Duration = Duration::from_secs(24 * 3600);
+
+    #[test]
+    fn member_is_reached_only_at_a_url_of_its_own() {
+        let server = block_on(PRODUCTION.start(Product::Holdfast));
+        let spec = spec_of(&server);
+        let mut client = MemberClient::connect(&MemberAddress::local(&spec)).expect("a member");
+        let members = client.members().expect("members");
+        let (own, other) = (&members[0].client_urls[0], &members[1].client_urls[0]);
+        let (_socket, port) = refusing_port();
+        let refusing = format!("https://127.0.0.1:{port}");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let silent = format!("https://{}", listener.local_addr().expect("an address"));
+        let reach = |urls: &[&str]| {
+            let member = PeerMember {
+                client_urls: urls.iter().map(ToString::to_string).collect(),
+                ..members[0].clone()
+            };
+            reach_member(&spec, &member, NEVER)
+        };
+
+        let reached = reach(&["invalid", &refusing, &silent, other, own]).expect("the last URL");
+        assert_eq!(reached.address.to_string(), *own);
+        assert!(matches!(reach(&[other]), Err(ReachError::OtherMember(_))));
+        assert!(matches!(reach(&["invalid"]), Err(ReachError::InvalidUrls)));
+        assert!(matches!(reach(&[]), Err(ReachError::NotStarted)));
+        let error = reach(&[&refusing, other]).expect_err("no URL").to_string();
+        assert!(error.contains(&refusing) && error.contains(other), "{error}");
+
+        let other_cluster = reached.status.cluster_id ^ 1;
+        let view = inspect_member(members[0].clone(), Ok(reached), other_cluster);
+        assert!(view.status.is_err_and(|why| why.contains("another cluster")));
+    }
+}
