@@ -20,20 +20,19 @@ mod raw;
 mod remote;
 mod secret;
 mod server;
+mod server_flags;
 mod size;
 mod time_span;
 mod tls;
 mod url;
 mod validated;
 
-pub(crate) use alerts::Alerts;
 pub(crate) use calendar::Calendar;
 pub(crate) use check_id::{CheckId, Checks};
 pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, size_warning};
 pub(crate) use cluster_id::{cluster_id_from_flags, initial_cluster_id};
 pub(crate) use cluster_record::{ClusterRecord, RecordedMember, Stage};
 pub(crate) use day::Day;
-pub(crate) use drill::Drill;
 pub(crate) use layers::{Layer, Origin, parse_layers};
 pub(crate) use load::{ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, text};
 pub(crate) use names::{ClusterToken, DiskLabel, MemberName};
@@ -43,11 +42,12 @@ pub(crate) use path::AbsolutePath;
 pub(crate) use raw::{LoadClass, Profile, RawSpec};
 pub(crate) use remote::{KeySource, Remote, RemoteKind};
 pub(crate) use secret::SecretSource;
-pub(crate) use server::{LOG_OUTPUTS, is_unreserved_flag, log_files};
+pub(crate) use server::{LOG_OUTPUTS, log_files};
+pub(crate) use server_flags::{FlagUnit, SERVER_FLAGS, flag_of_variable, is_unreserved_flag, setting_of_flag};
 pub(crate) use size::ByteSize;
 pub(crate) use time_span::TimeSpan;
 pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, is_certificate_name};
 pub(crate) use url::{Host, HttpUrl};
 pub(crate) use validated::{
-    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Resources, Retention, SkippedCheck, Spec,
+    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Retention, SkippedCheck, Spec,
 };

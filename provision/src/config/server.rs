@@ -6,47 +6,11 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::load::Validator;
+use super::server_flags::{PEER_ALLOWED_CN, is_unreserved_flag};
 use super::tls::{Tls, TlsMode};
 
 /// Longest value of a flag.
 const VALUE_BYTES_MAX: usize = 4096;
-
-/// Flags that `[server]` must not set, because other configuration keys set them or because they must not apply to
-/// every start of the server.
-const RESERVED_FLAGS: [&str; 32] = [
-    "advertise-client-urls",
-    "auto-compaction-mode",
-    "auto-compaction-retention",
-    "cert-file",
-    "client-cert-auth",
-    "config-file",
-    "data-dir",
-    "election-timeout",
-    "force-new-cluster",
-    "heartbeat-interval",
-    "initial-advertise-peer-urls",
-    "initial-cluster",
-    "initial-cluster-state",
-    "initial-cluster-token",
-    "key-file",
-    "listen-client-urls",
-    "listen-metrics-urls",
-    "listen-peer-urls",
-    "log-format",
-    "log-level",
-    "max-request-bytes",
-    "max-txn-ops",
-    "name",
-    "nospace-auto-disarm",
-    "peer-cert-file",
-    "peer-client-cert-auth",
-    "peer-key-file",
-    "peer-trusted-ca-file",
-    "quota-backend-bytes",
-    "snapshot-count",
-    "trusted-ca-file",
-    "wal-dir",
-];
 
 pub(crate) const LOG_OUTPUTS: &str = "log-outputs";
 /// The values of `log-outputs` that are not files.
@@ -59,11 +23,6 @@ pub(crate) type Flags = BTreeMap<String, String>;
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawServer {
     flags: Option<Spanned<Flags>>,
-}
-
-/// Whether `[server]` may have the flag `name`.
-pub(crate) fn is_unreserved_flag(name: &str) -> bool {
-    !RESERVED_FLAGS.contains(&name)
 }
 
 /// The files in a value of `log-outputs`.
@@ -90,7 +49,7 @@ pub(super) fn check_server(raw: &RawServer, tls: &Tls, validator: &mut Validator
             format!(
                 "server.flags has {name}, which another key of this file sets, or which must not apply to every start; see: provision explain"
             )
-        } else if name == "peer-cert-allowed-cn" && tls.mode == TlsMode::ClusterCa {
+        } else if name == PEER_ALLOWED_CN && tls.mode == TlsMode::ClusterCa {
             "server.flags has peer-cert-allowed-cn, which tls.mode = \"cluster-ca\" sets".to_owned()
         } else if value.len() > VALUE_BYTES_MAX || value.chars().any(char::is_control) {
             format!("server.flags has a value for {name} that is too long or has control characters")

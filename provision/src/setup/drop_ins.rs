@@ -7,37 +7,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::config::{flag_of_variable, setting_of_flag};
 use crate::host::prepare::PreparedTarget;
 use crate::host::{ChildError, DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
 use crate::output::{Output, StepStatus};
 use crate::paths::{CLUSTER_FILE, CONFIG_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
 
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The key of `provision.toml` for each part of a variable's name. The first match counts.
-const KEYS: [(&str, &str); 21] = [
-    ("ETCD_NAME", "node.name"),
-    ("ETCD_DATA_DIR", "node.data_dir"),
-    ("ETCD_WAL_DIR", "node.wal_dir"),
-    ("ETCD_LISTEN_CLIENT_URLS", "listen.client"),
-    ("ETCD_LISTEN_PEER_URLS", "listen.peer"),
-    ("ETCD_LISTEN_METRICS_URLS", "listen.metrics"),
-    ("ADVERTISE_CLIENT", "listen.advertise_client"),
-    ("ADVERTISE_PEER", "listen.advertise_peer"),
-    ("ETCD_INITIAL_CLUSTER", "[cluster]"),
-    ("ETCD_QUOTA", "storage.quota"),
-    ("ETCD_AUTO_COMPACTION", "storage.compaction"),
-    ("ETCD_SNAPSHOT_COUNT", "storage.snapshot_count"),
-    ("ETCD_HEARTBEAT", "timing.heartbeat"),
-    ("ETCD_ELECTION", "timing.election"),
-    ("ETCD_MAX_REQUEST", "limits.request"),
-    ("ETCD_MAX_TXN", "limits.operations_per_txn"),
-    ("ETCD_LOG_LEVEL", "log.level"),
-    ("ETCD_LOG_FORMAT", "log.format"),
-    ("_CERT_", "[tls]"),
-    ("_KEY_FILE", "[tls]"),
-    ("_CA_FILE", "[tls]"),
-];
 
 /// A variable from a drop-in, or from an environment file that a drop-in names.
 struct Variable {
@@ -155,10 +131,9 @@ fn assignments(text: &str) -> impl Iterator<Item = (String, String)> {
 }
 
 fn setting_for(variable: &str, prepared: &PreparedTarget) -> Option<&'static str> {
-    let flag = variable.trim_start_matches("ETCD_").replace('_', "-");
-    if prepared.configuration.spec.flags.contains_key(&flag.to_lowercase()) {
+    let flag = flag_of_variable(variable)?;
+    if prepared.configuration.spec.flags.contains_key(&flag) {
         return Some("server.flags");
     }
-    let known = KEYS.iter().find(|(part, _)| variable.contains(part));
-    known.map(|(_, setting)| *setting)
+    setting_of_flag(&flag)
 }

@@ -51,7 +51,7 @@ fn commands_agree_about_a_member_whose_first_url_does_not_respond() {
         listed.lines.iter().any(|line| line["client_urls"][1] == members[2].url),
         "{listed:#?}"
     );
-    wait_for_exit(&["restart", "--plan"], 4);
+    wait_for_exit(&["restart", "--plan"], 0);
     wait_for("a healthy cluster", || {
         (host.status().result()["cluster_healthy"] == true).then_some(())
     });

@@ -2,7 +2,7 @@
 //!
 //! After an intended change: `UPDATE_GOLDEN=1 cargo test -p provision golden`, then read the diff.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::quoting_tests::content;
@@ -119,24 +119,23 @@ fn rendered_trees_match_golden() {
 }
 
 #[test]
-fn flags_that_provision_renders_are_reserved_in_server_config_section() {
-    for case in all_cases() {
-        let rendered = render(case);
-        let lines = rendered
-            .files
-            .iter()
-            .filter(|file| file.path.ends_with(".env"))
-            .flat_map(|file| file.content.lines());
-        // The lines after this marker come from the `[server]` section itself, so they are not checked.
-        let lines = lines.take_while(|line| !line.contains("[server]"));
-        for line in lines.filter_map(|line| line.strip_prefix("ETCD_")) {
-            let name = line.split('=').next().unwrap_or_default();
-            let flag = name.to_lowercase().replace('_', "-");
-            // `peer-cert-allowed-cn` is allowed in `[server]` if provision does not issue the certificates.
-            let is_known = flag == "peer-cert-allowed-cn" || !config::is_unreserved_flag(&flag);
-            assert!(is_known, "{case}: {flag}");
-        }
+fn rendered_flags_are_those_of_the_table() {
+    let mut rendered = BTreeSet::new();
+    for file in all_cases()
+        .flat_map(|case| render(case).files)
+        .filter(|file| file.path.ends_with(".env"))
+    {
+        // The lines after this marker come from the `[server]` section itself.
+        let lines = file.content.lines().take_while(|line| !line.contains("[server]"));
+        rendered.extend(lines.filter_map(|line| config::flag_of_variable(line.split_once('=')?.0)));
     }
+    let listed = config::SERVER_FLAGS
+        .iter()
+        .map(|flag| flag.name)
+        .chain(["nospace-auto-disarm"])
+        .map(str::to_owned)
+        .collect();
+    assert_eq!(rendered, listed);
 }
 
 #[test]

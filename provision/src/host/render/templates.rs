@@ -5,8 +5,8 @@ use askama::Template;
 use super::desired::{DesiredDir, DesiredUnit, RenderError};
 use super::quote::HostNamedText;
 use crate::config::{
-    AbsolutePath, AdvertisedUrl, Alerts, Backup, Checks, Cluster, Compaction, DataDisk, Defrag, Drill, HttpUrl,
-    LeafRole, NodeName, OsUpdates, Profile, Resources, Spec, StartMode, TimeSpan, Tls, TlsMode,
+    AbsolutePath, AdvertisedUrl, Cluster, Compaction, DataDisk, HttpUrl, LeafRole, NodeName, Profile, Spec, StartMode,
+    TimeSpan, Tls, TlsMode,
 };
 
 /// Kernel settings, the same for every configuration. Swappiness is low, so that the kernel drops page cache rather
@@ -65,25 +65,16 @@ struct HostNamedVariable {
 #[derive(Template)]
 #[template(path = "etc/holdfast/holdfast.env")]
 struct Environment<'a> {
+    spec: &'a Spec,
     name: Option<&'a str>,
-    data_dir: &'a str,
     wal_dir: Option<&'a str>,
     listen_client: String,
     advertise_client: Option<String>,
     listen_peer: String,
     advertise_peer: Option<String>,
     listen_metrics: Option<String>,
-    quota: u64,
-    quota_text: String,
     compaction_mode: &'static str,
     compaction_retention: String,
-    snapshot_count: u64,
-    heartbeat: u64,
-    election: u64,
-    request_max: u64,
-    operations_per_txn_max: u64,
-    log_level: String,
-    log_format: String,
     tls: Option<TlsVariables<'a>>,
     /// The environment variables for server flags that have no dedicated configuration key.
     flags: Vec<(String, &'a str)>,
@@ -188,32 +179,12 @@ struct Preset<'a> {
 #[derive(Template)]
 #[template(path = "etc/holdfast/provision.toml")]
 struct InitConfig<'a> {
+    spec: &'a Spec,
     profile: Profile,
-    data_dir: &'a str,
-    token: &'a str,
     client: String,
     peer: String,
     metrics: String,
-    quota: String,
     retention: String,
-    snapshot_count: u64,
-    heartbeat: String,
-    election: String,
-    request_max: String,
-    operations_per_txn_max: u64,
-    log_level: String,
-    log_format: String,
-    rolling_pause: TimeSpan,
-    defrag: &'a Defrag,
-    backup: &'a Backup,
-    drill: &'a Drill,
-    os_updates: &'a OsUpdates,
-    checks: &'a Checks,
-    resources: &'a Resources,
-    alerts: &'a Alerts,
-    fsync_p99_warn: String,
-    fsync_p99_fail: String,
-    tls: &'a Tls,
 }
 
 pub(super) fn server_unit(spec: &Spec) -> Result<String, RenderError> {
@@ -309,25 +280,16 @@ pub(super) fn environment(spec: &Spec) -> Result<String, RenderError> {
     let listen = &spec.listen;
     let (compaction_mode, compaction_retention) = compaction(&spec.compaction);
     let template = Environment {
+        spec,
         name: spec.fixed_name(),
-        data_dir: spec.data_dir.as_str(),
         wal_dir: spec.wal_dir.as_ref().map(|dir| dir.as_str()),
         listen_client: comma_joined(&listen.client),
         advertise_client: fixed(&listen.advertise_client),
         listen_peer: comma_joined(&listen.peer),
         advertise_peer: fixed(&listen.advertise_peer),
         listen_metrics: (!listen.metrics.is_empty()).then(|| comma_joined(&listen.metrics)),
-        quota: spec.quota.bytes(),
-        quota_text: spec.quota.to_string(),
         compaction_mode,
         compaction_retention,
-        snapshot_count: spec.snapshot_count,
-        heartbeat: spec.heartbeat.as_millis(),
-        election: spec.election.as_millis(),
-        request_max: spec.request_max.bytes(),
-        operations_per_txn_max: spec.operations_per_txn_max,
-        log_level: spec.log_level.to_string(),
-        log_format: spec.log_format.to_string(),
         tls: spec.tls.is_on().then(|| TlsVariables {
             dir: spec.tls.dir.as_str(),
             client_auth: spec.tls.client_auth,
@@ -506,37 +468,17 @@ pub(super) fn preset(units: &[DesiredUnit]) -> Result<String, RenderError> {
 pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
     let spec = Spec::defaults(profile);
     let template = InitConfig {
+        spec: &spec,
         profile,
-        data_dir: spec.data_dir.as_str(),
-        token: spec.token.as_str(),
         client: toml_list(&spec.listen.client),
         peer: toml_list(&spec.listen.peer),
         metrics: toml_list(&spec.listen.metrics),
-        quota: spec.quota.to_string(),
         retention: match spec.compaction {
             Compaction::Periodic(retention) => retention.to_string(),
             Compaction::Off | Compaction::Revisions(_) => {
                 unreachable!("the default compaction is periodic")
             }
         },
-        snapshot_count: spec.snapshot_count,
-        heartbeat: spec.heartbeat.to_string(),
-        election: spec.election.to_string(),
-        request_max: spec.request_max.to_string(),
-        operations_per_txn_max: spec.operations_per_txn_max,
-        log_level: spec.log_level.to_string(),
-        log_format: spec.log_format.to_string(),
-        rolling_pause: spec.rolling_pause,
-        defrag: &spec.defrag,
-        backup: &spec.backup,
-        drill: &spec.drill,
-        os_updates: &spec.os_updates,
-        checks: &spec.checks,
-        resources: &spec.resources,
-        alerts: &spec.alerts,
-        fsync_p99_warn: spec.fsync_p99_warn.to_string(),
-        fsync_p99_fail: spec.fsync_p99_fail.to_string(),
-        tls: &spec.tls,
     };
     render_template("provision.toml", &template)
 }

@@ -7,7 +7,10 @@ use std::path::{Component, Path, PathBuf};
 use toml::Value;
 
 use crate::client::{PeerMember, TlsFiles};
-use crate::config::{API_SERVER_CLIENT, HttpUrl, LOG_OUTPUTS, LeafRole, is_unreserved_flag, log_files};
+use crate::config::{
+    API_SERVER_CLIENT, FlagUnit, HttpUrl, LOG_OUTPUTS, LeafRole, SERVER_FLAGS, is_unreserved_flag, log_files,
+    setting_of_flag,
+};
 use crate::host::EffectiveSettings;
 
 pub(crate) mod config_management;
@@ -189,10 +192,10 @@ impl Settings {
             .find(|member| member.id == own)
             .ok_or("it is not in its own member list")?;
         let mut table = TomlBuilder::default();
-        table.add("node", "name", text(&own.name));
-        table.add("node", "data_dir", path_text(&self.data_dir()));
+        table.add_flag("name", text(&own.name));
+        table.add_flag("data-dir", path_text(&self.data_dir()));
         if let Some(wal) = self.path("wal-dir") {
-            table.add("node", "wal_dir", path_text(&wal));
+            table.add_flag("wal-dir", path_text(&wal));
         }
         let token = self.get("initial-cluster-token").unwrap_or("etcd-cluster");
         table.add("cluster", "token", text(token));
@@ -200,7 +203,7 @@ impl Settings {
         self.add_listeners(&mut table);
         if members.len() == 1 {
             let advertised = own.peer_urls.iter().map(String::as_str);
-            table.add("listen", "advertise_peer", list(advertised));
+            table.add_flag("initial-advertise-peer-urls", list(advertised));
         }
         self.add_tls(members, &mut table)?;
         self.add_limits(&mut table)?;
@@ -261,11 +264,11 @@ impl Settings {
                 "debug" | "info" | "warn" => level.as_str(),
                 _ => "error",
             };
-            table.add("log", "level", text(level));
+            table.add_flag("log-level", text(level));
         }
         if let Some(format) = self.get("log-format") {
             let format = if format == "json" { "json" } else { "text" };
-            table.add("log", "format", text(format));
+            table.add_flag("log-format", text(format));
         }
     }
 
@@ -293,16 +296,16 @@ impl Settings {
 
     fn add_listeners(&self, table: &mut TomlBuilder) {
         let lists = [
-            ("client", "listen-client-urls", "http://localhost:2379"),
-            ("peer", "listen-peer-urls", "http://localhost:2380"),
-            ("metrics", "listen-metrics-urls", ""),
+            ("listen-client-urls", "http://localhost:2379"),
+            ("listen-peer-urls", "http://localhost:2380"),
+            ("listen-metrics-urls", ""),
         ];
-        for (key, name, default) in lists {
+        for (name, default) in lists {
             let urls = self.urls(name, default);
-            table.add("listen", key, list(urls.iter().map(String::as_str)));
+            table.add_flag(name, list(urls.iter().map(String::as_str)));
         }
         if let Some(advertised) = self.get("advertise-client-urls") {
-            table.add("listen", "advertise_client", list(advertised.split(',')));
+            table.add_flag("advertise-client-urls", list(advertised.split(',')));
         }
     }
 
@@ -312,7 +315,7 @@ impl Settings {
             value.map_err(|_| format!("its {name} is not a number"))
         };
         if let Some(quota) = number("quota-backend-bytes")?.filter(|quota| *quota > 0) {
-            table.add("storage", "quota", text(&format!("{quota}B")));
+            table.add_flag("quota-backend-bytes", text(&format!("{quota}B")));
         }
         let retention = self.get("auto-compaction-retention").unwrap_or("0");
         let mode = self.get("auto-compaction-mode").unwrap_or("periodic");
@@ -325,20 +328,18 @@ impl Settings {
                 format!("{{ mode = \"periodic\", retention = {} }}", text(retention))
             }
         };
-        table.add("storage", "compaction", compaction);
-        if let Some(count) = number("snapshot-count")? {
-            table.add("storage", "snapshot_count", count);
-        }
-        for (key, name) in [("heartbeat", "heartbeat-interval"), ("election", "election-timeout")] {
-            if let Some(time) = number(name)? {
-                table.add("timing", key, text(&format!("{time}ms")));
+        table.add_flag("auto-compaction-mode", compaction);
+        for flag in SERVER_FLAGS {
+            if let Some(unit) = flag.unit
+                && let Some(number) = number(flag.name)?
+            {
+                let value = match unit {
+                    FlagUnit::Count => number.to_string(),
+                    FlagUnit::Bytes => text(&format!("{number}B")),
+                    FlagUnit::Milliseconds => text(&format!("{number}ms")),
+                };
+                table.add_flag(flag.name, value);
             }
-        }
-        if let Some(bytes) = number("max-request-bytes")? {
-            table.add("limits", "request", text(&format!("{bytes}B")));
-        }
-        if let Some(count) = number("max-txn-ops")? {
-            table.add("limits", "operations_per_txn", count);
         }
         Ok(())
     }
@@ -368,6 +369,14 @@ struct TomlBuilder {
 }
 
 impl TomlBuilder {
+    /// Adds the setting that sets `flag`.
+    fn add_flag(&mut self, flag: &str, value: impl std::fmt::Display) {
+        let (section, key) = setting_of_flag(flag)
+            .and_then(|setting| setting.split_once('.'))
+            .expect("the flag has a key of its own");
+        self.add(section, key, value);
+    }
+
     fn add(&mut self, section: &'static str, key: &str, value: impl std::fmt::Display) {
         if self.section != section {
             self.section = section;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Settings;
 use crate::client::PeerMember;
+use crate::client::test_server::rendered_env;
 use crate::config::{self, Spec};
 use crate::host::{EtcdProcess, server_tool_built};
 
@@ -233,4 +234,21 @@ fn unmapped_settings_become_server_flags() {
     ];
     assert_eq!(flags, expected);
     assert_eq!(spec.log_level.to_string(), "warn");
+}
+
+#[test]
+fn every_numeric_flag_keeps_its_value_from_etcd_to_the_environment_file() {
+    let rendered = |spec: &Spec, flag: &str| -> u64 {
+        let (_, value) = rendered_env(spec)
+            .into_iter()
+            .find(|(name, _)| config::flag_of_variable(name).as_deref() == Some(flag))
+            .expect(flag);
+        value.parse().expect("a number")
+    };
+    let defaults = spec_of(&[], &[]);
+    for flag in config::SERVER_FLAGS.iter().filter(|flag| flag.unit.is_some()) {
+        let value = rendered(&defaults, flag.name) + 1;
+        let adopted = spec_of(&[&format!("--{}={value}", flag.name)], &[]);
+        assert_eq!(rendered(&adopted, flag.name), value, "{flag:?}");
+    }
 }
