@@ -1,11 +1,13 @@
 //! The result of one check.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::config::CheckId;
 
 /// The outcome of a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Verdict {
     Ok,
     Warn,
@@ -31,16 +33,17 @@ pub(crate) struct Finding {
     pub(crate) numbers: Value,
 }
 
-impl Verdict {
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            Verdict::Ok => "ok",
-            Verdict::Warn => "warn",
-            Verdict::Fail => "fail",
-            Verdict::Skip => "skip",
-            Verdict::Unknown => "unknown",
-        }
-    }
+/// A finding in the JSON output, which `provision deploy` reads.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FindingEvent {
+    /// A name and no [`CheckId`], because a host of another release may have other checks.
+    pub(crate) check: String,
+    pub(crate) status: Verdict,
+    pub(crate) value: String,
+    pub(crate) threshold: String,
+    pub(crate) fix: String,
+    #[serde(default)]
+    numbers: Value,
 }
 
 impl Finding {
@@ -72,13 +75,13 @@ impl Finding {
 
     /// The finding as JSON.
     pub(crate) fn to_json(&self) -> Value {
-        json!({
-            "check": self.id.name(),
-            "status": self.verdict.label(),
-            "value": self.value,
-            "threshold": self.threshold,
-            "fix": self.advice,
-            "numbers": self.numbers,
+        json!(FindingEvent {
+            check: self.id.name().to_owned(),
+            status: self.verdict,
+            value: self.value.clone(),
+            threshold: self.threshold.clone(),
+            fix: self.advice.clone(),
+            numbers: self.numbers.clone(),
         })
     }
 }

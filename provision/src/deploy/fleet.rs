@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::client::parallel_map;
 use crate::command::CommandError;
+use crate::deploy::outcome::{Outcome, exit_for, failure_text};
 use crate::deploy::{ClusterFile, ControlDir, DeployError, HostEntry, HostState, Input, Package, Reply, Ssh};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -75,16 +76,6 @@ pub(crate) struct Remote<'a> {
     pub(crate) needs_install: bool,
     /// The staged configuration.
     config: Option<String>,
-}
-
-/// The output of a `provision --json` command.
-#[derive(Clone, Debug)]
-pub(crate) struct Outcome {
-    pub(crate) exit: Exit,
-    pub(crate) events: Vec<Value>,
-    pub(crate) result: Value,
-    /// Why the command failed.
-    pub(crate) error: String,
 }
 
 /// Receives the progress of a command.
@@ -324,7 +315,6 @@ impl Remote<'_> {
     ) -> Result<Outcome, DeployError> {
         let (variable, program) = (format!("{PROGRESS_VARIABLE}=1"), self.program());
         let line = [&[&variable, &program, "--json"], arguments].concat();
-        let mut events = Vec::new();
         let mut has_failed = false;
         let reply = self.run((RUN, &line), (input, LONG_LIMIT), &mut |line, is_stderr| {
             if is_stderr {
@@ -332,59 +322,18 @@ impl Remote<'_> {
                 if !has_failed {
                     progress(line);
                 }
-            } else if let Ok(event) = serde_json::from_str::<Value>(line) {
-                events.push(event);
             }
         })?;
-        let last = |key: &str| events.iter().rev().find_map(|event| event.get(key));
-        let error = last("error").and_then(Value::as_str).map(str::to_owned);
-        Ok(Outcome {
-            exit: exit_for(reply.code),
-            result: last("result").cloned().unwrap_or_default(),
-            error: error.unwrap_or_else(|| failure_text(&reply)),
-            events,
-        })
-    }
-
-    /// The outcome, if the command succeeded.
-    pub(crate) fn require(&self, outcome: Outcome) -> Result<Outcome, DeployError> {
-        match outcome.exit {
-            Exit::Done => Ok(outcome),
-            exit => Err(self.error(exit, &outcome.error)),
-        }
+        Ok(Outcome::new(self.entry.name.as_str(), &reply))
     }
 
     pub(crate) fn inspect(&self, progress: Progress<'_>) -> Result<HostState, DeployError> {
         let outcome = self.provision(&["inspect"], Input::None, progress)?;
-        let is_unknown = outcome.error.contains("unrecognized subcommand");
-        let state = if is_unknown {
-            Err("it has no command inspect".to_owned())
-        } else {
-            serde_json::from_value(self.require(outcome)?.result).map_err(|it| it.to_string())
-        };
-        state.map_err(|why| {
-            let text = format!(
-                "its provision is of another version ({why}); name the package of version {} in deploy.packages, and run provision deploy",
-                env!("CARGO_PKG_VERSION")
-            );
-            self.error(Exit::BadConfiguration, &text)
-        })
+        if outcome.error.contains("unrecognized subcommand") {
+            return Err(outcome.other_version("it has no command inspect"));
+        }
+        outcome.success()?.result()
     }
-}
-
-pub(crate) fn exit_for(code: i32) -> Exit {
-    Exit::ALL
-        .into_iter()
-        .find(|exit| i32::from(exit.code()) == code)
-        .unwrap_or(Exit::Failed)
-}
-
-/// The end of a failed command's error output.
-fn failure_text(reply: &Reply) -> String {
-    const LINES_MAX: usize = 10;
-    let lines: Vec<&str> = reply.stderr.lines().collect();
-    let last = &lines[lines.len().saturating_sub(LINES_MAX)..];
-    format!("a command ended with exit code {}: {}", reply.code, last.join("\n"))
 }
 
 /// Prints a line about the host `name`.

@@ -5,6 +5,7 @@ mod cluster_file;
 pub(crate) mod commands;
 mod fleet;
 mod host_state;
+mod outcome;
 mod package;
 mod planner;
 #[cfg(test)]

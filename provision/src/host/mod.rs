@@ -52,6 +52,7 @@ pub(crate) use systemd::{main_pid, unit_failure, unit_state};
 pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
 
 use provision_base::builder;
+use serde::{Deserialize, Serialize};
 
 use crate::client::MemberAddress;
 use crate::command::Failure;
@@ -123,7 +124,8 @@ pub(crate) struct UnitFacts {
 }
 
 /// An action on a unit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum UnitAction {
     Enable,
     Disable,

@@ -12,7 +12,7 @@ use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::membership::ClusterError;
-use crate::setup::plan::{Conflict, FileDiff, Goal, Plan, PlanOptions, Step, plan};
+use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
 use crate::setup::sandbox;
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
@@ -129,16 +129,16 @@ fn show_changes(changes: Option<&FileDiff>, output: &Output) {
 pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
     for conflict in &plan.conflicts {
         let changes = plan.changes.get(&conflict.path);
-        let mut facts = json!({
-            "path": conflict.path,
-            "can_be_overwritten": conflict.can_be_overwritten(),
+        let mut facts = json!(ConflictFacts {
+            path: conflict.path.clone(),
+            can_be_overwritten: conflict.can_be_overwritten()
         });
         if let Some(changes) = changes {
             facts["changes"] = changes.to_json();
         }
         output.step(&StepLine {
             status: StepStatus::Warning,
-            phase: "drift",
+            phase: ConflictFacts::PHASE,
             detail: &conflict.to_string(),
             elapsed: None,
             facts,

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::error::ErrorKind as Usage;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::exit_code::Exit;
@@ -20,7 +21,8 @@ const JSON_VERSION: u32 = 1;
 pub const PROGRESS_VARIABLE: &str = "PROVISION_PROGRESS";
 
 /// How a step ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum StepStatus {
     /// Nothing to change.
     Ok,
@@ -29,10 +31,13 @@ pub enum StepStatus {
     /// The step would make a change, but this run only shows the plan.
     Pending,
     /// The step was skipped. The text of the line gives the reason.
+    #[serde(rename = "skip")]
     Skipped,
     /// The step succeeded, but something needs the operator's attention.
+    #[serde(rename = "warn")]
     Warning,
     /// The step could not be completed.
+    #[serde(rename = "fail")]
     Failed,
 }
 
@@ -66,6 +71,16 @@ impl StepStatus {
             _ => 6,
         }
     }
+}
+
+/// The keys that the JSON event of every step has, and the further ones in `F`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StepEvent<F = ()> {
+    pub phase: String,
+    pub status: StepStatus,
+    pub detail: String,
+    #[serde(flatten)]
+    pub facts: F,
 }
 
 /// Where and how a command prints.
@@ -121,17 +136,17 @@ impl Output {
     /// plus the fields of `facts`.
     pub fn step(&self, line: &StepLine<'_>) {
         if self.json {
-            let mut event = json!({
-                "v": JSON_VERSION,
-                "phase": line.phase,
-                "status": line.status.label().to_ascii_lowercase(),
-                "detail": line.detail,
+            let mut event = json!(StepEvent {
+                phase: line.phase.to_owned(),
+                status: line.status,
+                detail: line.detail.to_owned(),
+                facts: ()
             });
             if let Some(elapsed) = line.elapsed {
                 event["elapsed_ms"] = json!(millis(elapsed));
             }
             merge(&mut event, &line.facts);
-            self.stdout(&event.to_string());
+            self.event(event);
             return;
         }
         let elapsed = match line.elapsed {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::client::{ClusterLock, MemberAddress};
@@ -89,7 +90,7 @@ pub(crate) fn run(
         output,
     };
     let outcome = run.execute()?;
-    output.result(json!({ "updated": outcome.updated, "rebooting": outcome.rebooting }));
+    output.result(json!(outcome));
     Ok(if arguments.plan && outcome.has_work {
         Exit::ChangesPending
     } else {
@@ -97,10 +98,13 @@ pub(crate) fn run(
     })
 }
 
-/// What a run did, or with `--plan` would do.
-struct Outcome {
+/// What a run did, or with `--plan` would do. `--cluster` reads it from each host.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct UpdateResult {
     updated: usize,
-    rebooting: bool,
+    pub(crate) rebooting: bool,
+    /// Reported by the exit code.
+    #[serde(skip)]
     has_work: bool,
 }
 
@@ -115,10 +119,10 @@ struct UpdateRun<'a> {
 }
 
 impl UpdateRun<'_> {
-    fn execute(&self) -> Result<Outcome, CommandError> {
+    fn execute(&self) -> Result<UpdateResult, CommandError> {
         if reboot::is_scheduled() {
             self.log(StepStatus::Pending, "this host is about to reboot");
-            return Ok(Outcome {
+            return Ok(UpdateResult {
                 updated: 0,
                 rebooting: true,
                 has_work: true,
@@ -138,7 +142,7 @@ impl UpdateRun<'_> {
         };
         let reason = reboot_reason::find();
         let rebooting = self.wants_reboot(reason.as_deref());
-        let planned = Outcome {
+        let planned = UpdateResult {
             updated: update.packages.len(),
             rebooting,
             has_work: is_interrupted || rebooting || !update.packages.is_empty(),
@@ -160,7 +164,7 @@ impl UpdateRun<'_> {
         self.take_turn()
     }
 
-    fn take_turn(&self) -> Result<Outcome, CommandError> {
+    fn take_turn(&self) -> Result<UpdateResult, CommandError> {
         let wait = self.arguments.wait.as_duration();
         let limit = self.window.map_or(wait, Deadline::remaining);
         let lock = wait_for_turn(self.spec, &self.endpoint, limit, PHASE, self.output)?;
@@ -175,7 +179,7 @@ impl UpdateRun<'_> {
         } else {
             self.report_skipped_reboot(reason.as_deref());
         }
-        Ok(Outcome {
+        Ok(UpdateResult {
             updated: packages.len(),
             rebooting,
             has_work: true,

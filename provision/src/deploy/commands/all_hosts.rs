@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use crate::client::parallel_map;
 use crate::command::CommandError;
-use crate::deploy::fleet::{Fleet, exit_for, read_file};
+use crate::deploy::fleet::{Fleet, read_file};
+use crate::deploy::outcome::exit_for;
 use crate::deploy::{DeployError, Reply};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments};

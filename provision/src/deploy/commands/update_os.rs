@@ -1,10 +1,12 @@
 //! `provision update-os --cluster`: updates and reboots the hosts one at a time, the leader last.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
 
 use crate::clock::{self, Deadline};
+use crate::cluster::commands::update_os::UpdateResult;
 use crate::command::CommandError;
 use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT, Progress, Remote, read_file, show};
 use crate::deploy::{ClusterFile, DeployError, HostState, Input};
@@ -39,7 +41,7 @@ pub(crate) fn run(
     hosts.sort_by_key(|(_, state)| state.is_leader());
 
     let arguments: Vec<&str> = call.arguments.iter().map(String::as_str).collect();
-    let (mut results, mut exit, mut has_changed) = (serde_json::Map::new(), Exit::Done, false);
+    let (mut results, mut exit, mut has_changed) = (BTreeMap::new(), Exit::Done, false);
     for (host, _) in hosts {
         let name = host.entry.name.as_str();
         let stop = |has_changed: bool, mut error: DeployError| {
@@ -54,24 +56,21 @@ pub(crate) fn run(
         let row = table.row(name);
         let outcome = host.provision(&arguments, Input::None, &|text| row.show(text));
         drop(row);
-        let mut outcome = outcome.map_err(|error| stop(has_changed, error))?;
-        for event in &outcome.events {
-            let status = match event["status"].as_str() {
-                Some("changed") => StepStatus::Changed,
-                Some("pending") => StepStatus::Pending,
-                Some("warn") => StepStatus::Warning,
-                Some("ok") => StepStatus::Ok,
-                _ => continue,
-            };
-            has_changed |= status == StepStatus::Changed;
-            let text = event["detail"].as_str().unwrap_or_default();
-            show(output, status, name, (PHASE, text), None);
+        let outcome = outcome.map_err(|error| stop(has_changed, error))?;
+        for step in outcome.steps().map_err(|error| stop(has_changed, error))? {
+            has_changed |= step.status == StepStatus::Changed;
+            if !matches!(step.status, StepStatus::Skipped | StepStatus::Failed) {
+                show(output, step.status, name, (PHASE, &step.detail), None);
+            }
         }
         if outcome.exit == Exit::ChangesPending {
-            (exit, outcome.exit) = (outcome.exit, Exit::Done);
+            exit = outcome.exit;
         }
-        let result = host.require(outcome).map_err(|error| stop(has_changed, error))?.result;
-        if result["rebooting"] == true && !is_plan {
+        let result: UpdateResult = outcome
+            .success_or(Exit::ChangesPending)
+            .and_then(|outcome| outcome.result())
+            .map_err(|error| stop(has_changed, error))?;
+        if result.rebooting && !is_plan {
             let (start_time, row) = (clock::now(), table.row(name));
             wait_for_reboot(host, &|text| row.show(text)).map_err(|error| stop(true, error))?;
             drop(row);

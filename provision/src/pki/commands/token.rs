@@ -1,6 +1,7 @@
 //! `provision token`: manages the tokens with which other hosts get certificates.
 
 use clap::{Args, Subcommand};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::clock;
@@ -47,6 +48,17 @@ pub(crate) struct RevokeArguments {
     id: String,
 }
 
+/// The result of `provision token create`, which `provision deploy` reads.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CreatedToken {
+    pub(crate) token: String,
+    pub(crate) id: String,
+    /// The expiry time in Unix seconds.
+    ends: u64,
+    /// Whether the signing server runs.
+    serving: bool,
+}
+
 pub(crate) fn run(global: &GlobalArguments, command: &TokenCommand, output: &Output) -> Result<Exit, CommandError> {
     if global.root.is_some() {
         let message = "tokens belong to a single host and cannot be created in a directory tree".to_owned();
@@ -88,11 +100,11 @@ fn create(
     let serving = start_serving();
     let host = pki::names(spec, crate::config::LeafRole::Server, &pki::host_name());
     let host = host.first().map_or("HOST", String::as_str);
-    output.result(json!({
-        "token": token.to_string(),
-        "id": token.id,
-        "ends": expires_at,
-        "serving": serving.is_ok(),
+    output.result(json!(CreatedToken {
+        token: token.to_string(),
+        id: token.id.clone(),
+        ends: expires_at,
+        serving: serving.is_ok()
     }));
     output.line(&format!("{token}"));
     output.line(&format!(

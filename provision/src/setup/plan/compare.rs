@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::host::facts::Facts;
 use crate::host::render::{Access, Account, DesiredFile, is_packaged_content};
 use crate::host::state::Sha256Hex;
@@ -43,6 +45,18 @@ pub(crate) enum ConflictKind {
     WithoutLog(String),
     /// A server flag names a path that the server's unit cannot use; the text says why.
     OutsideSandbox(String),
+}
+
+/// The keys of a conflict in the JSON output, which `provision deploy` reads.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ConflictFacts {
+    pub(crate) path: String,
+    pub(crate) can_be_overwritten: bool,
+}
+
+impl ConflictFacts {
+    /// The phase of the events that have these keys.
+    pub(crate) const PHASE: &str = "drift";
 }
 
 impl Conflict {

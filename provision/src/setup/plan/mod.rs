@@ -8,6 +8,6 @@ mod step;
 mod tests;
 
 pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
-pub(crate) use compare::{Conflict, ConflictKind};
+pub(crate) use compare::{Conflict, ConflictFacts, ConflictKind};
 pub(crate) use diff::{FileDiff, redact};
-pub(crate) use step::{Phase, Step, WriteReason};
+pub(crate) use step::{Phase, Step, UnitStepFacts, WriteReason};

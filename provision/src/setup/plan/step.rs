@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::client::MemberAddress;
@@ -109,6 +110,13 @@ impl Phase {
     }
 }
 
+/// The keys of a step on a unit in the JSON output, which `provision deploy` reads.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct UnitStepFacts {
+    pub(crate) action: UnitAction,
+    pub(crate) unit: String,
+}
+
 impl Step {
     pub(crate) fn phase(&self) -> Phase {
         match self {
@@ -144,7 +152,10 @@ impl Step {
             Step::RemoveFile { path } => json!({"action": "remove-file", "path": path}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),
             Step::UnitCommand { unit, action, .. } => {
-                json!({"action": action.verb(), "unit": unit})
+                json!(UnitStepFacts {
+                    action: *action,
+                    unit: unit.to_string()
+                })
             }
             Step::WaitUntilServing { client, .. } => {
                 json!({"action": "wait-until-serving", "url": client.to_string()})

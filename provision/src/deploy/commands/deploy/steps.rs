@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::DeployArguments;
+use crate::checks::{FindingEvent, Verdict};
 use crate::client::parallel_map;
 use crate::clock::{self, Deadline};
 use crate::config::{CheckId, Profile};
-use crate::deploy::fleet::{Fleet, Outcome, Progress, Remote, show};
+use crate::deploy::fleet::{Fleet, Progress, Remote, show};
+use crate::deploy::outcome::Outcome;
 use crate::deploy::{Action, DeployError, Input, Observed, SecretsDir, Step};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 use crate::paths;
+use crate::pki::commands::token::CreatedToken;
 use crate::pki::{CertDir, CertificateAuthority};
 
 /// The pause before a command is repeated that found a lock held.
@@ -253,12 +254,12 @@ impl Executor<'_> {
             }
             // Some commands check the host again.
             let failed: Vec<String> = outcome
-                .events
+                .findings()?
                 .iter()
-                .filter(|it| it["status"] == "fail")
-                .filter_map(finding_text)
+                .filter(|finding| finding.status == Verdict::Fail)
+                .map(finding_text)
                 .collect();
-            return remote.require(outcome).map(drop).map_err(|mut error| {
+            return outcome.success().map(drop).map_err(|mut error| {
                 let name = &remote.entry.name;
                 error
                     .problems
@@ -270,32 +271,33 @@ impl Executor<'_> {
 
     fn check(&self, index: usize, progress: Progress<'_>) -> Result<Vec<String>, DeployError> {
         let (remote, host) = (&self.fleet.hosts[index], &self.hosts[index]);
-        let outcome = remote.provision(&["check"], Input::None, progress)?;
-        let outcome = match outcome.exit {
-            Exit::CheckFailed => outcome,
-            _ => remote.require(outcome)?,
-        };
+        let findings = remote
+            .provision(&["check"], Input::None, progress)?
+            .success_or(Exit::CheckFailed)?
+            .findings()?;
         let is_strict = !host.state.has_data && host.entry.spec.profile == Profile::Prod;
-        let is_required =
-            |event: &Value| is_strict && REQUIRED_FOR_NEW_MEMBERS.iter().any(|id| event["check"] == id.name());
-        let (failed, warnings): (Vec<&Value>, Vec<&Value>) = (outcome.events.iter())
-            .filter(|event| event["status"] == "fail" || event["status"] == "warn")
-            .partition(|event| event["status"] == "fail" || is_required(event));
+        let is_required = |check: &str| is_strict && REQUIRED_FOR_NEW_MEMBERS.iter().any(|id| id.name() == check);
+        let (failed, warnings): (Vec<_>, Vec<_>) = findings
+            .iter()
+            .filter(|finding| matches!(finding.status, Verdict::Fail | Verdict::Warn))
+            .partition(|finding| finding.status == Verdict::Fail || is_required(&finding.check));
         if failed.is_empty() {
-            let brief = |it: &Value| Some(format!("{}: {}", it["check"].as_str()?, it["value"].as_str()?));
-            return Ok(warnings.into_iter().filter_map(brief).collect());
+            return Ok(warnings
+                .iter()
+                .map(|it| format!("{}: {}", it.check, it.value))
+                .collect());
         }
-        let problem = |event: &Value| {
-            Some(format!(
-                "{}: {}. To accept it, add to [preflight]: skip = [{{ name = {}, reason = \"...\" }}]",
+        let problem = |finding: &FindingEvent| {
+            format!(
+                "{}: {}. To accept it, add to [preflight]: skip = [{{ name = {:?}, reason = \"...\" }}]",
                 host.name(),
-                finding_text(event)?,
-                event["check"]
-            ))
+                finding_text(finding),
+                finding.check
+            )
         };
         Err(DeployError {
             exit: Exit::CheckFailed,
-            problems: failed.into_iter().filter_map(problem).collect(),
+            problems: failed.into_iter().map(problem).collect(),
         })
     }
 
@@ -317,11 +319,8 @@ impl Executor<'_> {
             .collect();
         let mut create = vec!["token", "create", "--ttl", TOKEN_TTL];
         create.extend(allowed.iter().map(String::as_str));
-        let token = signer
-            .require(signer.provision(&create, Input::None, progress)?)?
-            .result;
-        let text = |key: &str| token[key].as_str().unwrap_or_default();
-        let target = format!("{}@{address}", text("token"));
+        let created: CreatedToken = signer.provision(&create, Input::None, progress)?.success()?.result()?;
+        let target = format!("{}@{address}", created.token);
         let deadline = Deadline::within(SIGNER_TIMEOUT);
         let joined = self.repeat_while_locked(remote, progress, || {
             loop {
@@ -332,7 +331,7 @@ impl Executor<'_> {
                 std::thread::sleep(RETRY_PAUSE);
             }
         });
-        let revoked = signer.provision(&["token", "revoke", text("id")], Input::None, progress);
+        let revoked = signer.provision(&["token", "revoke", &created.id], Input::None, progress);
         joined.and(revoked.map(drop))
     }
 
@@ -408,15 +407,11 @@ impl Executor<'_> {
 }
 
 /// A finding of `provision check`, with its advice.
-fn finding_text(event: &Value) -> Option<String> {
-    let text = |key: &str| event[key].as_str();
-    Some(format!(
+fn finding_text(finding: &FindingEvent) -> String {
+    format!(
         "check {} found {} (wanted: {}); {}",
-        text("check")?,
-        text("value")?,
-        text("threshold")?,
-        text("fix")?
-    ))
+        finding.check, finding.value, finding.threshold, finding.fix
+    )
 }
 
 fn suggest_old_package(mut error: DeployError) -> DeployError {

@@ -1,12 +1,12 @@
 //! Finds out how each host differs from the cluster's file, without changing it.
 
-use serde_json::Value;
-
 use crate::deploy::fleet::{Fleet, Progress, Remote};
 use crate::deploy::{DeployError, Input, Observed, PresentConfig};
 use crate::exit_code::Exit;
+use crate::host::UnitAction;
 use crate::output::Output;
 use crate::paths::SERVER_UNIT;
+use crate::setup::plan::UnitStepFacts;
 
 pub(super) fn observe<'a>(
     fleet: &mut Fleet<'a>,
@@ -44,22 +44,14 @@ fn observe_host<'a>(host: &mut Remote<'a>, progress: Progress<'_>) -> Result<Obs
         .map_err(|why| host.error(Exit::BadConfiguration, &format!("{why}; correct or remove it")))?;
     host.stage_config(&present.complete(&entry.settings).to_config())?;
 
-    let plan = host.provision(&["plan"], Input::None, progress)?;
-    let plan = match plan.exit {
-        Exit::ChangesPending => plan,
-        _ => host.require(plan)?,
-    };
-    let (drifted, conflicts): (Vec<&Value>, Vec<&Value>) = (plan.events.iter())
-        .filter(|event| event["phase"] == "drift")
-        .partition(|event| event["can_be_overwritten"] == true);
-    let texts = |events: Vec<&Value>, key: &str| {
-        events
-            .into_iter()
-            .filter_map(|event| event[key].as_str())
-            .map(str::to_owned)
-            .collect()
-    };
-    let restarts = |event: &Value| event["unit"] == SERVER_UNIT && event["action"] == "restart";
+    let plan = host
+        .provision(&["plan"], Input::None, progress)?
+        .success_or(Exit::ChangesPending)?;
+    let (drifted, conflicts): (Vec<_>, Vec<_>) = plan
+        .conflicts()?
+        .into_iter()
+        .partition(|conflict| conflict.facts.can_be_overwritten);
+    let restarts = |step: &UnitStepFacts| step.unit == SERVER_UNIT && step.action == UnitAction::Restart;
     Ok(Observed {
         entry,
         present: present.spec(),
@@ -68,9 +60,9 @@ fn observe_host<'a>(host: &mut Remote<'a>, progress: Progress<'_>) -> Result<Obs
         has_package: host.package.is_some(),
         needs_install: host.needs_install,
         needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
-        needs_restart: plan.events.iter().any(restarts),
-        drifted: texts(drifted, "path"),
-        conflicts: texts(conflicts, "detail"),
+        needs_restart: plan.unit_steps()?.iter().any(restarts),
+        drifted: drifted.into_iter().map(|conflict| conflict.facts.path).collect(),
+        conflicts: conflicts.into_iter().map(|conflict| conflict.detail).collect(),
         state,
     })
 }
