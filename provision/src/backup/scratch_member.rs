@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use provision_base::subprocess::hide_variables;
 
 use crate::clock;
 use crate::config::HttpUrl;
-use crate::host::child::hide_variables;
 use crate::host::server_tool::server_arguments;
 use crate::host::{HostError, ServerTool, file_error};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::host::ChildCommand;
+use provision_base::subprocess::Subprocess;
 
 /// The state of the host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,12 +14,8 @@ pub(crate) enum ClockSync {
 
 /// Queries the kernel through systemd, then the time services themselves.
 pub(crate) fn clock_sync() -> ClockSync {
-    let query = ChildCommand::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]);
-    match query
-        .run_checked()
-        .map(|result| result.stdout.trim().to_owned())
-        .as_deref()
-    {
+    let query = Subprocess::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]);
+    match query.run().map(|result| result.text()).as_deref() {
         Ok("yes") => return ClockSync::Synchronised,
         Ok("no") => return ClockSync::NotSynchronised,
         _ => {}
@@ -36,8 +32,8 @@ pub(crate) fn clock_offset() -> Option<f64> {
 }
 
 fn chrony_tracking() -> Option<String> {
-    let query = ChildCommand::new("chronyc").args(["-n", "tracking"]);
-    Some(query.run_checked().ok()?.stdout)
+    let query = Subprocess::new("chronyc").args(["-n", "tracking"]);
+    Some(query.run().ok()?.stdout_text())
 }
 
 /// Parses the clock offset from a line of chronyc's output such as `System time     : 0.000012 seconds slow of NTP

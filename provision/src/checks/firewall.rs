@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use provision_base::subprocess::Subprocess;
+
 use crate::config::{Cluster, HttpUrl, Spec};
-use crate::host::ChildCommand;
 
 const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
 
@@ -48,8 +49,8 @@ impl FirewallManager {
 pub(crate) fn firewall(spec: &Spec) -> Firewall {
     let ports = ports(spec);
     let query = |words: &[&str]| {
-        let result = ChildCommand::new(words[0].to_owned()).args(&words[1..]).run_checked();
-        result.ok().map(|finished| finished.stdout)
+        let result = Subprocess::new(words[0].to_owned()).args(&words[1..]).run();
+        result.ok().map(|finished| finished.stdout_text())
     };
     if query(&["firewall-cmd", "--state"]).is_some() {
         let service = |name: &str| {

@@ -9,6 +9,7 @@ use std::fmt;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use super::clock_sync::ClockSync;
@@ -16,7 +17,7 @@ use super::evaluate::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::finding::{Finding, Verdict};
 use super::measure::Measurements;
 use crate::config::{CheckId, Spec};
-use crate::host::{ChildCommand, HostError, Ownership, file_error, remove_if_present, replace_file};
+use crate::host::{HostError, Ownership, file_error, remove_if_present, replace_file};
 use crate::paths;
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
@@ -243,9 +244,7 @@ fn read_setting(root: &Path, file: &str) -> Option<String> {
 }
 
 fn set_ntp(value: &'static str) -> Result<(), HostError> {
-    ChildCommand::new("timedatectl")
-        .args(["set-ntp", value])
-        .run_checked()?;
+    Subprocess::new("timedatectl").args(["set-ntp", value]).run()?;
     Ok(())
 }
 

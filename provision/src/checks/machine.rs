@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use provision_base::subprocess::Subprocess;
+
 use crate::config::ByteSize;
-use crate::host::ChildCommand;
 
 /// The machine's resources and settings; `None` if `/proc` or `/sys` does not report them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,8 +88,8 @@ fn memory_limit(text: &str) -> Option<ByteSize> {
 fn virtualization() -> Option<Virtualization> {
     let detect = |kind: &str| {
         // systemd-detect-virt exits with code 1 when it prints "none", so that code is not a failure.
-        let result = ChildCommand::new("systemd-detect-virt").arg(kind).run().ok()?;
-        Some(result.stdout.trim().to_owned())
+        let result = Subprocess::new("systemd-detect-virt").arg(kind).run_unchecked().ok()?;
+        Some(result.text())
     };
     let container = detect("--container")?;
     if container != "none" {
@@ -101,8 +102,8 @@ fn virtualization() -> Option<Virtualization> {
 }
 
 fn time_service() -> Option<TimeService> {
-    let query = ChildCommand::new("timedatectl").args(["show", "--property=CanNTP,NTP"]);
-    parse_time_service(&query.run_checked().ok()?.stdout)
+    let query = Subprocess::new("timedatectl").args(["show", "--property=CanNTP,NTP"]);
+    parse_time_service(&query.run().ok()?.stdout_text())
 }
 
 fn parse_time_service(output: &str) -> Option<TimeService> {
@@ -147,8 +148,8 @@ fn systemd() -> Option<u32> {
     if !Path::new("/run/systemd/system").is_dir() {
         return None;
     }
-    let result = ChildCommand::new("systemctl").arg("--version").run_checked().ok()?;
-    systemd_version(&result.stdout)
+    let result = Subprocess::new("systemctl").arg("--version").run().ok()?;
+    systemd_version(&result.stdout_text())
 }
 
 /// Parses the version number from a line such as `systemd 252 (252.38-1~deb12u1)`.

@@ -4,9 +4,8 @@ mod notation;
 
 use std::fmt;
 
+use provision_base::text::from_text;
 use serde::{Deserialize, Deserializer};
-
-use super::error_messages::from_text;
 
 /// The maximum length of an expression. The longest useful expressions have a few dozen characters.
 const CALENDAR_BYTES_MAX: usize = 128;

@@ -1,10 +1,5 @@
 //! Turns errors of the TOML parser and of the value types into messages that name the value and the correct notation.
 
-use std::fmt;
-
-use serde::Deserializer;
-use serde::de::{Error, Visitor};
-
 use super::nearest::nearest;
 
 /// The maximum number of characters that an error message quotes from a line.
@@ -119,29 +114,4 @@ fn to_toml_value(value: &str) -> String {
         _ if bare.parse::<i64>().is_ok() && !value.starts_with(is_quote) => bare.to_owned(),
         _ => toml::Value::from(bare).to_string(),
     }
-}
-
-/// Deserializes a string and parses it as one of our types. If the value is not a string, the error says that
-/// `expected` was expected.
-pub(super) fn from_text<'de, D, T>(deserializer: D, expected: &'static str) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: TryFrom<String, Error = String>,
-{
-    struct Text(&'static str);
-
-    impl Visitor<'_> for Text {
-        type Value = String;
-
-        fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-            formatter.write_str(self.0)
-        }
-
-        fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
-            Ok(text.to_owned())
-        }
-    }
-
-    let text = deserializer.deserialize_string(Text(expected))?;
-    T::try_from(text).map_err(D::Error::custom)
 }

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use provision_base::subprocess::Subprocess;
 use sha2::{Digest, Sha256};
 
 use super::DeployError;
 use crate::exit_code::Exit;
-use crate::host::ChildCommand;
 use crate::host::state::Sha256Hex;
 
 /// The binaries by which a package is compared with a host. Development builds share one version number.
@@ -30,11 +30,11 @@ impl Package {
         };
         let content = std::fs::read(path).map_err(|error| invalid(format!("{error}; make deb builds the package")))?;
         let control = |name: &str| {
-            let command = ChildCommand::new("dpkg-deb").args(["--info", "--"]);
-            let result = command.arg(path).arg(name).run_checked();
+            let command = Subprocess::new("dpkg-deb").args(["--info", "--"]);
+            let result = command.arg(path).arg(name).run();
             result.map_err(|error| invalid(error.to_string()))
         };
-        let (fields, sums) = (control("control")?.stdout, control("md5sums")?.stdout);
+        let (fields, sums) = (control("control")?.stdout_text(), control("md5sums")?.stdout_text());
         let field = |name: &str| {
             let value = fields.lines().find_map(|line| line.strip_prefix(name));
             value.unwrap_or_default().trim().to_owned()
@@ -61,7 +61,7 @@ impl Package {
     /// Whether this package's version is lower than `version`.
     pub(crate) fn is_older_than(&self, version: &str) -> bool {
         let compare = ["--compare-versions", &self.version, "lt", version];
-        let result = ChildCommand::new("dpkg").args(compare).run();
-        result.is_ok_and(|result| result.code == Some(0))
+        let result = Subprocess::new("dpkg").args(compare).run_unchecked();
+        result.is_ok_and(|result| result.status.success())
     }
 }

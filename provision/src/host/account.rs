@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use nix::unistd::{Uid, User};
+use provision_base::subprocess::Subprocess;
 
-use super::ChildCommand;
 use crate::paths;
 
 /// Whether the service can read the file. `None` if that is unknown: without root privileges, or before the service
@@ -26,14 +26,14 @@ fn can_access(account: &str, option: &str, path: &Path) -> Option<bool> {
         return None;
     }
     let user = User::from_name(account).ok().flatten()?;
-    let result = ChildCommand::new("setpriv")
+    let result = Subprocess::new("setpriv")
         .arg(format!("--reuid={}", user.uid))
         .arg(format!("--regid={}", user.gid))
         .args(["--init-groups", "--", "test", option])
         .arg(path)
-        .run()
+        .run_unchecked()
         .ok()?;
-    match result.code {
+    match result.status.code() {
         Some(0) => Some(true),
         Some(1) if result.stderr.is_empty() => Some(false),
         _ => None,

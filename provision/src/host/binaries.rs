@@ -6,7 +6,9 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use super::{ChildCommand, HostError, Ownership, file_error, replace_file, sync_parent, systemd};
+use provision_base::subprocess::Subprocess;
+
+use super::{HostError, Ownership, file_error, replace_file, sync_parent, systemd};
 use crate::host::state::Sha256Hex;
 use crate::paths::{self, SERVER_UNIT};
 
@@ -25,8 +27,8 @@ pub(crate) struct ServerBinary {
 /// Labels a binary `bin_t`: with SELinux, systemd does not execute files with this directory's default data label.
 fn set_selinux_label(program: &Path) -> Result<(), HostError> {
     if Path::new(SELINUX).exists() {
-        let child = ChildCommand::new("chcon").arg("--type=bin_t").arg(program);
-        child.run_checked()?;
+        let child = Subprocess::new("chcon").arg("--type=bin_t").arg(program);
+        child.run()?;
     }
     Ok(())
 }
@@ -38,8 +40,8 @@ impl ServerBinary {
     /// When the binary cannot be read or does not report its version.
     pub(crate) fn from_path(path: &Path) -> Result<ServerBinary, HostError> {
         let content = std::fs::read(path).map_err(file_error("read", path.display()))?;
-        let child = ChildCommand::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
-        let output = child.arg("--version").run_checked()?.stdout;
+        let child = Subprocess::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
+        let output = child.arg("--version").run()?.stdout_text();
         let first = output.lines().next().unwrap_or_default();
         Ok(ServerBinary {
             path: path.to_owned(),

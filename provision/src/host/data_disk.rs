@@ -6,8 +6,10 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use provision_base::subprocess::Subprocess;
+
 use super::partition::grow_partition;
-use super::{ChildCommand, HostError, Ownership, file_error, replace_file};
+use super::{HostError, Ownership, file_error, replace_file};
 use crate::config::{DataDisk, Spec};
 use crate::host::render::{RenderError, data_mount};
 use crate::paths;
@@ -29,10 +31,10 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
     };
     let refused = |error: RenderError| HostError::NoDataDisk(error.to_string());
     let (name, text) = data_mount(spec, disk).map_err(refused)?;
-    let is_mounted = ChildCommand::new("systemctl")
+    let is_mounted = Subprocess::new("systemctl")
         .args(["--quiet", "is-active", &name])
-        .run()?;
-    if is_mounted.code == Some(0) {
+        .run_unchecked()?;
+    if is_mounted.status.success() {
         return Ok(());
     }
     let member = spec.data_dir.as_path().join("member");
@@ -49,8 +51,8 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
     let unit = Path::new(paths::UNIT_DIR).join(&name);
     let ownership = Ownership::current_user(0o644);
     replace_file(&unit, text.as_bytes(), ownership)?;
-    ChildCommand::new("systemctl").arg("daemon-reload").run_checked()?;
-    ChildCommand::new("systemctl").args(["start", &name]).run_checked()?;
+    Subprocess::new("systemctl").arg("daemon-reload").run()?;
+    Subprocess::new("systemctl").args(["start", &name]).run()?;
     Ok(())
 }
 
@@ -74,9 +76,7 @@ pub(crate) fn grow_data_disk(spec: &Spec, disk: &DataDisk) -> Result<String, Hos
     } else {
         String::new()
     };
-    let grown = ChildCommand::new(GROW_FILE_SYSTEM)
-        .arg(spec.data_dir.as_str())
-        .run_checked()?;
+    let grown = Subprocess::new(GROW_FILE_SYSTEM).arg(spec.data_dir.as_str()).run()?;
     Ok(format!("{partition}{}", grown.message()))
 }
 
@@ -101,14 +101,14 @@ fn format_blank_disk(disk: &DataDisk) -> Result<(), HostError> {
             device.display()
         )));
     }
-    ChildCommand::new("mkfs.ext4")
+    Subprocess::new("mkfs.ext4")
         .args(["-q", "-m", "0", "-L", label.as_str()])
         .arg(device)
-        .run_checked()?;
-    ChildCommand::new("udevadm")
+        .run()?;
+    Subprocess::new("udevadm")
         .args(["trigger", "--settle"])
         .arg(device)
-        .run_checked()?;
+        .run()?;
     Ok(())
 }
 
@@ -116,11 +116,11 @@ fn format_blank_disk(disk: &DataDisk) -> Result<(), HostError> {
 pub(crate) fn is_blank(device: &Path) -> Result<bool, HostError> {
     // A partition's entry in the partition table says nothing about the partition's contents, so `blkid` is told to
     // ignore the entry.
-    let probe = ChildCommand::new("blkid")
+    let probe = Subprocess::new("blkid")
         .args(["-p", "--no-part-details"])
         .arg(device)
-        .run()?;
-    if probe.code != Some(BLKID_FOUND_NOTHING) {
+        .run_unchecked()?;
+    if probe.status.code() != Some(BLKID_FOUND_NOTHING) {
         return Ok(false);
     }
     let mut start = Vec::new();
@@ -148,10 +148,10 @@ mod tests {
         assert!(!is_blank(&disk).expect("read"));
         let file = File::create(&disk).expect("truncate");
         file.set_len(size).expect("resize");
-        ChildCommand::new("mkfs.ext4")
+        Subprocess::new("mkfs.ext4")
             .arg("-q")
             .arg(&disk)
-            .run_checked()
+            .run()
             .expect("a file system");
         assert!(!is_blank(&disk).expect("read"));
     }

@@ -7,7 +7,6 @@
 mod account;
 pub(crate) mod arguments;
 mod binaries;
-pub(crate) mod child;
 mod data_disk;
 mod drop_ins;
 pub(crate) mod facts;
@@ -25,6 +24,7 @@ mod replace;
 mod secret;
 pub(crate) mod server_tool;
 pub(crate) mod set_aside;
+mod signals;
 pub(crate) mod state;
 pub(crate) mod systemd;
 mod tree;
@@ -35,7 +35,6 @@ use std::time::Duration;
 
 pub(crate) use account::{service_can_access, service_can_read};
 pub(crate) use binaries::{ServerBinary, remove_binaries_except};
-pub(crate) use child::{ChildCommand, ChildError, CommandOutput, catch_termination, ignore_hangup};
 pub(crate) use data_disk::{attach_data_disk, grow_data_disk, is_blank, is_data_disk_unmounted};
 pub(crate) use drop_ins::{DropInSetting, server_drop_ins};
 pub(crate) use real::RealHost;
@@ -48,10 +47,12 @@ pub(crate) use server_tool::{
     ServerTool, ToolError,
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
+pub(crate) use signals::{catch_termination, ignore_hangup};
 pub(crate) use systemd::{main_pid, unit_failure, unit_state};
 pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
 
 use provision_base::builder;
+use provision_base::subprocess::SubprocessError;
 use serde::{Deserialize, Serialize};
 
 use crate::client::MemberAddress;
@@ -217,7 +218,7 @@ pub(crate) enum HostError {
     NoServiceAccount(&'static str),
     /// A program failed.
     #[error(transparent)]
-    Child(#[from] ChildError),
+    Child(#[from] SubprocessError),
     /// systemd rejects a unit.
     #[error(
         "systemd rejects the rendered units; nothing was installed. Correct the configuration value that it names:\n{0}"

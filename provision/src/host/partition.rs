@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::{ChildCommand, HostError, file_error};
+use provision_base::subprocess::Subprocess;
+
+use super::{HostError, file_error};
 
 /// Block devices in sysfs.
 const BLOCK_DEVICES: &str = "/sys/class/block";
@@ -35,15 +37,15 @@ pub(super) fn grow_partition(device: &Path) -> Result<bool, HostError> {
     let number = number.to_string();
     // The kernel does not reread the partition table while partitions are in use, so partx tells the kernel the new
     // size.
-    ChildCommand::new("sfdisk")
+    Subprocess::new("sfdisk")
         .args(["--quiet", "--no-reread", "--force", "-N", &number])
         .arg(&disk)
         .input(", +\n")
-        .run_checked()?;
-    ChildCommand::new("partx")
+        .run()?;
+    Subprocess::new("partx")
         .args(["--update", "--nr", &number])
         .arg(&disk)
-        .run_checked()?;
+        .run()?;
     Ok(true)
 }
 

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use provision_base::subprocess::{Subprocess, SubprocessError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{ChildCommand, ChildError};
 use crate::client::MemberAddress;
 
 /// The server's binary, run for its tools.
@@ -130,7 +130,7 @@ pub(crate) struct HistoryQuery<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ToolError {
     #[error(transparent)]
-    Child(#[from] ChildError),
+    Child(#[from] SubprocessError),
     /// The tool succeeded, but its output could not be parsed.
     #[error("unexpected output of {command}: {printed:?}; use the holdfast that came with this provision")]
     UnexpectedOutput { command: String, printed: String },
@@ -139,7 +139,7 @@ pub(crate) enum ToolError {
 impl ToolError {
     /// Whether the tool found damage, as opposed to a failure of the tool itself.
     pub(crate) fn is_corruption(&self) -> bool {
-        matches!(self, ToolError::Child(ChildError::Failed { status, .. }) if status == "exit code 3")
+        matches!(self, ToolError::Child(SubprocessError::Failed { code: Some(3), .. }))
     }
 }
 
@@ -179,12 +179,12 @@ impl ServerTool {
         let variables = process.environment.iter().filter(|(name, _)| name.starts_with("ETCD_"));
         let printed = self
             .child(timeout)
-            .variables(&variables.cloned().collect::<Vec<_>>())
+            .envs(variables.cloned())
             .dir(&process.folder)
             .args(["settings", "--json", "--"])
             .args(&process.arguments)
-            .run_checked()?
-            .stdout;
+            .run()?
+            .stdout_text();
         parse_json("holdfast settings", printed)
     }
 
@@ -202,7 +202,7 @@ impl ServerTool {
         if let Some(wal_dir) = wal_dir {
             child = child.arg("--wal-dir").arg(wal_dir);
         }
-        let printed = child.run_checked()?.stdout;
+        let printed = child.run()?.stdout_text();
         parse_check(&printed).ok_or_else(|| ToolError::UnexpectedOutput {
             command: "holdfast check".to_owned(),
             printed,
@@ -228,7 +228,7 @@ impl ServerTool {
             .child(timeout)
             .args(["level", "-w", "json"])
             .args(connection_flags(endpoint));
-        let printed = child.args(new).run_checked()?.stdout;
+        let printed = child.args(new).run()?.stdout_text();
         Ok(parse_json::<LevelOutput>("holdfast level", printed)?.level)
     }
 
@@ -247,7 +247,7 @@ impl ServerTool {
         let child = self.child(timeout).args(["snapshot", "replay", "-w", "json"]);
         let until = until.map_or("latest".to_owned(), |second| format!("@{second}"));
         let child = child.args(["--until", &until, "--output"]).arg(output);
-        let printed = child.args(sources.arguments()).run_checked()?.stdout;
+        let printed = child.args(sources.arguments()).run()?.stdout_text();
         parse_json("holdfast snapshot replay", printed)
     }
 
@@ -269,7 +269,7 @@ impl ServerTool {
             .args(["--since".to_owned(), format!("@{}", query.since)]);
         let until = query.until.map(|until| format!("--until=@{until}"));
         let child = child.args(until).args(sources.arguments());
-        Ok(child.args(["--", query.key]).run_checked()?.stdout)
+        Ok(child.args(["--", query.key]).run()?.stdout_text())
     }
 
     /// Runs `holdfast undo --from-snapshot` on the operator's terminal, with the operator's `ETCDCTL_USER`. Returns the
@@ -293,7 +293,7 @@ impl ServerTool {
             .status();
         let program = self.program.to_string_lossy().into_owned().into();
         Ok(status
-            .map_err(|source| ChildError::SpawnFailed { program, source })?
+            .map_err(|source| SubprocessError::SpawnFailed { program, source })?
             .code())
     }
 
@@ -303,10 +303,10 @@ impl ServerTool {
     /// When the data cannot be read, or the tool cannot be run.
     pub(crate) fn peers(&self, data_dir: &Path, timeout: Duration) -> Result<Vec<String>, ToolError> {
         let child = self.child(timeout).arg("inspect").arg("--data-dir");
-        let printed = child.arg(data_dir).args(["bucket", "members"]).run_checked()?;
-        parse_peers(&printed.stdout).ok_or_else(|| ToolError::UnexpectedOutput {
+        let printed = child.arg(data_dir).args(["bucket", "members"]).run()?;
+        parse_peers(&printed.stdout_text()).ok_or_else(|| ToolError::UnexpectedOutput {
             command: "holdfast inspect bucket members".to_owned(),
-            printed: printed.stdout,
+            printed: printed.stdout_text(),
         })
     }
 
@@ -334,21 +334,21 @@ impl ServerTool {
                 .arg(bump.to_string())
                 .arg("--mark-compacted");
         }
-        child.run_checked()?;
+        child.run()?;
         Ok(())
     }
 
     fn json<T: DeserializeOwned>(&self, arguments: &[&str], file: &Path, timeout: Duration) -> Result<T, ToolError> {
         let child = self.child(timeout).args(arguments).arg(file);
-        let printed = child.run_checked()?.stdout;
+        let printed = child.run()?.stdout_text();
         parse_json(&format!("holdfast {}", arguments.join(" ")), printed)
     }
 
-    fn child(&self, timeout: Duration) -> ChildCommand {
+    fn child(&self, timeout: Duration) -> Subprocess {
         let program = self.program.to_string_lossy().into_owned();
         // The tools would interpret the server's environment variables as their own flags, so those variables are
         // hidden.
-        ChildCommand::new(program).without_variables("ETCD").limit(timeout)
+        Subprocess::new(program).without_variables("ETCD").timeout(timeout)
     }
 }
 

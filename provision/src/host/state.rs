@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use provision_base::text::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -43,7 +44,7 @@ impl Sha256Hex {
     }
 
     pub(crate) fn from_digest(digest: &[u8]) -> Sha256Hex {
-        Sha256Hex(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+        Sha256Hex(hex(digest))
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use super::{ChildCommand, HostError, Target, UnitAction, UnitFacts, file_error};
+use provision_base::subprocess::Subprocess;
+
+use super::{HostError, Target, UnitAction, UnitFacts, file_error};
 
 /// This directory exists if the machine was booted with systemd.
 const RUNNING_MARKER: &str = "/run/systemd/system";
@@ -13,12 +15,12 @@ pub(super) fn is_running() -> bool {
     Path::new(RUNNING_MARKER).is_dir()
 }
 
-fn systemctl(target: &Target) -> ChildCommand {
-    with_root(ChildCommand::new("systemctl").arg("--no-pager"), target)
+fn systemctl(target: &Target) -> Subprocess {
+    with_root(Subprocess::new("systemctl").arg("--no-pager"), target)
 }
 
 /// Adds `--root` if the target is a directory tree.
-fn with_root(child: ChildCommand, target: &Target) -> ChildCommand {
+fn with_root(child: Subprocess, target: &Target) -> Subprocess {
     match target {
         Target::Live => child,
         Target::Tree(root) => {
@@ -33,9 +35,9 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
     match target {
         Target::Tree(_) => {
             // The exit code is 1 for a disabled or missing unit.
-            let finished = systemctl(target).arg("is-enabled").arg(name).run()?;
+            let finished = systemctl(target).arg("is-enabled").arg(name).run_unchecked()?;
             Ok(UnitFacts {
-                enabled: finished.stdout.trim() == "enabled",
+                enabled: finished.text() == "enabled",
                 ..UnitFacts::default()
             })
         }
@@ -48,7 +50,7 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
 
 fn show(name: &str, properties: &str) -> Result<String, HostError> {
     let child = systemctl(&Target::Live).args(["show", properties, name]);
-    Ok(child.run_checked()?.stdout)
+    Ok(child.run()?.stdout_text())
 }
 
 /// A value in the output of `systemctl show`; empty if it is missing.
@@ -80,14 +82,14 @@ pub(crate) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -
     };
     if action == UnitAction::Start && *target == Target::Live {
         // A unit that failed too often does not start until its counter is reset.
-        let _ = systemctl(target).arg("reset-failed").arg(name).run()?;
+        let _ = systemctl(target).arg("reset-failed").arg(name).run_unchecked()?;
     }
-    child.arg(action.verb()).arg(name).run_checked()?;
+    child.arg(action.verb()).arg(name).run()?;
     Ok(())
 }
 
 pub(crate) fn reload() -> Result<(), HostError> {
-    systemctl(&Target::Live).arg("daemon-reload").run_checked()?;
+    systemctl(&Target::Live).arg("daemon-reload").run()?;
     Ok(())
 }
 
@@ -95,13 +97,13 @@ pub(crate) fn reload() -> Result<(), HostError> {
 /// it up in the target's sysusers.d directories. A full path would be opened outside the target's tree.
 pub(super) fn create_accounts(target: &Target, sysusers_file: &str) -> Result<(), HostError> {
     let name = sysusers_file.rsplit('/').next().unwrap_or(sysusers_file);
-    let child = with_root(ChildCommand::new("systemd-sysusers"), target);
-    child.arg(name).run_checked()?;
+    let child = with_root(Subprocess::new("systemd-sysusers"), target);
+    child.arg(name).run()?;
     Ok(())
 }
 
 pub(super) fn set_kernel_settings(sysctl_file: &str) -> Result<(), HostError> {
-    ChildCommand::new(SYSCTL_PROGRAM).arg(sysctl_file).run_checked()?;
+    Subprocess::new(SYSCTL_PROGRAM).arg(sysctl_file).run()?;
     Ok(())
 }
 
@@ -129,14 +131,14 @@ fn analyze_units(dir: &Path, units: &[(String, String)]) -> Result<(), HostError
 }
 
 fn analyze_units_with(arguments: &[&str], dir: &Path, units: &[(String, String)]) -> Result<(), HostError> {
-    let mut child = ChildCommand::new("systemd-analyze").args(arguments);
+    let mut child = Subprocess::new("systemd-analyze").args(arguments);
     for (name, content) in units {
         let path = dir.join(name);
         std::fs::write(&path, content).map_err(file_error("write", path.display()))?;
         child = child.arg(path);
     }
-    let finished = child.run()?;
-    if finished.code == Some(0) {
+    let finished = child.run_unchecked()?;
+    if finished.status.success() {
         Ok(())
     } else {
         Err(HostError::UnitsRejected(finished.message()))
@@ -199,10 +201,10 @@ fn describe_failure(state: &ServerState) -> Option<String> {
 
 /// The last log line of the program itself, without systemd's own messages about the unit.
 fn last_line(name: &str) -> Option<String> {
-    let child = ChildCommand::new("journalctl")
+    let child = Subprocess::new("journalctl")
         .args(["--no-pager", "-q", "-o", "cat", "-n", "1"])
         .arg(format!("_SYSTEMD_UNIT={name}"));
-    let output = child.run_checked().ok()?.stdout;
+    let output = child.run().ok()?.stdout_text();
     let line = output.trim();
     (!line.is_empty()).then(|| message(line))
 }
@@ -226,8 +228,8 @@ fn message(line: &str) -> String {
 pub(super) fn blocking_units(name: &str) -> Result<Vec<String>, HostError> {
     let finished = systemctl(&Target::Live)
         .args(["list-jobs", "--no-legend", "--plain", "--before", name])
-        .run_checked()?;
-    Ok(parse_blocking_units(&finished.stdout))
+        .run()?;
+    Ok(parse_blocking_units(&finished.stdout_text()))
 }
 
 fn parse_blocking_units(output: &str) -> Vec<String> {
@@ -242,18 +244,18 @@ fn parse_blocking_units(output: &str) -> Vec<String> {
 /// The main process of a running unit.
 pub(crate) fn main_pid(name: &str) -> Result<Option<u32>, HostError> {
     let child = systemctl(&Target::Live).args(["show", "--property=MainPID", "--value"]);
-    let stdout = child.arg(name).run_checked()?.stdout;
+    let stdout = child.arg(name).run()?.stdout_text();
     // systemd reports PID 0 if there is no main process.
     Ok(stdout.trim().parse().ok().filter(|process| *process != 0))
 }
 
 /// The last lines that a unit wrote to the journal; empty without a journal.
 pub(super) fn journal_tail(name: &str) -> String {
-    let child = ChildCommand::new("journalctl").args(["--no-pager", "-o", "cat", "-n", "10", "-u"]);
+    let child = Subprocess::new("journalctl").args(["--no-pager", "-o", "cat", "-n", "10", "-u"]);
     child
         .arg(name)
-        .run_checked()
-        .map(|finished| finished.stdout.trim().to_owned())
+        .run()
+        .map(|finished| finished.text())
         .unwrap_or_default()
 }
 

@@ -5,8 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use provision_base::checks::{Check, CheckResult, Entry, FileSystemView};
-
-use crate::host::ChildCommand;
+use provision_base::subprocess::Subprocess;
 
 /// How much of a command's output a verdict shows.
 const SHOWN_CHARACTERS_MAX: usize = 300;
@@ -28,9 +27,9 @@ fn check_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result
     let mut found = Vec::new();
     for (verb, wanted) in [("is-active", active), ("is-enabled", enabled)] {
         let Some(wanted) = wanted else { continue };
-        let command = ChildCommand::new("systemctl").args(["--no-pager", verb, name]);
-        let result = command.run().map_err(|error| error.to_string())?;
-        let state = result.stdout.trim();
+        let command = Subprocess::new("systemctl").args(["--no-pager", verb, name]);
+        let result = command.run_unchecked().map_err(|error| error.to_string())?;
+        let state = result.text();
         if state != wanted {
             return Err(format!("{verb}: {state} instead of {wanted}"));
         }
@@ -61,10 +60,10 @@ fn listens(table: &str, port: u16) -> bool {
 
 fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<String, String> {
     let (program, arguments) = argv.split_first().ok_or("names no program")?;
-    let child = ChildCommand::new(program.clone()).args(arguments);
-    let result = child.run().map_err(|error| error.to_string())?;
-    if result.code != Some(exit) {
-        let code = match result.code {
+    let child = Subprocess::new(program.clone()).args(arguments);
+    let result = child.run_unchecked().map_err(|error| error.to_string())?;
+    if result.status.code() != Some(exit) {
+        let code = match result.status.code() {
             Some(code) => code.to_string(),
             None => "a signal".to_owned(),
         };
@@ -73,7 +72,7 @@ fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<Str
         last.reverse();
         return Err(format!("ends with {code} instead of {exit}: {}", last.join("\n")));
     }
-    let printed = result.stdout.trim();
+    let printed = result.text();
     let shown: String = printed.chars().take(SHOWN_CHARACTERS_MAX).collect();
     match output {
         Some(wanted) if !printed.contains(wanted) => Err(format!("printed {shown:?} without {wanted:?}")),

@@ -4,7 +4,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::host::{ChildCommand, HostError, file_error};
+use provision_base::subprocess::Subprocess;
+
+use crate::host::{HostError, file_error};
 use crate::paths::{FIRST_BOOT_UNIT, SERVER_UNIT};
 
 /// The image builder creates this file on a tmpfs, so the file vanishes at shutdown. Sysprep removes nothing unless the
@@ -53,21 +55,21 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
         return Err(HostError::NotBaked(BAKE_MARKER));
     }
     let stopped = UNITS_TO_STOP.into_iter();
-    ChildCommand::new("systemctl")
+    Subprocess::new("systemctl")
         .args(["--no-pager", "stop"])
         .args(stopped.filter(|unit| Path::new(UNIT_DIR).join(unit).exists()))
-        .run_checked()?;
+        .run()?;
     if Path::new(CLOUD_INIT).exists() {
-        ChildCommand::new(CLOUD_INIT).args(["clean", "--logs"]).run_checked()?;
+        Subprocess::new(CLOUD_INIT).args(["clean", "--logs"]).run()?;
     }
     // The host's identity must be set before its server starts.
     if Path::new(FIRST_BOOT_UNIT).exists() {
-        ChildCommand::new("systemctl")
+        Subprocess::new("systemctl")
             .args(["--no-pager", "disable", SERVER_UNIT])
-            .run_checked()?;
+            .run()?;
     }
     // From here on the journal is kept in memory.
-    ChildCommand::new("journalctl").arg("--relinquish-var").run_checked()?;
+    Subprocess::new("journalctl").arg("--relinquish-var").run()?;
     for path in PATHS_TO_REMOVE {
         remove(Path::new(path))?;
     }
@@ -97,9 +99,7 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
     let machine_id = Path::new("/etc/machine-id");
     fs::write(machine_id, "").map_err(file_error("write", machine_id.display()))?;
     // Trim the file system, so that freed blocks become holes in the image file. Amazon's EBS cannot be trimmed.
-    ChildCommand::new("fstrim")
-        .args(["--quiet-unsupported", "/"])
-        .run_checked()?;
+    Subprocess::new("fstrim").args(["--quiet-unsupported", "/"]).run()?;
     Ok(())
 }
 

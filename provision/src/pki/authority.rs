@@ -3,6 +3,7 @@
 //! The key file also contains the CA certificate, so that both change in one step. The separate certificate file is
 //! only for reference.
 
+use provision_base::text::hex;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SerialNumber,
@@ -237,8 +238,4 @@ pub(super) fn random_bytes<const LENGTH: usize>() -> Result<[u8; LENGTH], PkiErr
 
 pub(super) fn fingerprint(der: &[u8]) -> String {
     hex(&Sha256::digest(der))
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use aws_lc_rs::hmac;
+use provision_base::text::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::authority::{hex, random_bytes};
+use super::authority::random_bytes;
 use super::{CertDir, PkiError, cert_dir};
 use crate::clock;
 use crate::config::is_certificate_name;

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use provision_base::subprocess::SubprocessError;
 use serde_json::json;
 
 use crate::config::{flag_of_variable, setting_of_flag};
 use crate::host::prepare::PreparedTarget;
-use crate::host::{ChildError, DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
+use crate::host::{DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
 use crate::output::{Output, StepStatus};
 use crate::paths::{CLUSTER_FILE, CONFIG_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
 
@@ -87,7 +88,7 @@ pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
                 warn(&text, json!({ "path": file, "variable": name }));
             }
         }
-        Err(ToolError::Child(ChildError::Failed { message, .. })) => warn(
+        Err(ToolError::Child(SubprocessError::Failed { message, .. })) => warn(
             &format!("with its drop-ins, the server will not start: {message}; see: systemctl cat holdfast"),
             json!({}),
         ),

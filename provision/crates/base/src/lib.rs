@@ -1,5 +1,5 @@
-//! Code shared by the provisioner and the image builder: the clock, exit codes, output, file paths, the builder's
-//! command line and image checks.
+//! Code shared by the provisioner and the image builder: the clock, exit codes, output and progress, subprocesses, sizes,
+//! file paths, the builder's command line and image checks.
 
 pub mod builder;
 pub mod checks;
@@ -10,3 +10,6 @@ pub mod output;
 pub mod package;
 pub mod paths;
 pub mod progress;
+pub mod size;
+pub mod subprocess;
+pub mod text;

@@ -97,11 +97,20 @@ impl Output {
     /// Chooses the output style from whether stdout is a terminal, and from the variables `NO_COLOR` and
     /// `JOURNAL_STREAM`.
     pub fn from_process(json: bool) -> Output {
+        Output::new(json, io::stdout().is_terminal())
+    }
+
+    /// The style for lines on stderr.
+    pub(crate) fn for_stderr() -> Output {
+        Output::new(false, io::stderr().is_terminal())
+    }
+
+    fn new(json: bool, is_terminal: bool) -> Output {
         let journal = std::env::var_os("JOURNAL_STREAM").is_some();
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Output {
             json,
-            colour: !json && !journal && !no_colour && std::io::stdout().is_terminal(),
+            colour: !json && !journal && !no_colour && is_terminal,
             journal,
             write_error: Arc::default(),
         }
@@ -149,19 +158,27 @@ impl Output {
             self.event(event);
             return;
         }
-        let elapsed = match line.elapsed {
-            Some(elapsed) if elapsed >= Duration::from_millis(100) => {
-                format!("  ({:.1} s)", elapsed.as_secs_f64())
-            }
+        let text = self.format_step(Some(line.status), line.phase, line.detail, line.elapsed);
+        self.stdout(&format!("{}{text}", self.priority(line.status.priority())));
+    }
+
+    /// The line of a step. One without a status is still running.
+    pub(crate) fn format_step(
+        &self,
+        status: Option<StepStatus>,
+        phase: &str,
+        detail: &str,
+        elapsed: Option<Duration>,
+    ) -> String {
+        let elapsed = match elapsed {
+            Some(elapsed) if elapsed >= Duration::from_millis(100) => format!("  ({:.1} s)", elapsed.as_secs_f64()),
             _ => String::new(),
         };
-        let word = self.paint(line.status.colour(), &format!("{:<7}", line.status.label()));
-        self.stdout(&format!(
-            "{}{word}  {:<11}  {}{elapsed}",
-            self.priority(line.status.priority()),
-            line.phase,
-            line.detail
-        ));
+        let word = match status {
+            Some(status) => self.paint(status.colour(), &format!("{:<7}", status.label())),
+            None => format!("{:<7}", "..."),
+        };
+        format!("{word}  {phase:<11}  {detail}{elapsed}")
     }
 
     /// Prints a line of the result as text. Prints nothing with `--json`, where [`Output::event`] is used instead.
@@ -317,7 +334,7 @@ pub struct StepLine<'a> {
 }
 
 /// Prints a line to stderr. A write error is ignored, because there is nowhere left to report it.
-fn print_stderr(line: &str) {
+pub fn print_stderr(line: &str) {
     let _ = writeln!(io::stderr(), "{}", sanitize(line));
 }
 

@@ -9,9 +9,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use super::architecture::Architecture;
-use super::progress;
 use provision_base::builder::AcceleratorChoice;
-use provision_base::clock;
+use provision_base::{clock, progress};
 
 /// Timeout for the probe guest's first output. A kernel under working KVM prints its first line in well under a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::output::print_stderr;
+use provision_base::progress::{Step, skip};
 use serde::Serialize;
 
 use super::architecture::Architecture;
@@ -12,7 +14,6 @@ use super::health;
 use super::local_vm::{CLIENT_PORT, LocalVm, choose_accelerator, disk_path, ensure_disk, power_off};
 use super::lock::DirLock;
 use super::machine::{Firmware, MachinePlan, free_port, skip_speed_checks};
-use super::progress::{Step, print_line, skip};
 use provision_base::builder::AcceleratorChoice;
 use provision_base::clock;
 
@@ -59,7 +60,7 @@ pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
             let process = vm.process;
             skip("boot", format!("The appliance is already running as process {process}"));
             if vm.disk != disk_path(&plan.image, &dir)? {
-                print_line("It is running an earlier image; stop it first to boot the new one.");
+                print_stderr("It is running an earlier image; stop it first to boot the new one.");
             }
             vm
         }
@@ -89,7 +90,7 @@ pub(super) fn stop(dir: &Path) -> Result<(), ImageError> {
     let disk = vm.disk.clone();
     let step = Step::start("stop", "Powering off the appliance");
     power_off(&[vm], &SshKey::load_or_generate(&dir)?, step);
-    print_line(&format!("Its disk and data are kept: {}", disk.display()));
+    print_stderr(&format!("Its disk and data are kept: {}", disk.display()));
     Ok(())
 }
 

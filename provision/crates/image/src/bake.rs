@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use provision_base::builder::AcceleratorChoice;
 use provision_base::elf::libc_version;
+use provision_base::progress::{Step, skip};
+use provision_base::subprocess::Subprocess;
 
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
@@ -20,10 +22,8 @@ use super::guest::SshKey;
 use super::lock::DirLock;
 use super::manifest::ImageFormat;
 use super::packer::{self, FinishOptions, PreparedInputs};
-use super::progress::{Step, skip};
 use super::provenance::ImageArtifacts;
 use super::remove::remove;
-use super::subprocess::Subprocess;
 
 /// Timeout for Packer: ten times the duration of a build without KVM on an idle host.
 const PACKER_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -204,7 +204,8 @@ fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
             .run_step(Step::start("bake", format!("Baking {name} with Packer")))
     };
     if packer::template_text(&plan.template)?.contains("variable \"inputs\"") {
-        return run(packer, &[("inputs", &inputs.dir), ("image", &image)]).map(drop);
+        run(packer, &[("inputs", &inputs.dir), ("image", &image)])?;
+        return Ok(());
     }
     // A template that an earlier release exported takes each input as a variable, and has no post-processor.
     if Architecture::HOST == Architecture::Arm64 {

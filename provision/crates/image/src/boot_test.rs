@@ -18,12 +18,12 @@ use super::health;
 use super::lock::DirLock;
 use super::machine::{Firmware, Machine, MachinePlan, PortForward, free_port, skip_speed_checks};
 use super::offline_image::OfflineImage;
-use super::progress::Step;
 use super::report::{Measurements, TestCase, TestReport};
-use super::subprocess::Subprocess;
 use provision_base::builder::AcceleratorChoice;
 use provision_base::checks::{CheckResult, Checks};
 use provision_base::clock;
+use provision_base::progress::Step;
+use provision_base::subprocess::Subprocess;
 
 /// The server's client port in the guest.
 const CLIENT_PORT: u16 = 2379;
@@ -496,8 +496,8 @@ pub(super) fn make_overlay(image: &Path, disk: &Path) -> Result<(), ImageError> 
         .args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"])
         .arg(image)
         .arg(disk)
-        .run()
-        .map(drop)
+        .run()?;
+    Ok(())
 }
 
 fn virtual_size(image: &Path) -> Result<u64, ImageError> {

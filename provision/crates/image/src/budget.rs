@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
+use provision_base::size::ByteSize;
 use serde::Deserialize;
 
 use super::accelerator::Accelerator;
-use super::description::parse_size;
 use super::error::ImageError;
 
 /// `[budget]` in `image.toml`; an omitted value means no limit.
@@ -52,7 +52,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 impl Budget {
     pub(super) fn from_raw(raw: &RawBudget) -> Result<Self, String> {
         Ok(Self {
-            file_bytes: raw.file.as_deref().map(parse_size).transpose()?,
+            file_bytes: raw.file.as_deref().map(str::parse).transpose()?.map(ByteSize::bytes),
             boot_by_kvm: raw.boot.kvm.as_deref().map(duration).transpose()?,
             boot_by_tcg: raw.boot.tcg.as_deref().map(duration).transpose()?,
         })

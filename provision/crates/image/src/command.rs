@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::progress::{Step, note};
 use serde_json::json;
 
 use provision_base::builder::{
@@ -10,7 +11,7 @@ use provision_base::builder::{
     DEFAULT_IMAGE, DiffArguments, ExportArguments, OutputDirs, SignArguments, StartArguments, StartClusterArguments,
     TestArguments, VerifyArguments,
 };
-use provision_base::output::Output;
+use provision_base::output::{Output, print_stderr};
 
 use super::appliance::{self, AppliancePlan};
 use super::bake::{self, BakePlan, absolute, needed_libc};
@@ -26,7 +27,6 @@ use super::local_cluster;
 use super::lock::DirLock;
 use super::manifest::ImageFormat;
 use super::packer::{self, FinishOptions};
-use super::progress::{Step, note, print_line};
 use super::provenance::{ImageArtifacts, VerifiedImage};
 
 /// Executes a command. Results go to stdout, progress to stderr.
@@ -164,7 +164,7 @@ fn diff(arguments: &DiffArguments, output: &Output) -> Result<(), ImageError> {
         let step = Step::start("diff", format!("Reading {}", system.display()));
         let content = SystemContent::read(system, &arguments.work)?;
         step.done(format!("{} files", content.entries.len()));
-        Ok(content)
+        Ok::<_, ImageError>(content)
     };
     let (first, second) = (read(&arguments.first)?, read(&arguments.second)?);
     let difference = SystemDiff::between(&first, &second);
@@ -216,11 +216,11 @@ fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError>
     }
     output.line(&dir.display().to_string());
     output.result(json!({ "folder": dir }));
-    print_line("The inputs are ready. Next:");
+    print_stderr("The inputs are ready. Next:");
     if packer::needs_plugin().unwrap_or(true) {
-        print_line(&format!("  packer init {template}"));
+        print_stderr(&format!("  packer init {template}"));
     }
-    print_line(&format!("  packer build {}{template}", variables.concat()));
+    print_stderr(&format!("  packer build {}{template}", variables.concat()));
     Ok(())
 }
 

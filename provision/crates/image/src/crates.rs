@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::progress::warn;
+use provision_base::subprocess::Subprocess;
 use serde::Deserialize;
 
 use super::architecture::Architecture;
 use super::error::{ImageError, file_error};
-use super::progress::warn;
-use super::subprocess::Subprocess;
 
 /// The packages whose binaries are in an image.
 const PROGRAMS: [&str; 2] = ["holdfast", "provision"];
@@ -72,12 +72,15 @@ fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageEr
     } else {
         return Ok(expected);
     };
-    warn(format!(
-        "{} {difference}. The SBOM lists only the {} crates that the binary names, and is marked incomplete. \
+    warn(
+        "sbom",
+        format!(
+            "{} {difference}. The SBOM lists only the {} crates that the binary names, and is marked incomplete. \
          For a complete one, build with `--locked`, or name the binary's sources with --workspace.",
-        binary.display(),
-        visible.len()
-    ));
+            binary.display(),
+            visible.len()
+        ),
+    );
     Ok(LinkedCrates {
         version: version.to_owned(),
         is_complete: false,
@@ -90,7 +93,7 @@ fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageEr
 fn visible_crates(binary: &Path) -> Result<BTreeSet<CrateId>, ImageError> {
     const SOURCE_PATH: &str = r"/registry/src/[[:alnum:]._-]+/[[:alnum:]_-]+-[0-9]+\.[0-9]+\.[[:alnum:].+-]+/";
     let grep = Subprocess::new("grep").env("LC_ALL", "C");
-    let mut found = grep.args(["-aoE", SOURCE_PATH]).arg(binary).run_unchecked(None)?;
+    let mut found = grep.args(["-aoE", SOURCE_PATH]).arg(binary).run_unchecked()?;
     // Exit code 1 means no match.
     if found.status.code() != Some(1) {
         found = found.success()?;

@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use provision_base::size::ByteSize;
 use serde::Deserialize;
 
 use super::architecture::Architecture;
@@ -231,7 +232,7 @@ impl BaseSystem {
         let disk_bytes = match (&raw.size, &like) {
             (None, Some(like)) => like.disk_bytes,
             (None, None) => return Err("missing field `size`".to_owned()),
-            (Some(size), _) => parse_size(size)?,
+            (Some(size), _) => parse_disk_size(size)?,
         };
         if !(DISK_BYTES_MIN..=DISK_BYTES_MAX).contains(&disk_bytes) {
             let size = raw.size.unwrap_or_default();
@@ -326,23 +327,14 @@ fn read(dir: &Path, name: &str) -> Result<(PathBuf, String), ImageError> {
     Ok((path, text))
 }
 
-/// Parses a size such as "8GiB" into bytes; a unit is required.
-pub(super) fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let shift = match &text[digits.len()..] {
-        "MiB" => 20,
-        "GiB" => 30,
-        "TiB" => 40,
-        _ => {
-            return Err(format!("size {text:?} needs a unit: MiB, GiB or TiB, as in 8GiB"));
-        }
-    };
-    let number: u64 = digits
-        .parse()
-        .map_err(|_| format!("size {text:?} needs a whole number, as in 8GiB"))?;
-    number
-        .checked_mul(1 << shift)
-        .ok_or_else(|| format!("size {text:?} is too large"))
+/// Partitions are aligned to MiB.
+fn parse_disk_size(text: &str) -> Result<u64, String> {
+    let bytes = text.parse::<ByteSize>()?.bytes();
+    if bytes.is_multiple_of(1 << 20) {
+        Ok(bytes)
+    } else {
+        Err(format!("size {text:?} is not a whole number of MiB"))
+    }
 }
 
 /// Parses a version such as "2.36".
@@ -399,7 +391,8 @@ mod tests {
         let base = "name = 'a'\nsuite = 'bookworm'\npackages = ['udev']\n";
         for (more, expected) in [
             ("size = '8GiB'", Ok(8 << 30)),
-            ("size = '8'", Err("needs a unit")),
+            ("size = '8'", Err("and a unit")),
+            ("size = '9000001KiB'", Err("whole number of MiB")),
             ("size = '1.5GiB'", Err("whole number")),
             ("size = '1MiB'", Err("not between")),
             ("size = '99999999999999TiB'", Err("too large")),

@@ -2,6 +2,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use provision_base::text::hex;
 use sha2::{Digest, Sha256};
 
 use super::error::{ImageError, file_error};
@@ -22,7 +23,7 @@ pub(super) fn of_reader(mut source: impl Read) -> io::Result<String> {
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
-            return Ok(hexadecimal(&hasher.finalize()));
+            return Ok(hex(&hasher.finalize()));
         }
         hasher.update(&chunk[..read]);
     }
@@ -36,11 +37,7 @@ pub(super) fn of_parts<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = P>) -> St
         hasher.update((part.len() as u64).to_le_bytes());
         hasher.update(part);
     }
-    hexadecimal(&hasher.finalize())
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&hasher.finalize())
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use provision_base::exit_code::Exit;
+use provision_base::subprocess::SubprocessError;
 
 /// An error while building, booting or inspecting an image.
 #[derive(Debug, thiserror::Error)]
@@ -31,29 +31,10 @@ pub(crate) enum ImageError {
         /// How to create the missing input.
         remedy: String,
     },
-    /// A program is not installed.
-    #[error(
-        "{program} is not installed: install the package that contains it; in a checkout of the sources, \
-         packaging/tools/install-packages installs all of them"
-    )]
-    ToolNotInstalled { program: String },
+    #[error(transparent)]
+    Subprocess(#[from] SubprocessError),
     #[error("Packer has no QEMU plugin: run `packer plugins install github.com/hashicorp/qemu`")]
     PluginNotInstalled,
-    /// A program ran and failed.
-    #[error("`{command}` ended with {status}; its last lines:\n{tail}")]
-    Tool {
-        command: String,
-        /// Exit code or signal.
-        status: String,
-        tail: String,
-    },
-    /// A program timed out and was stopped.
-    #[error("`{command}` did not end within {} s and was stopped; its last lines:\n{tail}", limit.as_secs())]
-    ToolTimedOut {
-        command: String,
-        limit: Duration,
-        tail: String,
-    },
     /// A guest did not reach an expected state.
     #[error("{machine}: {message}; end of its serial log {}:\n{tail}", log.display())]
     Guest {

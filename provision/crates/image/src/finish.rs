@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use provision_base::clock;
+use provision_base::progress::Step;
+use provision_base::subprocess::Subprocess;
 
 use super::architecture::Architecture;
 use super::bake::needed_libc;
@@ -19,11 +21,9 @@ use super::lock::DirLock;
 use super::manifest::{self, BinaryInfo, ImageFile, ImageFormat, Manifest};
 use super::offline_image::OfflineImage;
 use super::packer::{FinishOptions, PreparedInputs};
-use super::progress::Step;
 use super::provenance::ImageArtifacts;
 use super::remove::remove;
 use super::sbom;
-use super::subprocess::Subprocess;
 
 const COMPRESS_TIMEOUT: Duration = Duration::from_secs(900);
 

@@ -6,8 +6,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use provision_base::subprocess::{CommandOutput, Subprocess};
+
 use super::error::{ImageError, file_error};
-use super::subprocess::{CommandOutput, Subprocess};
 
 /// Timeout for a command in the guest. It is long, because an emulated guest responds slowly when the host is busy.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
@@ -94,7 +95,7 @@ impl Transcript {
 impl Guest {
     /// Runs a command as root and expects exit code 0.
     pub(super) fn run(&self, command: &[&str]) -> Result<CommandOutput, ImageError> {
-        self.run_unchecked(command, &[])?.success()
+        Ok(self.run_unchecked(command, &[])?.success()?)
     }
 
     /// Runs a command as root. A non-zero exit code is not an error.
@@ -103,7 +104,7 @@ impl Guest {
             .ssh(command)
             .input(input)
             .timeout(COMMAND_TIMEOUT)
-            .run_unchecked(None)?;
+            .run_unchecked()?;
         if let Some(transcript) = &self.transcript {
             transcript.add(command, input, &outcome);
         }
@@ -112,7 +113,7 @@ impl Guest {
 
     /// The output of a command, or `None` if it fails or the guest is not reachable yet.
     pub(super) fn try_text(&self, command: &[&str]) -> Option<String> {
-        let outcome = self.ssh(command).timeout(LOGIN_TIMEOUT).run_unchecked(None).ok()?;
+        let outcome = self.ssh(command).timeout(LOGIN_TIMEOUT).run_unchecked().ok()?;
         outcome.status.success().then(|| outcome.text())
     }
 
@@ -198,14 +199,16 @@ impl KvClient {
     }
 
     pub(super) fn put(&self, key: &str, value: &str) -> Result<(), ImageError> {
-        self.request(&["put", key, value]).run().map(drop)
+        self.request(&["put", key, value]).run()?;
+        Ok(())
     }
 
     /// The value of a key, or an empty string if the key does not exist.
     pub(super) fn get(&self, key: &str) -> Result<String, ImageError> {
-        self.request(&["get", key, "--print-value-only"])
+        Ok(self
+            .request(&["get", key, "--print-value-only"])
             .run()
-            .map(|outcome| outcome.text())
+            .map(|outcome| outcome.text())?)
     }
 
     fn request(&self, arguments: &[&str]) -> Subprocess {

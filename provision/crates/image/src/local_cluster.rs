@@ -5,6 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use provision_base::output::print_stderr;
+use provision_base::progress::{Step, note, skip};
+use provision_base::subprocess::Subprocess;
 use serde::Serialize;
 
 use super::accelerator::Accelerator;
@@ -15,8 +18,6 @@ use super::guest::{KvClient, SshKey};
 use super::local_vm::{LocalVm, choose_accelerator, disk_path, ensure_disk, power_off};
 use super::lock::DirLock;
 use super::machine::{ExtraDisk, Firmware, MachinePlan, PrivateNetwork, free_port};
-use super::progress::{Step, note, print_line, skip};
-use super::subprocess::Subprocess;
 use provision_base::{clock, paths};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -116,7 +117,7 @@ pub(super) fn stop(dir: &Path) -> Result<(), ImageError> {
     }
     let step = Step::start("stop", "Powering off the cluster");
     power_off(&vms, &SshKey::load_or_generate(&dir)?, step);
-    print_line(&format!("Its disks and data are kept in {}", dir.display()));
+    print_stderr(&format!("Its disks and data are kept in {}", dir.display()));
     Ok(())
 }
 
@@ -201,7 +202,8 @@ fn write_seeds(provisioner: &Path, dir: &Path) -> Result<(), ImageError> {
         .arg(&file)
         .args(["--replace", "--out"])
         .arg(dir.join(SEEDS_DIR));
-    seeds.run_step(step).map(drop)
+    seeds.run_step(step)?;
+    Ok(())
 }
 
 fn cluster_file() -> String {

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use provision_base::output::print_stderr;
+use provision_base::progress::{Step, skip};
+use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use super::accelerator::Accelerator;
@@ -15,8 +18,6 @@ use super::error::{ImageError, file_error};
 use super::guest::{Guest, SshKey};
 use super::machine::{MachinePlan, PortForward};
 use super::offline_image::OfflineImage;
-use super::progress::{Step, print_line, skip};
-use super::subprocess::Subprocess;
 use provision_base::builder::AcceleratorChoice;
 use provision_base::clock;
 
@@ -133,7 +134,7 @@ pub(super) fn ensure_disk(image: &Path, dir: &Path) -> Result<PathBuf, ImageErro
         return Ok(disk);
     }
     for earlier in earlier_disks(dir)? {
-        print_line(&format!("Keeping the disk of an earlier image: {}", earlier.display()));
+        print_stderr(&format!("Keeping the disk of an earlier image: {}", earlier.display()));
     }
     let backing_file = dir.join(format!("image-{}.qcow2", short_digest(image)?));
     // Remove the backing file that an interrupted run may have left.

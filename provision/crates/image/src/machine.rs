@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use nix::unistd::{SysconfVar, sysconf};
+use provision_base::progress::Step;
+use provision_base::subprocess::{Subprocess, SubprocessError};
 
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
 use super::error::{ImageError, file_error};
-use super::progress::Step;
-use super::subprocess::Subprocess;
 use provision_base::clock;
 
 /// Lines of the serial log that an error shows.
@@ -226,9 +226,7 @@ impl MachinePlan {
             .stdout(output)
             .stderr(errors)
             .spawn()
-            .map_err(|_| ImageError::ToolNotInstalled {
-                program: "setpriv".to_owned(),
-            })?;
+            .map_err(|source| SubprocessError::from_spawn("setpriv", source))?;
         Ok(Machine { plan: self, child })
     }
 

@@ -31,13 +31,11 @@ mod manifest;
 mod offline_image;
 mod package;
 mod packer;
-mod progress;
 mod provenance;
 mod remove;
 mod report;
 mod sbom;
 mod signature;
-mod subprocess;
 #[cfg(test)]
 mod template_tests;
 

@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ext4_view::Ext4;
+use provision_base::output::print_stderr;
+use provision_base::subprocess::Subprocess;
 use serde_json::Value;
 
 use super::base::SECTOR_BYTES;
 use super::content::PartitionReader;
 use super::error::{ImageError, file_error};
 use super::remove::remove;
-use super::subprocess::Subprocess;
 use provision_base::checks::{Entry, FileSystemView};
 
 /// Timeout for decompressing an image, long enough for a busy host.
@@ -162,7 +163,7 @@ impl FileSystemView for OfflineImage {
 impl Drop for OfflineImage {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_file(&self.raw).map_err(file_error("remove", &self.raw)) {
-            super::progress::print_line(&error.to_string());
+            print_stderr(&error.to_string());
         }
     }
 }

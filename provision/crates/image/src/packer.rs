@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use super::error::{ImageError, file_error};
 use super::remove::remove;
-use super::subprocess::Subprocess;
 
 /// The generated file in the template that makes `packer init` install the plugin. It cannot be part of the sources,
 /// because Packer 1.6 rejects it.

@@ -197,7 +197,7 @@ fn parse_sum_line(line: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
     use crate::guest::SshKey;
-    use crate::subprocess::Subprocess;
+    use provision_base::subprocess::Subprocess;
 
     struct SignedFixture {
         dir: tempfile::TempDir,

@@ -4,8 +4,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::subprocess::Subprocess;
+
 use super::error::{ImageError, file_error};
-use super::subprocess::Subprocess;
 
 /// The SSH signature namespace; signatures made for another purpose are rejected.
 const NAMESPACE: &str = "holdfast-image";
@@ -48,7 +49,7 @@ pub(super) fn verify(path: &Path, signature: &Path, signers: &Path) -> Result<St
         let tool = Subprocess::new("ssh-keygen").args(["-Y", verb, "-n", NAMESPACE, "-f"]);
         tool.arg(signers).arg("-s").arg(signature)
     };
-    let known = keygen("find-principals").run_unchecked(None)?;
+    let known = keygen("find-principals").run_unchecked()?;
     let signer = known.text();
     let signer = signer.split(['\n', ',']).next().unwrap_or_default();
     if !known.status.success() || signer.is_empty() {
@@ -56,10 +57,7 @@ pub(super) fn verify(path: &Path, signature: &Path, signers: &Path) -> Result<St
         return Err(untrusted(reason));
     }
     let content = fs::read(path).map_err(file_error("read", path))?;
-    let checked = keygen("verify")
-        .args(["-I", signer])
-        .input(content)
-        .run_unchecked(None)?;
+    let checked = keygen("verify").args(["-I", signer]).input(content).run_unchecked()?;
     if !checked.status.success() {
         let reason = format!("its signature is invalid:\n{}", checked.tail());
         return Err(untrusted(reason));

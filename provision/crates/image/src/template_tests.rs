@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::subprocess::{CommandOutput, Subprocess};
+
 use super::guest::SshKey;
 use super::packer::{self, PreparedInputs};
-use super::subprocess::{CommandOutput, Subprocess};
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
@@ -99,7 +100,7 @@ impl DummyInputs {
             .env("AWS_SECRET_ACCESS_KEY", "nothing")
             .env("AWS_EC2_METADATA_DISABLED", "true")
             .env("GOOGLE_APPLICATION_CREDENTIALS", self.path("account.json"))
-            .run_unchecked(None)
+            .run_unchecked()
             .expect("packer runs")
     }
 }
@@ -251,7 +252,7 @@ fn templates_are_formatted() {
             .args(["fmt", "-check", "-diff"])
             .arg(repository().join(dir))
             .env("CHECKPOINT_DISABLE", "1")
-            .run_unchecked(None)
+            .run_unchecked()
             .expect("packer runs");
         assert!(outcome.status.success(), "{dir}:\n{}", outcome.tail());
     }

@@ -1,6 +1,7 @@
 //! `provision backup list`: lists the backups, and the time spans that can be restored from them and the log archive.
 
 use clap::Args;
+use provision_base::text::pluralize;
 use serde_json::{Value, json};
 
 use super::common::remote_of;
@@ -12,7 +13,6 @@ use crate::command::CommandError;
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ClusterCall, TestPaths};
-use crate::host::maintenance::report::pluralize;
 use crate::output::Output;
 
 #[derive(Debug, Args)]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use clap::Args;
+use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::common::PHASE;
@@ -17,7 +18,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
 use crate::host::maintenance;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
-use crate::host::maintenance::report::{deferred, pluralize};
+use crate::host::maintenance::report::deferred;
 use crate::output::{Output, StepStatus};
 use crate::{clock, paths};
 

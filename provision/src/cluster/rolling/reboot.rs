@@ -8,12 +8,14 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use provision_base::subprocess::Subprocess;
+
 use crate::client::{ClusterLock, MemberAddress, MemberClient, MemberError, REBOOT_TTL, inspect_cluster};
 use crate::cluster::rolling::{LocalOperation, RollingError};
 use crate::config::Spec;
 use crate::host::render::{self, RenderError};
 use crate::host::{
-    ChildCommand, HostError, Ownership, file_error, main_pid, remove_if_present, replace_file, sync_parent, unit_state,
+    HostError, Ownership, file_error, main_pid, remove_if_present, replace_file, sync_parent, unit_state,
 };
 use crate::{clock, paths};
 
@@ -53,11 +55,11 @@ impl LocalOperation for Reboot<'_> {
 fn schedule(on_failure: &str) -> Result<(), HostError> {
     let (delay, limit) = (REBOOT_DELAY.as_secs(), REBOOT_TTL.as_secs());
     let script = format!("sleep {delay}; systemctl reboot && exec sleep {limit}; {on_failure}");
-    ChildCommand::new("systemd-run")
+    Subprocess::new("systemd-run")
         .args(["--quiet", "--collect", "--unit", REBOOT_UNIT])
         .arg("--description=Holdfast: reboot after updates")
         .args(["flock", paths::HOST_LOCK, "sh", "-c", &script])
-        .run_checked()?;
+        .run()?;
     Ok(())
 }
 

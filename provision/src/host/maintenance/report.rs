@@ -28,8 +28,3 @@ pub(crate) fn record_run(dir: &Path, runs: &str, result: &Result<Exit, CommandEr
         output.progress(&format!("The result of this run could not be recorded: {error}"));
     }
 }
-
-/// Formats a count with its noun: `1 backup`, `2 backups`.
-pub(crate) fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use provision_base::subprocess::{CommandOutput, Subprocess, SubprocessError};
+
 use super::OsUpdateError;
 use crate::clock;
-use crate::host::{ChildCommand, ChildError, CommandOutput};
 
 const APT_GET: &str = "/usr/bin/apt-get";
 const LISTS_DIR: &str = "/var/lib/apt/lists";
@@ -120,8 +121,8 @@ impl Update {
 
     pub(crate) fn install(&self, lock_timeout: Duration) -> Result<(), OsUpdateError> {
         // apt marks the packages on its command line as manually installed, so `autoremove` would keep them forever.
-        let query = ChildCommand::new("apt-mark").arg("showauto");
-        let automatic = query.args(&self.requested).run_checked()?.stdout;
+        let query = Subprocess::new("apt-mark").arg("showauto");
+        let automatic = query.args(&self.requested).run()?.stdout_text();
         self.run("--no-remove", lock_timeout)?;
         if !automatic.is_empty() {
             let arguments: Vec<_> = ["auto"].into_iter().chain(automatic.lines()).collect();
@@ -176,8 +177,8 @@ pub(crate) fn repair(lock_timeout: Duration) -> Result<(), OsUpdateError> {
 
 fn unfinished_packages() -> Result<Vec<String>, OsUpdateError> {
     let format = "--showformat=${db:Status-Status} ${Package}\\n";
-    let query = ChildCommand::new("dpkg-query").args(["--show", format]);
-    Ok(parse_unfinished(&query.run_checked()?.stdout))
+    let query = Subprocess::new("dpkg-query").args(["--show", format]);
+    Ok(parse_unfinished(&query.run()?.stdout_text()))
 }
 
 fn parse_unfinished(output: &str) -> Vec<String> {
@@ -191,18 +192,17 @@ fn parse_unfinished(output: &str) -> Vec<String> {
 
 /// Runs apt or dpkg, and waits while another process holds one of their locks. apt's own `DPkg::Lock::Timeout` covers
 /// neither the lists nor dpkg itself.
-fn run_unattended(program: &str, arguments: &[&str], lock_timeout: Duration) -> Result<(), ChildError> {
-    let variables = UNATTENDED.map(|(name, value)| (name.to_owned(), value.to_owned()));
+fn run_unattended(program: &str, arguments: &[&str], lock_timeout: Duration) -> Result<(), SubprocessError> {
     // In a session of its own, dpkg receives neither the terminal's hangup nor Ctrl-C.
-    let command = ChildCommand::new("setsid")
+    let command = Subprocess::new("setsid")
         .args(["--wait", program])
         .args(arguments)
-        .variables(&variables)
-        .limit(RUN_TIMEOUT);
+        .envs(UNATTENDED)
+        .timeout(RUN_TIMEOUT);
     let deadline = clock::now() + lock_timeout;
     loop {
-        let output = command.clone().run()?;
-        if output.code == Some(0) {
+        let output = command.clone().run_unchecked()?;
+        if output.status.success() {
             return Ok(());
         }
         if !is_locked(&output) || clock::now() >= deadline {
@@ -217,10 +217,10 @@ fn is_locked(output: &CommandOutput) -> bool {
 }
 
 fn simulate(arguments: &[&str], timeout: Duration) -> Result<Vec<Change>, OsUpdateError> {
-    let command = ChildCommand::new(APT_GET).arg("--simulate").args(arguments);
-    let output = command.limit(timeout).run()?;
-    match output.code {
-        Some(0) => Ok(output.stdout.lines().filter_map(Change::parse).collect()),
+    let command = Subprocess::new(APT_GET).arg("--simulate").args(arguments);
+    let output = command.timeout(timeout).run_unchecked()?;
+    match output.status.code() {
+        Some(0) => Ok(output.stdout_text().lines().filter_map(Change::parse).collect()),
         _ if output.stderr.contains("invalid for APT::Default-Release") => Err(OsUpdateError::NoSecuritySource),
         _ => Err(output.into_error().into()),
     }

@@ -5,14 +5,15 @@ pub(crate) mod apt;
 pub(crate) mod reboot_reason;
 pub(crate) mod window;
 
+use provision_base::subprocess::SubprocessError;
+
 use crate::command::Failure;
-use crate::host::ChildError;
 
 /// Why updates could not be found or installed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OsUpdateError {
     #[error(transparent)]
-    Child(#[from] ChildError),
+    Child(#[from] SubprocessError),
     #[error("this host has no apt; only Debian and Ubuntu can be updated")]
     NoApt,
     #[error("only root can update the operating system; run the command with sudo")]
@@ -20,7 +21,7 @@ pub(crate) enum OsUpdateError {
     #[error(
         "cannot refresh the package lists, so pending updates are unknown; check the network and the sources in /etc/apt: {0}"
     )]
-    Refresh(ChildError),
+    Refresh(SubprocessError),
     #[error(
         "apt has no source of security updates; add the suite CODENAME-security, such as bookworm-security, in /etc/apt/sources.list.d"
     )]

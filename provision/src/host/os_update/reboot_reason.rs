@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use crate::host::{ChildCommand, HostError, file_error, main_pid};
+use provision_base::subprocess::Subprocess;
+
+use crate::host::{HostError, file_error, main_pid};
 use crate::paths::SERVER_UNIT;
 
 /// The file with which packages request a reboot. On Debian few of them do.
@@ -37,8 +39,8 @@ pub(crate) fn record(packages: &[String]) -> Result<Option<String>, HostError> {
 
 /// The release of the running kernel; `None` in a container, which cannot boot another one.
 fn running_kernel() -> Option<String> {
-    let detect = ChildCommand::new("systemd-detect-virt").args(["--container", "--quiet"]);
-    if detect.run_checked().is_ok() {
+    let detect = Subprocess::new("systemd-detect-virt").args(["--container", "--quiet"]);
+    if detect.run().is_ok() {
         return None;
     }
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").ok()?;

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use provision_base::subprocess::Subprocess;
+
 use super::OsUpdateError;
 use crate::config::{Calendar, OsUpdates};
-use crate::host::ChildCommand;
 
 /// The time from `now` to the end of the window; zero outside a window.
 pub(crate) fn remaining(settings: &OsUpdates, now: u64) -> Result<Duration, OsUpdateError> {
@@ -25,10 +26,10 @@ pub(crate) fn remaining(settings: &OsUpdates, now: u64) -> Result<Duration, OsUp
 
 /// The first time of the schedule after `base`, if there is one.
 fn next_start(schedule: &Calendar, base: u64) -> Result<Option<u64>, OsUpdateError> {
-    let output = ChildCommand::new("systemd-analyze")
+    let output = Subprocess::new("systemd-analyze")
         .args(["calendar", &format!("--base-time=@{base}"), schedule.as_str()])
-        .run_checked()?
-        .stdout;
+        .run()?
+        .stdout_text();
     match parse_next_elapse(&output) {
         None if !output.contains("Next elapse: never") => Err(OsUpdateError::Calendar(output)),
         start => Ok(start),

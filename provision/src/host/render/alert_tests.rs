@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::desired_for;
 use super::quoting_tests::content;
-use crate::host::ChildCommand;
 use crate::paths;
 use crate::status::metrics::METRICS;
 
@@ -73,12 +73,12 @@ fn rules(config: &str) -> Vec<Rule> {
 }
 
 fn promtool(arguments: &[&str], files: &[std::path::PathBuf]) {
-    let finished = ChildCommand::new("promtool")
+    let finished = Subprocess::new("promtool")
         .args(arguments)
         .args(files)
-        .run()
+        .run_unchecked()
         .expect("promtool can be run");
-    assert_eq!(finished.code, Some(0), "{}", finished.message());
+    assert_eq!(finished.status.code(), Some(0), "{}", finished.message());
 }
 
 /// Writes two files for promtool: a test file with all cases of a rule, and a file with the rule itself. Both are

@@ -5,12 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use provision_base::subprocess::Subprocess;
+
 use super::quoting_tests::content;
 use super::{DesiredState, FileRole, commented_out_config, desired, desired_for, init_config};
 use crate::config::{self, ClusterRecord, Profile, Spec, StartMode};
+use crate::host::Target;
 use crate::host::facts::{Facts, unit_name};
 use crate::host::fake::FakeHost;
-use crate::host::{ChildCommand, Target};
 use crate::paths;
 use crate::setup::plan::{Goal, PlanOptions, plan};
 
@@ -244,12 +246,16 @@ fn units_pass_systemd_analyze_verify() {
     prerequisites::require!(prerequisites::Need::Flag("systemd-analyze", "--recursive-errors"));
     for case in all_cases() {
         let (_dir, paths) = units(case);
-        let finished = ChildCommand::new("systemd-analyze")
+        let finished = Subprocess::new("systemd-analyze")
             .args(["verify", "--man=no", "--recursive-errors=no"])
             .args(paths)
-            .run()
+            .run_unchecked()
             .expect("systemd-analyze must be installed");
-        assert_eq!((finished.code, finished.message().as_str()), (Some(0), ""), "{case}");
+        assert_eq!(
+            (finished.status.code(), finished.message().as_str()),
+            (Some(0), ""),
+            "{case}"
+        );
     }
 }
 
@@ -264,13 +270,13 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
             // Packages may change any part of the host, so their installation has no sandbox.
             .filter(|path| !path.ends_with("holdfast-os-update.service"))
         {
-            let finished = ChildCommand::new("systemd-analyze")
+            let finished = Subprocess::new("systemd-analyze")
                 .args(["security", "--offline=true", EXPOSURE_MAX, "--no-pager"])
                 .arg(path)
-                .run()
+                .run_unchecked()
                 .expect("systemd-analyze must be installed");
             assert_eq!(
-                finished.code,
+                finished.status.code(),
                 Some(0),
                 "{case} {}: {}",
                 path.display(),

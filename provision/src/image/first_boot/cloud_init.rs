@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use provision_base::subprocess::Subprocess;
 use serde_json::Value;
 
 use crate::clock;
-use crate::host::ChildCommand;
 
 /// Exists if cloud-init has found a seed in this boot.
 const STATUS: &str = "/run/cloud-init/status.json";
@@ -104,15 +104,15 @@ fn unused_networks() -> Vec<String> {
     if ids.is_empty() {
         return ids;
     }
-    let list = ChildCommand::new("networkctl").args(["--json=short", "list"]);
-    let Ok(list) = list.run_checked() else {
+    let list = Subprocess::new("networkctl").args(["--json=short", "list"]);
+    let Ok(list) = list.run() else {
         return Vec::new();
     };
     // The address in a seed of `provision seeds` replaces cloud-init's default, which is DHCP.
-    if list.stdout.contains(super::static_address::FILE_NAME) {
+    if list.stdout_text().contains(super::static_address::FILE_NAME) {
         return Vec::new();
     }
-    ids.retain(|id| !list.stdout.contains(&format!("/10-netplan-{id}.network")));
+    ids.retain(|id| !list.stdout_text().contains(&format!("/10-netplan-{id}.network")));
     ids
 }
 

@@ -3,7 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::host::{ChildCommand, HostError, file_error};
+use provision_base::subprocess::Subprocess;
+
+use crate::host::{HostError, file_error};
 
 /// The file system label, in the spellings that tools for ISO images and for FAT write.
 const LABELS: [&str; 2] = ["cidata", "CIDATA"];
@@ -19,19 +21,21 @@ pub(crate) fn read_seed<const COUNT: usize>(
     names: [&str; COUNT],
 ) -> Result<Option<[Option<String>; COUNT]>, HostError> {
     // During boot, the links to disks may not exist yet, so wait for udev first.
-    let _ = ChildCommand::new("udevadm").args(["settle", "--timeout=30"]).run();
+    let _ = Subprocess::new("udevadm")
+        .args(["settle", "--timeout=30"])
+        .run_unchecked();
     let by_label = LABELS.map(|label| PathBuf::from("/dev/disk/by-label").join(label));
     let Some(device) = by_label.iter().find(|device| device.exists()) else {
         return Ok(None);
     };
     let dir = Path::new(MOUNT_POINT);
     std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
-    ChildCommand::new("mount")
+    Subprocess::new("mount")
         .args(["-o", "ro,nosuid,nodev,noexec"])
         .args([device, dir])
-        .run_checked()?;
+        .run()?;
     let texts = names.map(|name| read(&dir.join(name)));
-    ChildCommand::new("umount").arg(dir).run_checked()?;
+    Subprocess::new("umount").arg(dir).run()?;
     let mut found = [const { None }; COUNT];
     for (slot, text) in found.iter_mut().zip(texts) {
         *slot = text?;

@@ -1,9 +1,10 @@
 //! Configures the static address in a seed of `provision seeds`. It is part of the user data, so that a seed is one
 //! text, and cloud-init accepts no network configuration there.
 
+use provision_base::subprocess::Subprocess;
 use serde_json::Value;
 
-use crate::host::{ChildCommand, HostError};
+use crate::host::HostError;
 use crate::paths;
 use crate::setup::first_boot_state::write;
 
@@ -17,8 +18,8 @@ pub(super) fn apply(network: &Value) -> Result<(), HostError> {
         write(&path, &text, 0o644)?;
     }
     // Also after an attempt that ended between the two steps.
-    let reload = ChildCommand::new("networkctl").arg("reload");
-    Ok(reload.run_checked().map(drop)?)
+    let reload = Subprocess::new("networkctl").arg("reload");
+    Ok(reload.run().map(drop)?)
 }
 
 /// A file for systemd-networkd.

@@ -5,6 +5,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use provision_base::text::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -163,7 +164,7 @@ fn paths(dir: &Path, name: &str) -> [PathBuf; 2] {
 
 fn digest(texts: &[String]) -> String {
     let digest = Sha256::digest(texts.concat());
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&digest)
 }
 
 fn write_private(path: &Path, content: &[u8]) -> Result<(), SeedError> {

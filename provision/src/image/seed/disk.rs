@@ -4,7 +4,9 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use crate::host::{ChildCommand, HostError, file_error};
+use provision_base::subprocess::Subprocess;
+
+use crate::host::{HostError, file_error};
 
 /// 1 MiB, in sectors, heads and sectors per track: four times the longest user data.
 const GEOMETRY: [&str; 6] = ["-T", "2048", "-h", "2", "-s", "32"];
@@ -26,12 +28,12 @@ fn format_and_fill(dir: &Path, name: &str, user_data: &str) -> Result<Vec<u8>, H
         let path = dir.join(file);
         std::fs::write(&path, text).map_err(file_error("write", path.display()))?;
     }
-    let mtools = |program: &'static str| ChildCommand::new(program).dir(dir).args(["-i", "disk"]);
+    let mtools = |program: &'static str| Subprocess::new(program).dir(dir).args(["-i", "disk"]);
     mtools("mformat")
         .args(GEOMETRY)
         .args(["-C", "-v", "CIDATA", "::"])
-        .run_checked()?;
-    mtools("mcopy").args(["user-data", "meta-data", "::"]).run_checked()?;
+        .run()?;
+    mtools("mcopy").args(["user-data", "meta-data", "::"]).run()?;
     let disk = dir.join("disk");
     std::fs::read(&disk).map_err(file_error("read", disk.display()))
 }

@@ -1,6 +1,7 @@
 //! `provision token`: manages the tokens with which other hosts get certificates.
 
 use clap::{Args, Subcommand};
+use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -8,7 +9,6 @@ use crate::clock;
 use crate::command::CommandError;
 use crate::config::{Spec, TimeSpan, TlsMode};
 use crate::exit_code::Exit;
-use crate::host::ChildCommand;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::render::PKI_UNIT;
@@ -142,17 +142,17 @@ pub(crate) fn start_signing(spec: &Spec, output: &Output) {
 /// Starts the unit that signs certificates, which exits by itself when it is not needed. The unit is also enabled,
 /// because hosts that have joined still need it after a reboot.
 fn start_serving() -> Result<(), String> {
-    let systemctl = |arguments: &[&str]| ChildCommand::new("systemctl").args(arguments).arg(PKI_UNIT);
+    let systemctl = |arguments: &[&str]| Subprocess::new("systemctl").args(arguments).arg(PKI_UNIT);
     // Enabling a unit that is already enabled would make systemd reload all units, so check first.
     let is_enabled = systemctl(&["is-enabled", "--quiet"])
-        .run()
-        .is_ok_and(|result| result.code == Some(0));
+        .run_unchecked()
+        .is_ok_and(|result| result.status.success());
     let start = if is_enabled {
         systemctl(&["start"])
     } else {
         systemctl(&["enable", "--now"])
     };
-    start.run_checked().map(|_| ()).map_err(|error| error.to_string())
+    start.run().map(|_| ()).map_err(|error| error.to_string())
 }
 
 fn list(dir: &CertDir, output: &Output) -> Result<Exit, CommandError> {

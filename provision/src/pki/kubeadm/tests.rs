@@ -2,9 +2,10 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use provision_base::subprocess::Subprocess;
+
 use super::*;
 use crate::config::{self, Spec};
-use crate::host::ChildCommand;
 use crate::pki::{FileOwner, certificate_statuses};
 
 const DAY: u64 = 86_400;
@@ -43,8 +44,8 @@ impl Fixture {
     }
 
     fn openssl(&self, arguments: &str) {
-        let child = ChildCommand::new("openssl").dir(&self.dir);
-        child.args(arguments.split(' ')).run_checked().expect("openssl");
+        let child = Subprocess::new("openssl").dir(&self.dir);
+        child.args(arguments.split(' ')).run().expect("openssl");
     }
 
     fn make_ca(&self) {

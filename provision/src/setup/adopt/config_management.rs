@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use provision_base::subprocess::Subprocess;
+
 use super::etcd::Supervisor;
-use crate::host::ChildCommand;
 
 /// A tool that may manage etcd on this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,10 +56,10 @@ const ANSIBLE: ConfigManager = ConfigManager {
 /// The tools that may manage this etcd.
 pub(crate) fn detect_config_managers(supervisor: &Supervisor) -> Vec<ConfigManager> {
     let unit = match supervisor {
-        Supervisor::Unit(name) => ChildCommand::new("systemctl").args(["cat", name]).run().ok(),
+        Supervisor::Unit(name) => Subprocess::new("systemctl").args(["cat", name]).run_unchecked().ok(),
         Supervisor::StaticPod | Supervisor::Hand(_) => None,
     };
-    let unit = unit.map_or_else(String::new, |result| result.stdout);
+    let unit = unit.map_or_else(String::new, |result| result.stdout_text());
     detect(|path| Path::new(path).exists(), &unit)
 }
 

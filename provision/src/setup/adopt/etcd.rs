@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use crate::host::{
-    ChildCommand, EtcdProcess, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file,
-    sync_parent, systemd,
+    EtcdProcess, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file, sync_parent,
+    systemd,
 };
 use crate::{clock, paths};
 
@@ -202,7 +203,7 @@ impl ManualProcess {
         // Escape `$`, because systemd expands variables.
         let plain = |text: &str| text.replace('$', "$$");
         let variables = self.process.environment.iter();
-        ChildCommand::new("systemd-run")
+        Subprocess::new("systemd-run")
             .args(["--quiet", "--collect", "--unit=etcd-before-holdfast"])
             .arg(format!("--uid={}", self.user))
             .arg(format!("--gid={}", self.group))
@@ -211,7 +212,7 @@ impl ManualProcess {
             .arg("--")
             .arg(&self.program)
             .args(self.process.arguments.iter().map(|text| plain(text)))
-            .run_checked()?;
+            .run()?;
         Ok(())
     }
 }

@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use crate::command::CommandError;
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag};
-use crate::host::{ChildCommand, file_error};
+use crate::host::file_error;
 use crate::output::{Output, sanitize};
 use crate::{clock, paths};
 
@@ -217,10 +218,10 @@ impl SectionSource {
                     Err(error) => (format!("{path}: {error}"), Some("not readable".to_owned())),
                 };
             }
-            SectionSource::Program(program, arguments) => ChildCommand::new(program).args(arguments),
+            SectionSource::Program(program, arguments) => Subprocess::new(program).args(arguments),
             SectionSource::Subcommand(command) => {
                 let profile = global.profile.map(|profile| format!("--profile={profile}"));
-                ChildCommand::new(own_binary.to_string_lossy().into_owned())
+                Subprocess::new(own_binary.to_string_lossy().into_owned())
                     .without_variables("JOURNAL_STREAM")
                     .args(command)
                     .arg("--config")
@@ -228,14 +229,15 @@ impl SectionSource {
                     .args(profile)
             }
         };
-        match child.limit(SECTION_TIMEOUT).run() {
+        match child.timeout(SECTION_TIMEOUT).run_unchecked() {
             Ok(result) => {
-                let failure = match result.code {
+                let failure = match result.status.code() {
                     Some(0) => None,
                     Some(code) => Some(format!("exit code {code}")),
                     None => Some("ended by a signal".to_owned()),
                 };
-                let streams = [result.stdout.trim_end(), result.stderr.trim_end()]
+                let stdout = result.stdout_text();
+                let streams = [stdout.trim_end(), result.stderr.trim_end()]
                     .into_iter()
                     .filter(|text| !text.is_empty());
                 (streams.collect::<Vec<_>>().join("\n"), failure)

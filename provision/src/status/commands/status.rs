@@ -4,6 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use provision_base::subprocess::Subprocess;
+use provision_base::text::pluralize;
 use serde_json::json;
 
 use crate::client::contact::other_peer_urls;
@@ -14,13 +16,12 @@ use crate::config::{ByteSize, ClusterRecord, HttpUrl, Spec, TimeSpan};
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag};
-use crate::host::maintenance::report::pluralize;
 use crate::host::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use crate::host::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, METRICS_TIMER,
     OS_UPDATE_TIMER,
 };
-use crate::host::{ChildCommand, Host, HostError, maintenance, unit_failure};
+use crate::host::{Host, HostError, maintenance, unit_failure};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::plan::{Conflict, Goal};
@@ -255,14 +256,14 @@ fn next_elapse(name: &str) -> Option<String> {
     if !name.ends_with(".timer") {
         return None;
     }
-    let command = ChildCommand::new("systemctl").args([
+    let command = Subprocess::new("systemctl").args([
         "--no-pager",
         "show",
         "--property=NextElapseUSecRealtime",
         "--value",
         name,
     ]);
-    let next = command.run_checked().ok()?.stdout.trim().to_owned();
+    let next = command.run().ok()?.text();
     (!next.is_empty()).then_some(next)
 }
 

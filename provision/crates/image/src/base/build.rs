@@ -1,13 +1,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::progress::{Step, skip};
+use provision_base::subprocess::{Subprocess, SubprocessError};
+
 use super::{disk, tree};
 use crate::description::BaseSystem;
 use crate::digest;
 use crate::error::{ImageError, file_error};
-use crate::progress::{Step, skip};
 use crate::remove::remove;
-use crate::subprocess::Subprocess;
 
 /// The version of the build procedure. Increment it when the disk assembly changes.
 const RECIPE_VERSION: &str = "3";
@@ -100,17 +101,16 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
         // The caller prints the result.
         .stdout(std::process::Stdio::null())
         .status()
-        .map_err(|_| ImageError::ToolNotInstalled {
-            program: "sudo".to_owned(),
-        })?;
+        .map_err(|source| SubprocessError::from_spawn("sudo", source))?;
     if status.success() {
         return Ok(());
     }
-    Err(ImageError::Tool {
+    Err(SubprocessError::Failed {
         command: format!("sudo -- {} image base", program.display()),
-        status: status.to_string(),
-        tail: "  (see above)".to_owned(),
-    })
+        code: status.code(),
+        message: "see above".to_owned(),
+    }
+    .into())
 }
 
 /// Changes the files' owner to the user who ran sudo.

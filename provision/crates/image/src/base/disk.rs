@@ -5,11 +5,12 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use provision_base::subprocess::Subprocess;
+
 use super::boot_loader::{self, BiosLoader};
 use super::layout::Layout;
 use crate::architecture::Architecture;
 use crate::error::{ImageError, file_error};
-use crate::subprocess::Subprocess;
 
 /// Copy granularity; an all-zero chunk becomes a hole.
 const CHUNK_BYTES: usize = 64 << 10;

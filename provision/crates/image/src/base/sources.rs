@@ -4,8 +4,9 @@
 use std::fs;
 use std::path::Path;
 
+use provision_base::subprocess::Subprocess;
+
 use crate::error::ImageError;
-use crate::subprocess::Subprocess;
 
 const DEBIAN_MIRROR: &str = "http://deb.debian.org/debian";
 const DEBIAN_SECURITY_MIRROR: &str = "http://deb.debian.org/debian-security";

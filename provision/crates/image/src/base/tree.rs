@@ -11,10 +11,10 @@ use super::sources::AptSources;
 use crate::description::BaseSystem;
 use crate::digest;
 use crate::error::{ImageError, file_error};
-use crate::progress::Step;
 use crate::remove::remove;
-use crate::subprocess::Subprocess;
 use provision_base::clock;
+use provision_base::progress::Step;
+use provision_base::subprocess::Subprocess;
 
 /// Debian's archive keys, from the package debian-archive-keyring.
 const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";

@@ -12,10 +12,10 @@ use crate::error::{ImageError, file_error};
 use crate::guest::{Guest, KvClient};
 use crate::machine::{ExtraDisk, Firmware, PrivateNetwork, free_port};
 use crate::offline_image::OfflineImage;
-use crate::progress::Step;
-use crate::subprocess::Subprocess;
 use provision_base::clock;
 use provision_base::paths;
+use provision_base::progress::Step;
+use provision_base::subprocess::Subprocess;
 
 const PART: &str = "cluster";
 /// Enough names for the largest cluster that a description allows.
@@ -446,7 +446,8 @@ fn configuration(members: usize) -> String {
 
 fn write(guest: &Guest, path: &str, text: &str) -> Result<(), ImageError> {
     let command = ["sh", "-c", &format!("cat > {path}")];
-    guest.run_unchecked(&command, text.as_bytes())?.success().map(drop)
+    guest.run_unchecked(&command, text.as_bytes())?.success()?;
+    Ok(())
 }
 
 /// Creates a NoCloud seed disk. It uses FAT, because an ISO image would need another tool.

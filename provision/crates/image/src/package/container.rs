@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use provision_base::package::PackageRequest;
+use provision_base::subprocess::Subprocess;
 use serde_json::{Value, json};
 
 use super::tree::{Program, archive, gzip, install_program, make_parent, set_mode, write_file};
@@ -15,7 +16,6 @@ use crate::architecture::Architecture;
 use crate::digest;
 use crate::error::{ImageError, file_error};
 use crate::manifest::{self, Package};
-use crate::subprocess::Subprocess;
 
 const SERVER: &str = "usr/local/bin/holdfast";
 /// Links to the server. Under the last two names it runs only its tools.

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use provision_base::builder;
 use provision_base::package::{PackageRequest, PackagedFile};
+use provision_base::subprocess::Subprocess;
 
 use super::control::{self, ControlFields};
 use super::tree::{COMPRESS_TIMEOUT, Program, common_architecture, install_file, install_program, write_file};
 use crate::error::{ImageError, file_error};
 use crate::remove::remove;
-use crate::subprocess::Subprocess;
 
 /// The maintainer scripts of the package for hosts, by the names that dpkg expects.
 const SCRIPTS: [(&str, &str); 3] = [

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use provision_base::elf;
 use provision_base::package::PackagedFile;
+use provision_base::subprocess::Subprocess;
 
 use crate::error::{ImageError, file_error};
-use crate::subprocess::Subprocess;
 
 /// Compressing debug builds on a slow machine takes several minutes.
 pub(super) const COMPRESS_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -115,8 +115,8 @@ pub(super) fn archive(dir: &Path, members: &[&str], file: &Path) -> Result<(), I
         .args(["--directory".as_ref(), dir.as_os_str()])
         .args(members)
         .timeout(COMPRESS_TIMEOUT)
-        .run()
-        .map(drop)
+        .run()?;
+    Ok(())
 }
 
 /// Replaces `file` with a compressed one, and returns that.

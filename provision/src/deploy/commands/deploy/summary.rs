@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::steps::Executor;
@@ -10,7 +11,6 @@ use crate::config::{ByteSize, size_warning};
 use crate::deploy::fleet::show;
 use crate::deploy::{DeployPlan, Observed, SettingChange};
 use crate::exit_code::Exit;
-use crate::host::maintenance::report::pluralize;
 use crate::output::{Output, StepStatus};
 
 pub(super) fn show_settings(hosts: &[Observed<'_>], output: &Output) {

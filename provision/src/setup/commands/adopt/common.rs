@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use provision_base::subprocess::SubprocessError;
 
 use crate::cluster::rolling::RollingError;
 use crate::command::CommandError;
 use crate::config::TimeSpan;
-use crate::host::{ChildError, HostError, ServerTool, ToolError};
+use crate::host::{HostError, ServerTool, ToolError};
 use crate::paths;
 
 #[derive(Debug, Args)]
@@ -50,7 +51,7 @@ pub(super) fn server_tool() -> ServerTool {
 /// The message of the server's tool, without the command line.
 pub(super) fn tool_message(error: ToolError) -> String {
     match error {
-        ToolError::Child(ChildError::Failed { message, .. }) => message,
+        ToolError::Child(SubprocessError::Failed { message, .. }) => message,
         error => error.to_string(),
     }
 }

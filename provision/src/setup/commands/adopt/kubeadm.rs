@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use provision_base::subprocess::{Subprocess, SubprocessError};
 use serde_json::{Value, json};
 
 use crate::clock;
-use crate::host::{ChildCommand, ChildError};
 
 const ADMIN_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,13 +64,13 @@ pub(crate) fn restore() -> ConfigUpdate {
     change().unwrap_or_else(ConfigUpdate::Failed)
 }
 
-fn run(arguments: &[&str]) -> Result<String, ChildError> {
-    let child = ChildCommand::new("kubectl").limit(KUBECTL_TIMEOUT).args([
+fn run(arguments: &[&str]) -> Result<String, SubprocessError> {
+    let child = Subprocess::new("kubectl").timeout(KUBECTL_TIMEOUT).args([
         "--kubeconfig",
         ADMIN_KUBECONFIG,
         "--namespace=kube-system",
     ]);
-    Ok(child.args(arguments).run_checked()?.stdout)
+    Ok(child.args(arguments).run()?.stdout_text())
 }
 
 fn kubectl(arguments: &[&str]) -> Result<String, String> {
@@ -82,7 +82,7 @@ fn get(name: &str) -> Result<String, String> {
     let path = "jsonpath={.data.ClusterConfiguration}";
     let arguments = ["get", "configmap", name, "--ignore-not-found", "-o", path];
     let found = clock::wait_for(RECONNECT_TIMEOUT, || match run(&arguments) {
-        Err(ChildError::Failed { .. }) if std::path::Path::new(ADMIN_KUBECONFIG).exists() => None,
+        Err(SubprocessError::Failed { .. }) if std::path::Path::new(ADMIN_KUBECONFIG).exists() => None,
         result => Some(result.map_err(|error| error.to_string())),
     })
     .unwrap_or_else(|| kubectl(&arguments))?;

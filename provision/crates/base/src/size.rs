@@ -5,11 +5,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer};
 
-use super::error_messages::from_text;
+use crate::text::from_text;
 
 /// A number of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ByteSize(u64);
+pub struct ByteSize(u64);
 
 const UNITS: [(&str, u64); 5] = [
     ("TiB", 1 << 40),
@@ -20,34 +20,34 @@ const UNITS: [(&str, u64); 5] = [
 ];
 
 impl ByteSize {
-    pub(crate) const fn from_bytes(bytes: u64) -> ByteSize {
+    pub const fn from_bytes(bytes: u64) -> ByteSize {
         ByteSize(bytes)
     }
 
-    pub(crate) const fn from_mib(mebibytes: u64) -> ByteSize {
+    pub const fn from_mib(mebibytes: u64) -> ByteSize {
         ByteSize(mebibytes << 20)
     }
 
-    pub(crate) const fn from_gib(gibibytes: u64) -> ByteSize {
+    pub const fn from_gib(gibibytes: u64) -> ByteSize {
         ByteSize(gibibytes << 30)
     }
 
-    pub(crate) const fn bytes(self) -> u64 {
+    pub const fn bytes(self) -> u64 {
         self.0
     }
 
     /// The product, saturating.
-    pub(crate) fn times(self, times: u64) -> ByteSize {
+    pub fn times(self, times: u64) -> ByteSize {
         ByteSize(self.0.saturating_mul(times))
     }
 
     /// The sum, saturating.
-    pub(crate) fn plus(self, other: ByteSize) -> ByteSize {
+    pub fn plus(self, other: ByteSize) -> ByteSize {
         ByteSize(self.0.saturating_add(other.0))
     }
 
     /// Formats the size for humans, with one decimal place in the largest unit that fits.
-    pub(crate) fn rounded(self) -> String {
+    pub fn rounded(self) -> String {
         let (name, unit) = UNITS
             .iter()
             .find(|(_, unit)| self.0 >= *unit)

@@ -1,5 +1,9 @@
 //! Progress of long work: lines on stderr, redrawn in place on a terminal.
 
+mod step;
+
+pub use step::{Step, note, skip, warn};
+
 use std::cell::RefCell;
 use std::time::Duration;
 
@@ -157,8 +161,8 @@ impl ProgressRow<'_> {
     pub fn show(&self, text: &str) {
         let text = format!("{}: {}", self.name, sanitize(text).replace('\n', " "));
         if self.table.screen.is_none() && self.line.message() != text {
-            let phase = self.table.phase;
-            self.table.output.progress(&format!("...      {phase:<11}  {text}"));
+            let output = self.table.output;
+            output.progress(&output.format_step(None, self.table.phase, &text, None));
         }
         self.line.set_message(text);
     }

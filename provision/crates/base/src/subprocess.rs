@@ -1,5 +1,4 @@
-//! Runs the external tools that build images: without a shell, with a timeout, and with their output captured for error
-//! messages.
+//! Runs other programs: without a shell, with a timeout, and with their output captured.
 
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
@@ -13,13 +12,14 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::error::{ImageError, file_error};
-use super::progress::Step;
-use provision_base::clock;
+use crate::clock;
+use crate::progress::Step;
 
 /// Lines of a program's output that an error shows.
 const TAIL_LINES_MAX: usize = 30;
-/// The maximum stdout that is kept for the caller; the rest is read and discarded.
+/// Longer lines are split.
+const LINE_BYTES_MAX: u64 = 64 << 10;
+/// How much of each stream is kept for the caller; the rest is read and discarded.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// The grace period between SIGINT and SIGKILL.
 const KILL_GRACE_PERIOD: Duration = Duration::from_secs(20);
@@ -27,131 +27,212 @@ const KILL_GRACE_PERIOD: Duration = Duration::from_secs(20);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
 
 /// A builder for an external command.
-pub(super) struct Subprocess {
+#[derive(Clone, Debug)]
+pub struct Subprocess {
     program: OsString,
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
+    /// Environment variables with this prefix are not inherited.
+    hidden_prefix: Option<&'static str>,
+    dir: Option<PathBuf>,
     input: Vec<u8>,
     log: Option<PathBuf>,
     timeout: Duration,
 }
 
 /// The output and exit status of a finished command.
-pub(super) struct CommandOutput {
-    pub(super) stdout: Vec<u8>,
-    pub(super) status: ExitStatus,
+#[derive(Clone, Debug)]
+pub struct CommandOutput {
+    pub stdout: Vec<u8>,
+    pub stderr: String,
+    pub status: ExitStatus,
     command: String,
     tail: String,
 }
 
+/// Why a program failed.
+#[derive(Debug, thiserror::Error)]
+pub enum SubprocessError {
+    #[error("{program} is not installed; install the Debian package {}", package_of(program))]
+    Missing { program: String },
+    #[error("cannot run {program}: {source}")]
+    SpawnFailed { program: String, source: std::io::Error },
+    #[error("cannot create {}: {source}", path.display())]
+    Log { path: PathBuf, source: std::io::Error },
+    #[error("{command} failed with {}: {message}", code.map_or("a signal".to_owned(), |code| format!("exit code {code}")))]
+    Failed {
+        command: String,
+        /// `None` if a signal killed the process.
+        code: Option<i32>,
+        message: String,
+    },
+    #[error("{command} did not finish within {} s{}{tail}", limit.as_secs(), if tail.is_empty() { "" } else { ":\n" })]
+    TimedOut {
+        command: String,
+        limit: Duration,
+        tail: String,
+    },
+}
+
+impl SubprocessError {
+    /// The error for a program that could not be started.
+    pub fn from_spawn(program: impl AsRef<OsStr>, source: std::io::Error) -> Self {
+        let program = program.as_ref().to_string_lossy().into_owned();
+        match source.kind() {
+            ErrorKind::NotFound => Self::Missing { program },
+            _ => Self::SpawnFailed { program, source },
+        }
+    }
+}
+
 impl CommandOutput {
+    /// Stdout as it was printed.
+    pub fn stdout_text(&self) -> String {
+        String::from_utf8_lossy(&self.stdout).into_owned()
+    }
+
     /// Stdout as trimmed text.
-    pub(super) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).trim().to_owned()
     }
 
     /// Last lines of both streams.
-    pub(super) fn tail(&self) -> &str {
+    pub fn tail(&self) -> &str {
         &self.tail
     }
 
+    /// All of stderr and then of stdout.
+    pub fn message(&self) -> String {
+        format!("{}\n{}", self.stderr.trim(), self.text()).trim().to_owned()
+    }
+
     /// Returns an error unless the exit code was 0.
-    pub(super) fn success(self) -> Result<Self, ImageError> {
+    pub fn success(self) -> Result<Self, SubprocessError> {
         if self.status.success() {
-            return Ok(self);
+            Ok(self)
+        } else {
+            Err(self.into_error())
         }
-        Err(ImageError::Tool {
+    }
+
+    /// The error has the last lines of each stream, so that a long stdout does not hide the cause in stderr.
+    pub fn into_error(self) -> SubprocessError {
+        let message = format!("{}\n{}", last_lines(self.stderr.trim()), last_lines(&self.text()));
+        SubprocessError::Failed {
             command: self.command,
-            status: self.status.to_string(),
-            tail: self.tail,
-        })
+            code: self.status.code(),
+            message: message.trim().to_owned(),
+        }
     }
 }
 
 impl Subprocess {
-    pub(super) fn new(program: impl AsRef<OsStr>) -> Self {
+    pub fn new(program: impl AsRef<OsStr>) -> Self {
         Self {
             program: program.as_ref().to_owned(),
             arguments: Vec::new(),
             environment: Vec::new(),
+            hidden_prefix: None,
+            dir: None,
             input: Vec::new(),
             log: None,
             timeout: TIMEOUT_DEFAULT,
         }
     }
 
-    pub(super) fn arg(mut self, argument: impl AsRef<OsStr>) -> Self {
+    pub fn arg(mut self, argument: impl AsRef<OsStr>) -> Self {
         self.arguments.push(argument.as_ref().to_owned());
         self
     }
 
-    pub(super) fn args<A: AsRef<OsStr>>(mut self, arguments: impl IntoIterator<Item = A>) -> Self {
+    pub fn args<A: AsRef<OsStr>>(mut self, arguments: impl IntoIterator<Item = A>) -> Self {
         self.arguments
             .extend(arguments.into_iter().map(|argument| argument.as_ref().to_owned()));
         self
     }
 
-    pub(super) fn env(mut self, name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Self {
+    pub fn env(mut self, name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Self {
         self.environment
             .push((name.as_ref().to_owned(), value.as_ref().to_owned()));
         self
     }
 
+    pub fn envs<T: AsRef<OsStr>>(self, variables: impl IntoIterator<Item = (T, T)>) -> Self {
+        variables
+            .into_iter()
+            .fold(self, |command, (name, value)| command.env(name, value))
+    }
+
+    /// Removes the variables whose names start with `prefix` from the child's environment.
+    pub fn without_variables(mut self, prefix: &'static str) -> Self {
+        self.hidden_prefix = Some(prefix);
+        self
+    }
+
+    /// Sets the child's working directory.
+    pub fn dir(mut self, dir: &Path) -> Self {
+        self.dir = Some(dir.to_owned());
+        self
+    }
+
     /// Sets the data for stdin.
-    pub(super) fn input(mut self, input: impl Into<Vec<u8>>) -> Self {
+    pub fn input(mut self, input: impl Into<Vec<u8>>) -> Self {
         self.input = input.into();
         self
     }
 
     /// Sets a log file for all output.
-    pub(super) fn log(mut self, log: &Path) -> Self {
+    pub fn log(mut self, log: &Path) -> Self {
         self.log = Some(log.to_owned());
         self
     }
 
-    pub(super) fn timeout(mut self, timeout: Duration) -> Self {
+    pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
     /// Runs the command and requires exit code 0.
-    pub(super) fn run(self) -> Result<CommandOutput, ImageError> {
-        self.run_unchecked(None)?.success()
+    pub fn run(self) -> Result<CommandOutput, SubprocessError> {
+        self.run_unchecked()?.success()
     }
 
     /// Like `run`, but also reports the command as a progress step.
-    pub(super) fn run_step(self, mut step: Step) -> Result<CommandOutput, ImageError> {
-        let outcome = self.run_unchecked(Some(&mut step)).and_then(CommandOutput::success);
+    pub fn run_step(self, mut step: Step) -> Result<CommandOutput, SubprocessError> {
+        let outcome = self.execute(Some(&mut step)).and_then(CommandOutput::success);
         step.finish(&outcome);
         outcome
     }
 
     /// Runs the command and accepts any exit code. Only a spawn failure or a timeout is an error.
-    pub(super) fn run_unchecked(self, mut step: Option<&mut Step>) -> Result<CommandOutput, ImageError> {
+    pub fn run_unchecked(self) -> Result<CommandOutput, SubprocessError> {
+        self.execute(None)
+    }
+
+    fn execute(self, mut step: Option<&mut Step>) -> Result<CommandOutput, SubprocessError> {
         let command = self.command_line();
-        let mut child = self.spawn()?;
         let lines = Arc::new(Mutex::new(OutputLog::open(self.log.as_deref())?));
+        let mut child = self.spawn()?;
         let input = child.stdin.take().map(|mut pipe| {
             let input = self.input.clone();
             // A program may exit without reading all of its input, so a write error is ignored.
             std::thread::spawn(move || drop(pipe.write_all(&input)))
         });
-        let errors = child.stderr.take().map(|pipe| read_lines(pipe, Arc::clone(&lines)));
+        let errors = child.stderr.take().map(|pipe| read_output(pipe, Arc::clone(&lines)));
         let output = child.stdout.take().map(|pipe| read_output(pipe, Arc::clone(&lines)));
 
         let Some(status) = self.wait(&mut child, &lines, &mut step) else {
-            terminate(&mut child).map_err(file_error("end", Path::new(&self.program)))?;
+            // The timeout is the error to report.
+            let _ = terminate(&mut child);
             // Grandchildren may hold the pipes open indefinitely, so the reader threads are detached.
             let tail = lock(&lines).tail();
-            return Err(ImageError::ToolTimedOut {
+            return Err(SubprocessError::TimedOut {
                 command,
                 limit: self.timeout,
                 tail,
             });
         };
-        if let Some(errors) = errors {
-            let _ = errors.join();
-        }
+        let errors = errors.and_then(|reader| reader.join().ok()).unwrap_or_default();
         if let Some(input) = input {
             let _ = input.join();
         }
@@ -159,6 +240,7 @@ impl Subprocess {
         let tail = lock(&lines).tail();
         Ok(CommandOutput {
             stdout: output,
+            stderr: String::from_utf8_lossy(&errors).into_owned(),
             status,
             command,
             tail,
@@ -174,13 +256,21 @@ impl Subprocess {
         })
     }
 
-    fn spawn(&self) -> Result<Child, ImageError> {
+    fn spawn(&self) -> Result<Child, SubprocessError> {
         let mut command = Command::new(&self.program);
         // debugfs and sfdisk are in /usr/sbin, which Debian leaves out of the PATH of ordinary users.
         let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
         path.push(":/usr/sbin");
+        if let Some(prefix) = self.hidden_prefix {
+            hide_variables(&mut command, prefix);
+        }
+        if let Some(dir) = &self.dir {
+            command.current_dir(dir);
+        }
         command
             .env("PATH", path)
+            // Callers parse the output.
+            .envs([("LC_ALL", "C"), ("SYSTEMD_COLORS", "0"), ("SYSTEMD_PAGER", "")])
             .args(&self.arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(if self.input.is_empty() {
@@ -190,12 +280,9 @@ impl Subprocess {
             })
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        command.spawn().map_err(|source| match source.kind() {
-            ErrorKind::NotFound => ImageError::ToolNotInstalled {
-                program: self.program.to_string_lossy().into_owned(),
-            },
-            _ => file_error("run", Path::new(&self.program))(source),
-        })
+        command
+            .spawn()
+            .map_err(|source| SubprocessError::from_spawn(&self.program, source))
     }
 
     fn command_line(&self) -> String {
@@ -227,9 +314,12 @@ struct OutputLog {
 }
 
 impl OutputLog {
-    fn open(log: Option<&Path>) -> Result<Self, ImageError> {
+    fn open(log: Option<&Path>) -> Result<Self, SubprocessError> {
         let log = match log {
-            Some(path) => Some(File::create(path).map_err(file_error("create", path))?),
+            Some(path) => Some(File::create(path).map_err(|source| SubprocessError::Log {
+                path: path.to_owned(),
+                source,
+            })?),
             None => None,
         };
         Ok(Self {
@@ -266,31 +356,59 @@ fn lock(lines: &Mutex<OutputLog>) -> MutexGuard<'_, OutputLog> {
     lines.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn read_lines(pipe: impl Read + Send + 'static, lines: Arc<Mutex<OutputLog>>) -> std::thread::JoinHandle<()> {
-    std::thread::spawn(move || {
-        let mut reader = BufReader::new(pipe);
-        let mut line = Vec::new();
-        while reader.read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
-            lock(&lines).add(String::from_utf8_lossy(&line).trim_end());
-            line.clear();
-        }
-    })
-}
-
 fn read_output(pipe: impl Read + Send + 'static, lines: Arc<Mutex<OutputLog>>) -> std::thread::JoinHandle<Vec<u8>> {
     std::thread::spawn(move || {
         let mut reader = BufReader::new(pipe);
         let mut output = Vec::new();
         let mut line = Vec::new();
-        while reader.read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
+        while reader
+            .by_ref()
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .is_ok_and(|read| read > 0)
+        {
             lock(&lines).add(String::from_utf8_lossy(&line).trim_end());
-            if output.len() + line.len() <= OUTPUT_BYTES_MAX {
+            if output.len() < OUTPUT_BYTES_MAX {
                 output.extend_from_slice(&line);
             }
             line.clear();
         }
         output
     })
+}
+
+fn last_lines(text: &str) -> &str {
+    text.rmatch_indices('\n')
+        .nth(TAIL_LINES_MAX - 1)
+        .map_or(text, |(at, _)| &text[at + 1..])
+}
+
+/// Removes variables with `prefix` from the environment of `command`.
+pub fn hide_variables(command: &mut Command, prefix: &str) {
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with(prefix) {
+            command.env_remove(name);
+        }
+    }
+}
+
+fn package_of(program: &str) -> &'static str {
+    match program {
+        "systemctl" | "systemd-analyze" | "systemd-sysusers" | "journalctl" => "systemd",
+        "timedatectl" => "systemd",
+        "chronyc" => "chrony",
+        "sfdisk" => "fdisk",
+        "dpkg" | "dpkg-deb" => "dpkg",
+        "qemu-img" => "qemu-utils",
+        "qemu-system-x86_64" => "qemu-system-x86",
+        "qemu-system-aarch64" => "qemu-system-arm",
+        "debugfs" | "e2fsck" | "mke2fs" => "e2fsprogs",
+        "ssh" | "ssh-keygen" => "openssh-client",
+        "mmdebstrap" => "mmdebstrap",
+        "mformat" | "mcopy" => "mtools",
+        program if program.ends_with("holdfast") => "holdfast",
+        _ => "that contains it (apt-file search)",
+    }
 }
 
 #[cfg(test)]
@@ -300,21 +418,20 @@ mod tests {
     #[test]
     fn failure_reports_command_exit_code_and_output_tail() {
         let error = Subprocess::new("sh")
-            .args(["-c", "echo first; echo last >&2; exit 7"])
+            .args(["-c", "echo last >&2; seq 100; echo first; exit 7"])
             .run()
             .err();
         let text = error.expect("it exits with 7").to_string();
         assert!(text.contains("sh -c"), "{text}");
-        assert!(text.contains("exit status: 7"), "{text}");
-        assert!(text.contains("first") && text.contains("last"), "{text}");
+        assert!(text.contains("exit code 7: last"), "{text}");
+        assert!(text.ends_with("100\nfirst") && !text.contains("\n50\n"), "{text}");
     }
 
     #[test]
     fn missing_program_error_names_the_program() {
         let error = Subprocess::new("no-such-program-of-ours")
             .run()
-            .err()
-            .expect("there is none");
+            .expect_err("there is none");
         assert!(
             error
                 .to_string()
@@ -325,7 +442,7 @@ mod tests {
     #[test]
     fn hanging_program_times_out() {
         let tool = Subprocess::new("sleep").arg("600").timeout(Duration::from_millis(50));
-        assert!(matches!(tool.run(), Err(ImageError::ToolTimedOut { .. })));
+        assert!(matches!(tool.run(), Err(SubprocessError::TimedOut { .. })));
     }
 
     #[test]
