@@ -319,14 +319,12 @@ impl HelpCache {
     }
 }
 
-/// The commands under "Commands:" or "Tools:". etcdctl lists `member add` as two words.
+/// The commands under "Tools:" and under all titles that end in "commands:". etcdctl lists `member add` as two words.
 fn subcommands(help: &str) -> BTreeSet<String> {
-    let is_title = |line: &&str| ["Commands:", "Tools:", "COMMANDS:"].contains(line);
-    help.lines()
-        .skip_while(|line| !is_title(line))
-        .skip(1)
-        .take_while(|line| line.starts_with([' ', '\t']))
-        .filter(|line| !line.starts_with("   "))
+    let is_title = |line: &str| line == "Tools:" || line.to_lowercase().ends_with("commands:");
+    help.split("\n\n")
+        .flat_map(|paragraph| paragraph.lines().skip_while(|line| !is_title(line)).skip(1))
+        .filter(|line| line.starts_with([' ', '\t']) && !line.starts_with("   "))
         .filter_map(|line| line.split_whitespace().next())
         .map(str::to_owned)
         .collect()

@@ -1,11 +1,12 @@
 //! The command line: parses the arguments and runs the command.
 
 mod explain;
+mod help;
 mod manual;
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
 
 use crate::backup::commands as backup;
@@ -34,7 +35,7 @@ Exit codes:
 
 /// Sets up machines and bakes images that run holdfast
 #[derive(Debug, Parser)]
-#[command(name = "provision", version, after_help = EXIT_CODES, max_term_width = 100)]
+#[command(name = "provision", version, after_help = EXIT_CODES, max_term_width = help::WIDTH)]
 struct CommandLine {
     #[command(flatten)]
     global: GlobalArguments,
@@ -139,15 +140,18 @@ impl Command {
     }
 }
 
-/// The whole command line, for completions and manual pages.
+/// The whole command line, also for completions and manual pages.
 pub(crate) fn definition() -> clap::Command {
-    CommandLine::command()
+    help::with_grouped_commands(CommandLine::command())
 }
 
 /// Runs the command in `arguments`; the first argument is the program's name.
 pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let line = match CommandLine::try_parse_from(&arguments) {
+    let parsed = definition()
+        .try_get_matches_from(&arguments)
+        .and_then(|matches| CommandLine::from_arg_matches(&matches));
+    let line = match parsed {
         Ok(line) => line,
         Err(error) => return print_clap_error(&error),
     };
