@@ -49,7 +49,7 @@ impl FirewallManager {
 pub(crate) fn firewall(spec: &Spec) -> Firewall {
     let ports = ports(spec);
     let query = |words: &[&str]| {
-        let result = Subprocess::new(words[0].to_owned()).args(&words[1..]).run();
+        let result = Subprocess::new(words[0]).args(&words[1..]).run();
         result.ok().map(|finished| finished.stdout_text())
     };
     if query(&["firewall-cmd", "--state"]).is_some() {

@@ -181,7 +181,12 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     let complete =
         |(host, own): (&RawHost, &Settings)| with_defaults(&host.address.get_ref().0, &shared.clone().merged(own));
     let all: Vec<Settings> = raw.hosts.iter().zip(&own).map(complete).collect();
-    let members: Vec<Value> = raw.hosts.iter().zip(&all).map(member).collect();
+    let members: Vec<Value> = raw
+        .hosts
+        .iter()
+        .zip(&all)
+        .map(|(host, settings)| member(host, settings))
+        .collect();
     let mut hosts = Vec::new();
     for (host, mut settings) in raw.hosts.iter().zip(all) {
         let name = host.name.get_ref().clone();
@@ -299,7 +304,7 @@ fn with_defaults(address: &Host, given: &Settings) -> Settings {
 }
 
 /// The host's entry in `cluster.members`.
-fn member((host, settings): (&RawHost, &Settings)) -> Value {
+fn member(host: &RawHost, settings: &Settings) -> Value {
     let first = |key| settings.get(key)?.get(0)?.as_str()?.parse::<HttpUrl>().ok();
     let peer = match first("listen.advertise_peer") {
         Some(url) => url.to_string(),

@@ -155,7 +155,7 @@ impl<'a> Fleet<'a> {
     pub(crate) fn remove_staged_files(&self) {
         parallel_map(&self.hosts, |host| {
             // The files are only a cache.
-            let _ = host.script((REMOVE_STAGED, &[STAGING_DIR]), Input::None, &|_| {});
+            let _ = host.script(REMOVE_STAGED, &[STAGING_DIR], Input::None, &|_| {});
         });
     }
 }
@@ -170,7 +170,7 @@ impl Remote<'_> {
         self.ssh.use_sudo = false;
         let reply = self
             .ssh
-            .run((PROBE, &[]), Input::None, SHORT_LIMIT, &mut |_, _| {})
+            .run(PROBE, &[], Input::None, SHORT_LIMIT, &mut |_, _| {})
             .map_err(|why| self.error(Exit::Failed, &why))?;
         let facts: BTreeMap<&str, &str> = reply.stdout.lines().filter_map(|it| it.split_once('=')).collect();
         let fact = |name: &str| facts.get(name).copied().unwrap_or_default();
@@ -226,10 +226,14 @@ impl Remote<'_> {
         let (Some(package), Some(dir)) = (&self.package, self.staged_package()) else {
             return Ok(());
         };
-        if self.script((IS_STAGED, &[&dir]), Input::None, progress)?.is_empty() {
+        if self.script(IS_STAGED, &[&dir], Input::None, progress)?.is_empty() {
             progress("copying the package");
-            let script = (STAGE_PACKAGE, &[&dir, package.sha256.as_str()][..]);
-            self.script(script, Input::File(&package.path), progress)?;
+            self.script(
+                STAGE_PACKAGE,
+                &[&dir, package.sha256.as_str()],
+                Input::File(&package.path),
+                progress,
+            )?;
         }
         Ok(())
     }
@@ -239,7 +243,7 @@ impl Remote<'_> {
         let hash = Sha256Hex::of(text.as_bytes());
         let path = format!("/run/provision/deploy-{}.toml", &hash.as_str()[..16]);
         if self.config.as_ref() != Some(&path) {
-            self.script((STAGE_CONFIG, &[&path, hash.as_str()]), Input::Text(text), &|_| {})?;
+            self.script(STAGE_CONFIG, &[&path, hash.as_str()], Input::Text(text), &|_| {})?;
             self.config = Some(path);
         }
         Ok(())
@@ -247,8 +251,10 @@ impl Remote<'_> {
 
     fn run(
         &self,
-        (script, arguments): (&str, &[&str]),
-        (input, limit): (Input<'_>, Duration),
+        script: &str,
+        arguments: &[&str],
+        input: Input<'_>,
+        limit: Duration,
         on_line: &mut dyn FnMut(&str, bool),
     ) -> Result<Reply, DeployError> {
         let lock = self
@@ -256,18 +262,19 @@ impl Remote<'_> {
             .map(|it| format!("lock_seconds={}; {LOCK}", it.as_secs()));
         let script = format!("{}{script}", lock.unwrap_or_default());
         let limit = limit + self.lock_timeout.unwrap_or_default();
-        let reply = self.ssh.run((&script, arguments), input, limit, on_line);
+        let reply = self.ssh.run(&script, arguments, input, limit, on_line);
         reply.map_err(|why| self.error(Exit::Failed, &why))
     }
 
     /// Runs a script that must succeed, and returns its standard output, which is never shown.
     pub(crate) fn script(
         &self,
-        script: (&str, &[&str]),
+        script: &str,
+        arguments: &[&str],
         input: Input<'_>,
         progress: Progress<'_>,
     ) -> Result<String, DeployError> {
-        let reply = self.run(script, (input, SHORT_LIMIT), &mut |line, is_stderr| {
+        let reply = self.run(script, arguments, input, SHORT_LIMIT, &mut |line, is_stderr| {
             if is_stderr && line.starts_with("Waiting") {
                 progress(line);
             }
@@ -287,7 +294,7 @@ impl Remote<'_> {
     /// Runs `provision` with its usual output.
     pub(crate) fn provision_text(&self, arguments: &[&str]) -> Result<Reply, DeployError> {
         let line = [&[INSTALLED_PROVISION], arguments].concat();
-        self.run((RUN, &line), (Input::None, SHORT_LIMIT), &mut |_, _| {})
+        self.run(RUN, &line, Input::None, SHORT_LIMIT, &mut |_, _| {})
     }
 
     /// Runs `provision --json` with the staged configuration, if there is one.
@@ -316,7 +323,7 @@ impl Remote<'_> {
         let (variable, program) = (format!("{PROGRESS_VARIABLE}=1"), self.program());
         let line = [&[&variable, &program, "--json"], arguments].concat();
         let mut has_failed = false;
-        let reply = self.run((RUN, &line), (input, LONG_LIMIT), &mut |line, is_stderr| {
+        let reply = self.run(RUN, &line, input, LONG_LIMIT, &mut |line, is_stderr| {
             if is_stderr {
                 has_failed |= line.starts_with("error:");
                 if !has_failed {
@@ -341,7 +348,8 @@ pub(crate) fn show(
     output: &Output,
     status: StepStatus,
     name: &str,
-    (phase, text): (&str, &str),
+    phase: &str,
+    text: &str,
     elapsed: Option<Duration>,
 ) {
     output.step(&StepLine {

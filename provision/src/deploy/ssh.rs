@@ -126,7 +126,8 @@ impl Ssh {
     /// When the connection fails or the time limit is reached. The text includes the next step.
     pub(crate) fn run(
         &self,
-        (script, arguments): (&str, &[&str]),
+        script: &str,
+        arguments: &[&str],
         input: Input<'_>,
         limit: Duration,
         on_line: &mut dyn FnMut(&str, bool),

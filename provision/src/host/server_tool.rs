@@ -291,7 +291,7 @@ impl ServerTool {
             .args(flags)
             .args(["--", key])
             .status();
-        let program = self.program.to_string_lossy().into_owned().into();
+        let program = self.program.to_string_lossy().into_owned();
         Ok(status
             .map_err(|source| SubprocessError::SpawnFailed { program, source })?
             .code())

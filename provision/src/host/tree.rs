@@ -75,7 +75,7 @@ impl SavedOwnership {
     }
 
     /// Changes the owner of the whole directory. The new owner can traverse the parent directories, but not list them.
-    pub(crate) fn chown(&self, (user, group): (u32, u32)) -> Result<(), HostError> {
+    pub(crate) fn chown(&self, user: u32, group: u32) -> Result<(), HostError> {
         self.add_parent_mode_bits(0o011)?;
         chown_recursive(&self.path, user, group, DEPTH_MAX)
     }

@@ -265,12 +265,13 @@ fn write_loop(nodes: &[Node; 3], results: &ClientResults, stopped: &AtomicBool) 
         let config = probe::config(&texts[0], &texts[1], &texts[2]).expect("a matching pair");
         count += 1;
         let url = node.spec.local_client();
-        let put = (
+        match probe::send_request(
+            &url,
+            config,
             &hyper::Method::POST,
             "/v3/kv/put",
             "{\"key\": \"Zm9v\", \"value\": \"YmFy\"}",
-        );
-        match probe::send_request(&url, config, put) {
+        ) {
             Ok(response) if response.contains("\"revision\"") => {
                 results.done.fetch_add(1, Ordering::SeqCst);
             }

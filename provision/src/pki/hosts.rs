@@ -54,7 +54,8 @@ impl JoinedHosts {
     /// When too many hosts have joined.
     pub(super) fn record(
         &mut self,
-        (name, allowed): (&str, &[String]),
+        name: &str,
+        allowed: &[String],
         presented: Option<&String>,
         issued: Option<String>,
         now: u64,
@@ -98,15 +99,17 @@ mod tests {
     #[test]
     fn host_can_renew_after_lost_responses() {
         let mut hosts = JoinedHosts::default();
-        let (who, first) = (("n1", &*strings(&["n1"])), "first".to_owned());
-        hosts.record(who, None, Some(first.clone()), 1).expect("joined");
+        let (allowed, first) = (strings(&["n1"]), "first".to_owned());
+        hosts
+            .record("n1", &allowed, None, Some(first.clone()), 1)
+            .expect("joined");
         for lost in 0..10 {
             assert!(
                 hosts.find_by_fingerprint(&first).is_some(),
                 "after {lost} lost responses"
             );
             hosts
-                .record(who, Some(&first), Some(format!("lost {lost}")), 2)
+                .record("n1", &allowed, Some(&first), Some(format!("lost {lost}")), 2)
                 .expect("renewed");
         }
         assert_eq!(hosts.hosts[0].shown.len(), FINGERPRINTS_MAX);
@@ -118,9 +121,7 @@ mod tests {
         let mut hosts = JoinedHosts::default();
         let mut join = |allowed: &[&str], issued: &str| {
             let issued = Some(issued.to_owned());
-            hosts
-                .record(("n1", &strings(allowed)), None, issued, 1)
-                .expect("joined");
+            hosts.record("n1", &strings(allowed), None, issued, 1).expect("joined");
         };
         join(&["n1", "10.0.0.1"], "right");
         join(&["x"], "wrong");

@@ -56,7 +56,9 @@ pub(super) fn config(bundle: &str, certificate: &str, key: &str) -> Result<Arc<C
 pub(super) fn send_request(
     url: &HttpUrl,
     config: Arc<ClientConfig>,
-    (method, path, body): (&Method, &str, &str),
+    method: &Method,
+    path: &str,
+    body: &str,
 ) -> Result<String, ProbeError> {
     let name = match url.host() {
         Host::Ip(ip) => ServerName::from(*ip),

@@ -209,7 +209,7 @@ fn probe_config(
 }
 
 fn probe_version(url: &HttpUrl, config: Arc<ClientConfig>) -> Result<(), ProbeError> {
-    probe::send_request(url, config, (&Method::GET, "/version", "")).map(|_| ())
+    probe::send_request(url, config, &Method::GET, "/version", "").map(|_| ())
 }
 
 /// The members that fail `check` at one of their addresses, with the reason.

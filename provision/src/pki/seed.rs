@@ -87,7 +87,8 @@ impl<'a> SeedJoin<'a> {
         dir: &'a CertDir,
         spec: &Spec,
         host: &str,
-        (signer, token): (&'a HttpUrl, &'a TokenSecret),
+        signer: &'a HttpUrl,
+        token: &'a TokenSecret,
     ) -> Result<SeedJoin<'a>, PkiError> {
         let request = JoinRequest::new(dir, spec, host)?;
         request.store_keys(dir)?;

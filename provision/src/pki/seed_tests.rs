@@ -33,7 +33,7 @@ fn boot_first(first: &Node, records: &[StoredToken]) {
 }
 
 fn prepare<'a>(node: &'a Node, signer: &'a HttpUrl, token: &'a TokenSecret) -> SeedJoin<'a> {
-    SeedJoin::prepare(&node.dir, &node.spec, node.name, (signer, token)).expect("keys")
+    SeedJoin::prepare(&node.dir, &node.spec, node.name, signer, token).expect("keys")
 }
 
 fn join_from_seed(node: &Node, signer: &HttpUrl, token: &TokenSecret) {

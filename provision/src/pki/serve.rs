@@ -261,7 +261,7 @@ fn handle_request(
     // 3. Record the host before responding: an unrecorded host could not renew later.
     let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
     let presented = presented.map(|presented| fingerprint(presented));
-    hosts.record((&request.host, &allowed), presented.as_ref(), issued, now)?;
+    hosts.record(&request.host, &allowed, presented.as_ref(), issued, now)?;
     hosts.write(dir).map_err(to_message)?;
     let bundle = cert_dir::read(&dir.bundle_path())
         .map_err(to_message)?

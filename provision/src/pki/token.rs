@@ -377,7 +377,7 @@ pub(super) fn allows(allowed: &[String], name: &str) -> bool {
             return true;
         }
         match (ip, pattern.strip_prefix("*.")) {
-            (Some(ip), _) => network(pattern).is_some_and(|network| contains(network, ip)),
+            (Some(ip), _) => network(pattern).is_some_and(|(network, length)| contains(network, length, ip)),
             (None, Some(domain)) => name
                 .split_once('.')
                 .is_some_and(|(first, rest)| first != "*" && rest.eq_ignore_ascii_case(domain)),
@@ -394,7 +394,7 @@ fn network(text: &str) -> Option<(IpAddr, u32)> {
     (length <= bits).then_some((ip, length))
 }
 
-fn contains((network, length): (IpAddr, u32), ip: IpAddr) -> bool {
+fn contains(network: IpAddr, length: u32, ip: IpAddr) -> bool {
     let bits = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => (u128::from(u32::from(ip)), 32),
         IpAddr::V6(ip) => (u128::from(ip), 128),

@@ -150,18 +150,18 @@ impl Azurite {
             _dir: dir,
         };
         wait_for("Azurite", || TcpStream::connect(address).ok());
-        azurite.create(BUCKET, ("", Some(("restype", "container"))));
+        azurite.create(BUCKET, "", Some(("restype", "container")));
         // Unrelated objects, which must not interfere.
         for name in ["photos//1.jpg", "/1.jpg"] {
             let other = format!("{BUCKET}/fleet/one/{name}");
-            azurite.create(&other, ("x-ms-blob-type:BlockBlob\n", None));
+            azurite.create(&other, "x-ms-blob-type:BlockBlob\n", None);
         }
         azurite
     }
 
     /// Creates a container, or an empty object in it, with an optional header and query.
     #[expect(clippy::disallowed_methods, reason = "requests are signed with the time")]
-    fn create(&self, path: &str, (header, query): (&str, Option<(&str, &str)>)) {
+    fn create(&self, path: &str, header: &str, query: Option<(&str, &str)>) {
         let date = httpdate::fmt_http_date(SystemTime::now());
         let headers = format!("{header}x-ms-date:{date}\nx-ms-version:2021-12-02");
         let (signed, query) = match query {

@@ -378,8 +378,8 @@ async fn serve_connection<S, H, R, B>(
                 runtime,
                 http_runtime,
             };
-            let client = (client, disconnect.clone());
-            let mut connection = Http2Server::new(stream, &settings, client, respond, unary);
+
+            let mut connection = Http2Server::new(stream, &settings, client, disconnect.clone(), respond, unary);
             tokio::select! {
                 ended = connection.run() => return ended.map_err(BoxError::from),
                 () = stopped(&mut stop) => {}

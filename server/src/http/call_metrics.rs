@@ -108,7 +108,7 @@ pub(super) fn start(
         usize::MAX,
     );
     let trace = Arc::new(Trace::for_client(clock::monotonic(), remote));
-    let completion = CompletionGuard::new(call, counts.cloned(), remote, provider, (&limits, trace));
+    let completion = CompletionGuard::new(call, counts.cloned(), remote, provider, &limits, trace);
     (
         request.map(|body| CallBody {
             body,
@@ -186,7 +186,8 @@ impl CompletionGuard {
         counts: Option<Arc<CallMetrics>>,
         remote: Option<SocketAddr>,
         provider: &dyn StatusProvider,
-        (limits, trace): (&CallLimits, Arc<Trace>),
+        limits: &CallLimits,
+        trace: Arc<Trace>,
     ) -> CompletionGuard {
         let started = trace.started();
         let timing = call.filter(|call| !call.is_stream()).map(|call| CallTiming {
@@ -232,7 +233,8 @@ impl UnaryCall {
         call: &'static RpcMethod,
         version: Option<&str>,
         origin: &Arc<CallOrigin>,
-        (received, trace): (usize, Arc<Trace>),
+        received: usize,
+        trace: Arc<Trace>,
     ) -> UnaryCall {
         let metrics = origin.provider.metrics();
         let counts = metrics.grpc.for_call(call);
@@ -365,7 +367,8 @@ impl StreamCall {
                 Some(counts.clone()),
                 origin.remote,
                 provider,
-                (&limits, Arc::new(Trace::new(clock::monotonic()))),
+                &limits,
+                Arc::new(Trace::new(clock::monotonic())),
             ),
         }
     }

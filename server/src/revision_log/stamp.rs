@@ -57,11 +57,7 @@ impl Stamper {
 
     /// Computes the stamp from the Unix time, the monotonic time of the same instant, and the incarnation if it is
     /// known. Returns `None` if the stamp is unchanged.
-    pub(crate) fn update(
-        &mut self,
-        (wall, monotonic): (Duration, Instant),
-        incarnation: Option<u64>,
-    ) -> Option<NewStamp> {
+    pub(crate) fn update(&mut self, wall: Duration, monotonic: Instant, incarnation: Option<u64>) -> Option<NewStamp> {
         let before = self.clocks.replace((wall, monotonic));
         let expected = before.map_or(wall, |(wall, then)| wall + (monotonic - then));
         let is_after_step = wall.abs_diff(expected) > STEP_MIN;
@@ -95,7 +91,7 @@ mod tests {
         let start = clock::monotonic();
         let mut update = |wall: u64, elapsed: u64| {
             let monotonic = start + Duration::from_millis(elapsed);
-            let new = stamper.update((Duration::from_millis(wall), monotonic), Some(9))?;
+            let new = stamper.update(Duration::from_millis(wall), monotonic, Some(9))?;
             let stamp = read(&new.field).expect("a stamp");
             Some((stamp.second, stamp.clock_steps, new.is_after_step))
         };

@@ -293,9 +293,9 @@ impl RaftDriver {
     /// Updates the timestamp for new entries from the clock. This method is called after a proposal has arrived, so
     /// that a timestamp is never earlier than its request, however long the thread was paused.
     fn update_stamp(&mut self) {
-        let clocks = clock::with_monotonic(|| self.transport.cluster_time());
+        let (wall, monotonic) = clock::with_monotonic(|| self.transport.cluster_time());
         let incarnation = self.revision_log.incarnation.get();
-        let Some(stamp) = self.stamper.update(clocks, incarnation) else {
+        let Some(stamp) = self.stamper.update(wall, monotonic, incarnation) else {
             return;
         };
         // Propose one no-op with the old timestamp and one with the new. The pair records the time range that the clock

@@ -83,7 +83,7 @@ pub(super) fn start(plan: &AppliancePlan, provisioner: &Path) -> Result<LocalClu
     fs::write(&ssh_config, entries.collect::<String>()).map_err(file_error("write", &ssh_config))?;
     let limit = accelerator.boot_timeout() * TIMEOUT_FACTOR;
     for (machine, vm) in &members {
-        wait_until_serving(plan, (machine, vm), &key, limit)?;
+        wait_until_serving(plan, machine, vm, &key, limit)?;
     }
 
     let certificates = dir.join("certificates");
@@ -220,7 +220,8 @@ fn cluster_file() -> String {
 /// Waits until the first boot has ended and the member serves. Fails at once if the first boot has given up.
 fn wait_until_serving(
     plan: &AppliancePlan,
-    (machine, vm): (&MachinePlan, &LocalVm),
+    machine: &MachinePlan,
+    vm: &LocalVm,
     key: &SshKey,
     limit: Duration,
 ) -> Result<(), ImageError> {

@@ -190,7 +190,7 @@ pub(crate) mod tests {
 
     /// Builds the segment that follows `previous` and holds the entries up to index `last`, with timestamps from `from`
     /// to `to`.
-    pub(crate) fn after(previous: Segment, last: u64, (from, to): (u64, u64)) -> Segment {
+    pub(crate) fn after(previous: Segment, last: u64, from: u64, to: u64) -> Segment {
         let segment = Segment {
             first: previous.last + 1,
             last,
@@ -210,33 +210,33 @@ pub(crate) mod tests {
 
     #[test]
     fn missing_or_unrelated_segment_breaks_the_chain() {
-        let one = after(Segment::default(), 10, (100, 110));
-        let two = after(one, 20, (111, 120));
-        let three = after(two, 30, (125, 130));
+        let one = after(Segment::default(), 10, 100, 110);
+        let two = after(one, 20, 111, 120);
+        let three = after(two, 30, 125, 130);
         assert_eq!(spans(&[one, two, three]), [[101..=130]]);
         assert_eq!(spans(&[one, three]), [[101..=110], [126..=130]]);
-        let foreign = after(after(Segment::default(), 10, (1, 2)), 20, (111, 120));
+        let foreign = after(after(Segment::default(), 10, 1, 2), 20, 111, 120);
         assert_eq!(spans(&[one, foreign, three]).len(), 3);
     }
 
     #[test]
     fn chain_diverges_if_one_segment_has_writes_while_another_records_idle_time() {
-        let one = after(Segment::default(), 10, (100, 110));
+        let one = after(Segment::default(), 10, 100, 110);
         let idle = Segment {
             until: 130,
-            ..after(one, 10, (110, 110))
+            ..after(one, 10, 110, 110)
         };
         let diverged_at = |two| SegmentChain::all(&[one, idle, two])[0].diverged_at();
-        assert_eq!(diverged_at(after(one, 20, (111, 120))), Some(110));
-        assert_eq!(diverged_at(after(one, 20, (129, 140))), None);
+        assert_eq!(diverged_at(after(one, 20, 111, 120)), Some(110));
+        assert_eq!(diverged_at(after(one, 20, 129, 140)), None);
     }
 
     #[test]
     fn forked_segment_chain_follows_its_longest_branch() {
-        let one = after(Segment::default(), 10, (100, 110));
-        let abandoned = after(one, 25, (111, 126));
-        let two = after(one, 20, (111, 120));
-        let three = after(two, 30, (125, 130));
+        let one = after(Segment::default(), 10, 100, 110);
+        let abandoned = after(one, 25, 111, 126);
+        let two = after(one, 20, 111, 120);
+        let three = after(two, 30, 125, 130);
         let chains = SegmentChain::all(&[one, abandoned, two, three]);
         assert_eq!(chains.len(), 1);
         assert_eq!(chains[0].segments(), [one, two, three]);

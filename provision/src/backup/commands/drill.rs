@@ -174,8 +174,13 @@ fn test_point_in_time_restore(
     deadline: Deadline,
     output: &Output,
 ) -> Result<Result<Option<u64>, String>, BackupError> {
-    let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
-    let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
+    let recovery = Recovery::open(
+        spec,
+        arguments.backup_dir.dir(spec),
+        spec.data_dir.as_path(),
+        &arguments.test_paths,
+        output,
+    )?;
     let id = meta.storage_key();
     let incarnation = recovery.repository.incarnation(&id)?;
     let spans = incarnation.spans();

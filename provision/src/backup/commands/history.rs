@@ -45,11 +45,18 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
         .transpose()?;
     // Take the maintenance lock, because the drill uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
-    let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
-    let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
-    let times = (since, until.unwrap_or(u64::MAX));
-    let lineage = recovery.lineage(BackupSelection::default(), |own| restore_plan(own, times).is_some())?;
-    let Some(plan) = restore_plan(&lineage, times) else {
+    let recovery = Recovery::open(
+        spec,
+        arguments.backup_dir.dir(spec),
+        spec.data_dir.as_path(),
+        &arguments.test_paths,
+        output,
+    )?;
+    let end = until.unwrap_or(u64::MAX);
+    let lineage = recovery.lineage(BackupSelection::default(), |own| {
+        restore_plan(own, since, end).is_some()
+    })?;
+    let Some(plan) = restore_plan(&lineage, since, end) else {
         let text = "the log archive has nothing from that time; see: provision backup list";
         return Err(BackupError::Refused(text.to_owned()).into());
     };
@@ -81,7 +88,7 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
     Ok(Exit::Done)
 }
 
-fn restore_plan(lineage: &Lineage, (since, until): (u64, u64)) -> Option<RestorePlan<'_>> {
+fn restore_plan(lineage: &Lineage, since: u64, until: u64) -> Option<RestorePlan<'_>> {
     lineage
         .incarnations
         .iter()

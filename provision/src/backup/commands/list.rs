@@ -71,8 +71,7 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
 
     let mut spans = Vec::new();
     if spec.backup.archive.enabled || arguments.remote {
-        let directories = (directory, spec.data_dir.as_path());
-        let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
+        let recovery = Recovery::open(spec, directory, spec.data_dir.as_path(), &arguments.test_paths, output)?;
         for incarnation in &incarnations(&recovery, arguments.remote)? {
             spans.extend(show_spans(incarnation, output));
         }

@@ -89,7 +89,8 @@ impl<'a> Recovery<'a> {
     /// directory.
     pub(crate) fn open(
         spec: &'a Spec,
-        (directory, data): (&'a Path, &'a Path),
+        directory: &'a Path,
+        data: &'a Path,
         test_paths: &TestPaths,
         output: &'a Output,
     ) -> Result<Recovery<'a>, BackupError> {

@@ -278,8 +278,7 @@ fn select_snapshot(
             .as_ref()
             .map(|at| RestoreTarget::parse("--at", at))
             .transpose()?;
-        let directories = (dir, member.data_dir());
-        let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
+        let recovery = Recovery::open(spec, dir, member.data_dir(), &arguments.test_paths, output)?;
         let selection = BackupSelection {
             backup: arguments.name.as_deref(),
             cluster: arguments.cluster.as_deref(),
@@ -417,8 +416,13 @@ fn record_lineage(
         return;
     }
     let record = || {
-        let directories = (arguments.backup_dir.dir(spec), member.data_dir());
-        let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
+        let recovery = Recovery::open(
+            spec,
+            arguments.backup_dir.dir(spec),
+            member.data_dir(),
+            &arguments.test_paths,
+            output,
+        )?;
         let own = recovery.repository.lineage(&recovery.host)?;
         let ids = if own.has_data() || own.get(selected.origin.as_deref().unwrap_or_default()).is_some() {
             own.incarnations.into_iter().map(|it| it.id).collect()

@@ -50,8 +50,13 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     let second = parse_time("--to", &arguments.to)?;
     // Take the maintenance lock, because the restore drill (`provision backup drill`) uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
-    let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
-    let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
+    let recovery = Recovery::open(
+        spec,
+        arguments.backup_dir.dir(spec),
+        spec.data_dir.as_path(),
+        &arguments.test_paths,
+        output,
+    )?;
     // Unlike a restore, an undo never falls back to the archive of another cluster.
     let own = recovery
         .host

@@ -120,7 +120,7 @@ impl HttpTransport {
             None
         };
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-        let endpoint = HttpEndpoint::new((host, port), authority.to_owned(), tls);
+        let endpoint = HttpEndpoint::new(host, port, authority.to_owned(), tls);
         Ok(match &self.0.proxy {
             // The metadata service is reachable only from this machine, so it bypasses the proxy.
             Some(proxy) if is_store || is_secure => endpoint.with_proxy(proxy),

@@ -106,7 +106,8 @@ impl HttpEndpoint {
     /// `host` is a name, or an address without brackets. With TLS, the certificate must be valid for the name in
     /// `tls`.
     pub(crate) fn new(
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         authority: String,
         tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     ) -> HttpEndpoint {
@@ -128,7 +129,7 @@ impl HttpEndpoint {
 
     /// The server at `url`.
     pub(crate) fn from_url(url: &HttpUrl, tls: Option<(Arc<ClientConfig>, ServerName<'static>)>) -> HttpEndpoint {
-        HttpEndpoint::new((&super::host_of(url), url.port()), url.authority(), tls)
+        HttpEndpoint::new(&super::host_of(url), url.port(), url.authority(), tls)
     }
 
     /// Sends a request and reads the complete response.

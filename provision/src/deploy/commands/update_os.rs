@@ -60,7 +60,7 @@ pub(crate) fn run(
         for step in outcome.steps().map_err(|error| stop(has_changed, error))? {
             has_changed |= step.status == StepStatus::Changed;
             if !matches!(step.status, StepStatus::Skipped | StepStatus::Failed) {
-                show(output, step.status, name, (PHASE, &step.detail), None);
+                show(output, step.status, name, PHASE, &step.detail, None);
             }
         }
         if outcome.exit == Exit::ChangesPending {
@@ -75,7 +75,7 @@ pub(crate) fn run(
             wait_for_reboot(host, &|text| row.show(text)).map_err(|error| stop(true, error))?;
             drop(row);
             let text = "rebooted, and all members are healthy";
-            show(output, StepStatus::Ok, name, (PHASE, text), Some(start_time.elapsed()));
+            show(output, StepStatus::Ok, name, PHASE, text, Some(start_time.elapsed()));
         }
         results.insert(name.to_owned(), result);
     }

@@ -29,12 +29,11 @@ pub(crate) struct SeedsArguments {
 pub(crate) fn run(arguments: &SeedsArguments, output: &Output) -> Result<Exit, CommandError> {
     let SeedsArguments { file, out, replace } = arguments;
     let cluster = ClusterFile::read(file)?;
-    let input = (&cluster.hosts[..], parent_dir(file));
     let SeedSet {
         is_new,
         expires_at,
         hosts,
-    } = write_seeds(input, out, *replace, clock::unix_seconds())?;
+    } = write_seeds(&cluster.hosts, parent_dir(file), out, *replace, clock::unix_seconds())?;
     for host in &hosts {
         show(host, output);
     }

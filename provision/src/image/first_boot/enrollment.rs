@@ -139,7 +139,7 @@ impl Enroller<'_> {
         self.refuse_expired_seed()?;
         let join = {
             let _lock = lock_host(self.global)?;
-            SeedJoin::prepare(&self.dir, self.spec, &self.host, (signer, token))?
+            SeedJoin::prepare(&self.dir, self.spec, &self.host, signer, token)?
         };
         let address = signer.authority();
         self.show(&format!("This host waits for its certificates from {address}."))?;

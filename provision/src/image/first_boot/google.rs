@@ -14,7 +14,8 @@ const PRODUCT: &str = "/sys/class/dmi/id/product_name";
 const GCE_PRODUCT_NAME: &str = "Google Compute Engine";
 /// This file exists inside a container. A container must not use its host's metadata.
 const CONTAINER: &str = "/run/systemd/container";
-const ADDRESS: (&str, u16) = ("169.254.169.254", 80);
+const HOST: &str = "169.254.169.254";
+const PORT: u16 = 80;
 /// The timeout for a metadata request. It is short because the metadata service runs on the instance's hypervisor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -42,14 +43,14 @@ pub(crate) struct GoogleSeed {
 pub(crate) fn read_google_seed() -> Result<Option<GoogleSeed>, HostError> {
     let product = std::fs::read_to_string(Path::new(PRODUCT)).unwrap_or_default();
     if product.trim() == GCE_PRODUCT_NAME && !Path::new(CONTAINER).exists() {
-        read(ADDRESS).map(Some)
+        read(HOST, PORT).map(Some)
     } else {
         Ok(None)
     }
 }
 
-fn read((host, port): (&str, u16)) -> Result<GoogleSeed, HostError> {
-    let service = HttpEndpoint::new((host, port), host.to_owned(), None);
+fn read(host: &str, port: u16) -> Result<GoogleSeed, HostError> {
+    let service = HttpEndpoint::new(host, port, host.to_owned(), None);
     let get = |path: &str| {
         let request = HttpRequest {
             method: &Method::GET,
@@ -111,7 +112,7 @@ mod tests {
 
     #[test]
     fn reads_instance_name_and_user_data() {
-        let seed = read(("127.0.0.1", service("#provision\n"))).expect("a response");
+        let seed = read("127.0.0.1", service("#provision\n")).expect("a response");
         let expected = GoogleSeed {
             name: Some("db-1".to_owned()),
             user_data: Some("#provision\n".to_owned()),
@@ -123,7 +124,7 @@ mod tests {
     #[test]
     fn unreachable_metadata_service_is_an_error() {
         let (_socket, port) = crate::client::net::refusing_port();
-        let error = read(("127.0.0.1", port)).expect_err("connection refused").to_string();
+        let error = read("127.0.0.1", port).expect_err("connection refused").to_string();
         assert!(error.contains("Google's metadata service"), "{error}");
     }
 }

@@ -53,7 +53,8 @@ pub(crate) struct SeedFiles {
 /// # Errors
 /// When a setting is invalid, a file cannot be written, or, unless `replace` is set, `dir` has other or expired seeds.
 pub(crate) fn write_seeds(
-    (entries, base): (&[HostEntry], &Path),
+    entries: &[HostEntry],
+    base: &Path,
     dir: &Path,
     replace: bool,
     now: u64,

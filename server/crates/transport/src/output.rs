@@ -50,13 +50,13 @@ impl OutputBuffer {
     pub(crate) fn put_data(&mut self, stream: StreamId, payload: Bytes, end_stream: bool) {
         let is_copied = payload.len() < ZERO_COPY_BYTES_MIN;
         let copied = if is_copied { payload.len() } else { 0 };
-        self.start_data_frame(stream, (payload.len(), copied), end_stream);
+        self.start_data_frame(stream, payload.len(), copied, end_stream);
         self.put(payload);
     }
 
     /// Appends a part of a response by copying `first` and `rest`, which have `size` bytes in total.
     pub(crate) fn put_data_parts(&mut self, stream: StreamId, size: usize, first: &[u8], rest: &[Bytes]) {
-        self.start_data_frame(stream, (size, size), false);
+        self.start_data_frame(stream, size, size, false);
         self.tail.extend_from_slice(first);
         for part in rest {
             self.tail.extend_from_slice(part);
@@ -65,7 +65,7 @@ impl OutputBuffer {
 
     /// Starts or extends a DATA frame for `size` bytes, which the caller must append next. `copied` is how many of
     /// those bytes will be copied into `tail` and need space there.
-    fn start_data_frame(&mut self, stream: StreamId, (size, copied): (usize, usize), end_stream: bool) {
+    fn start_data_frame(&mut self, stream: StreamId, size: usize, copied: usize, end_stream: bool) {
         let flags = if end_stream { END_STREAM } else { 0 };
         self.reserve(FRAME_HEADER_BYTES + copied);
         if let Some(last) = &mut self.open_frame

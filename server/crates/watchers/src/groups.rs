@@ -115,8 +115,12 @@ impl Groups {
                 }
                 Command::Join { id, interest, from } => self.join(stream, id, interest, from),
                 Command::Leave(id) => {
-                    let listed = self.stream(stream).joined.remove(&id);
-                    self.leave(stream, id, listed.expect("only a joined watcher leaves"));
+                    let (group, from) = self
+                        .stream(stream)
+                        .joined
+                        .remove(&id)
+                        .expect("only a joined watcher leaves");
+                    self.leave(stream, id, group, from);
                 }
                 Command::Resume => {
                     self.leave_all(stream);
@@ -150,12 +154,12 @@ impl Groups {
     }
 
     fn leave_all(&mut self, stream: StreamId) {
-        for (id, listed) in std::mem::take(&mut self.stream(stream).joined) {
-            self.leave(stream, id, listed);
+        for (id, (group, from)) in std::mem::take(&mut self.stream(stream).joined) {
+            self.leave(stream, id, group, from);
         }
     }
 
-    fn leave(&mut self, stream: StreamId, id: i64, (group, from): (GroupId, Revision)) {
+    fn leave(&mut self, stream: StreamId, id: i64, group: GroupId, from: Revision) {
         let members = &mut self.groups[group].as_mut().expect("listed").members;
         let of_stream = members.get_mut(&(stream, from)).expect("listed");
         of_stream.ids.remove(&id);

@@ -89,7 +89,7 @@ async fn events(connection: &Connection, keys: &KeySelector, from: i64, to: i64)
     if to <= 1 {
         return Ok(WatchOutcome::Complete(Vec::new()));
     }
-    let watch = async |watched, timeout| watch(connection, watched, keys, (from, to), timeout).await;
+    let watch = async |watched, timeout| watch(connection, watched, keys, from, to, timeout).await;
     match watch(keys, PROGRESS_TIMEOUT).await? {
         WatchOutcome::TimedOut => {}
         watched => return Ok(watched),
@@ -109,7 +109,8 @@ async fn watch(
     connection: &Connection,
     watched: &KeySelector,
     wanted: &KeySelector,
-    (from, to): (i64, i64),
+    from: i64,
+    to: i64,
     timeout: Duration,
 ) -> Result<WatchOutcome, CommandError> {
     let (requests, receiver) = mpsc::unbounded_channel();

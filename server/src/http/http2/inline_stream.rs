@@ -122,7 +122,8 @@ impl InlineStream {
     pub(super) fn start(
         setup: StreamSetup,
         call: StreamCall,
-        (stream, mailbox): (StreamId, &Arc<Mailbox>),
+        stream: StreamId,
+        mailbox: &Arc<Mailbox>,
         connection: &mut Connection,
         disconnect: Arc<Notify>,
     ) -> InlineStream {
@@ -436,7 +437,7 @@ mod tests {
             remote: None,
         };
         let call = StreamCall::start(method, None, &origin);
-        let mut inline_stream = InlineStream::start(setup, call, (1, &mailbox), &mut connection, Arc::default());
+        let mut inline_stream = InlineStream::start(setup, call, 1, &mailbox, &mut connection, Arc::default());
         let mut messages = Vec::new();
         for text in ["one", "two", "three"] {
             messages.extend([0, 0, 0, 0, text.len() as u8]);

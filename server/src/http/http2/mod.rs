@@ -44,7 +44,7 @@ use deadlines::Deadlines;
 use inline_stream::InlineStream;
 use mailbox::{Command, Mailbox};
 use partial_call::PartialCall;
-use unary::{CompletedCall, FastPath, PendingCall, UnaryHandler, UnaryReply, UnaryResponse};
+use unary::{CompletedCall, FastPath, PendingCall, ReceivedCall, UnaryHandler, UnaryReply, UnaryResponse};
 
 use super::call_metrics::UnaryCall;
 use super::client_certificate::ClientCertificate;
@@ -189,7 +189,8 @@ where
     pub(super) fn new(
         stream: S,
         settings: &Http2Settings,
-        (client, disconnect): (ClientInfo, Arc<Notify>),
+        client: ClientInfo,
+        disconnect: Arc<Notify>,
         handle: H,
         unary: Option<FastPath>,
     ) -> Http2Server<S, H> {
@@ -619,9 +620,8 @@ where
             self.spawn_request(stream, head, Bytes::new(), false);
             return;
         };
-        let location = (stream, &self.mailbox);
         let disconnect = self.disconnect.clone();
-        let inline_stream = InlineStream::start(setup, call, location, &mut self.connection, disconnect);
+        let inline_stream = InlineStream::start(setup, call, stream, &self.mailbox, &mut self.connection, disconnect);
         self.inline_streams.insert(stream, inline_stream);
         self.drive_stream(stream, None);
     }
@@ -646,7 +646,14 @@ where
         let last_read = self.keepalive.last_read.into_std();
         let started = match (&self.unary, &mut self.unary_handler) {
             (Some(unary), Some(unary_handler)) => {
-                unary.start((&mut **unary_handler, stream), call, &head, from, (&body, last_read))
+                let received = ReceivedCall {
+                    stream,
+                    call,
+                    head: &head,
+                    body: &body,
+                    since: last_read,
+                };
+                unary.start(&mut **unary_handler, from, received)
             }
             _ => None,
         };

@@ -65,6 +65,17 @@ pub(crate) trait UnaryHandler: Send {
     fn expire(&mut self, now: Instant);
 }
 
+/// A unary call whose message has arrived completely.
+#[derive(Clone, Copy)]
+pub(super) struct ReceivedCall<'a> {
+    pub(super) stream: StreamId,
+    pub(super) call: &'static RpcMethod,
+    pub(super) head: &'a RequestHead,
+    pub(super) body: &'a Bytes,
+    /// The start of the call's trace.
+    pub(super) since: Instant,
+}
+
 /// How the response to a request is delivered.
 pub(crate) enum UnaryReply {
     /// The response is available now.
@@ -175,12 +186,17 @@ impl FastPath {
     /// not a single uncompressed message of an allowed size, or if the service declines the fast path.
     pub(super) fn start(
         &self,
-        (unary_handler, stream): (&mut dyn UnaryHandler, StreamId),
-        call: &'static RpcMethod,
-        head: &RequestHead,
+        unary_handler: &mut dyn UnaryHandler,
         client: Option<&ClientCertificate>,
-        (body, since): (&Bytes, Instant),
+        received: ReceivedCall<'_>,
     ) -> Option<(UnaryReply, UnaryCall)> {
+        let ReceivedCall {
+            stream,
+            call,
+            head,
+            body,
+            since,
+        } = received;
         let (prefix, message) = body.split_first_chunk::<PREFIX_BYTES>()?;
         let [0, length @ ..] = *prefix else {
             return None;
@@ -200,8 +216,7 @@ impl FastPath {
             trace: &trace,
         };
         let reply = unary_handler.start(stream, request)?;
-        let received = (length, trace);
-        let call = UnaryCall::start(call, client_version(head), &self.origin, received);
+        let call = UnaryCall::start(call, client_version(head), &self.origin, length, trace);
         Some((reply, call))
     }
 

@@ -454,7 +454,8 @@ fn change(index: u64, kind: ConfigurationChangeKind, id: u64) -> Entry {
 /// Computes what `--force-new-cluster` appends on member 5. Its log has the given voters and learners at entry 10,
 /// followed by the given changes, and is committed up to `commit`.
 fn forced(
-    (voters, learners): (&[u64], &[u64]),
+    voters: &[u64],
+    learners: &[u64],
     changes: &[(ConfigurationChangeKind, u64)],
     commit: u64,
 ) -> ForceNewClusterPlan {
@@ -514,19 +515,19 @@ fn force_new_cluster_leaves_self_as_only_voter() {
     let remove = |id| (RemoveNode, id, None);
     let add_self = |context| (AddNode, 5, Some(context));
     // The others are removed in the order of their ids.
-    let plan = forced((&[3, 5, 9], &[2]), &[], 10);
+    let plan = forced(&[3, 5, 9], &[2], &[], 10);
     check(plan, 10, &[remove(2), remove(3), remove(9)]);
     // Uncommitted entries are dropped.
     let changes = [(AddNode, 7), (RemoveNode, 3), (UpdateNode, 8), (AddNode, 1)];
-    check(forced((&[3, 5], &[]), &changes, 13), 13, &[remove(7)]);
+    check(forced(&[3, 5], &[], &changes, 13), 13, &[remove(7)]);
     // A learner, or a member that is not in the log, becomes a voter first.
     let promote = add_self(r#"{"id":5,"peerURLs":null,"isPromote":true}"#);
-    check(forced((&[3], &[5]), &[], 10), 10, &[promote, remove(3)]);
+    check(forced(&[3], &[5], &[], 10), 10, &[promote, remove(3)]);
     let add = add_self(r#"{"id":5,"peerURLs":["http://localhost:2380"]}"#);
-    let plan = forced((&[3], &[]), &[(AddLearnerNode, 4)], 11);
+    let plan = forced(&[3], &[], &[(AddLearnerNode, 4)], 11);
     check(plan, 11, &[add, remove(3), remove(4)]);
     // If the member is already the only member, nothing is appended. Applied entries count as committed.
-    check(forced((&[5], &[]), &[], 9), 10, &[]);
+    check(forced(&[5], &[], &[], 9), 10, &[]);
 }
 
 #[test]

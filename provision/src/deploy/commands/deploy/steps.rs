@@ -108,8 +108,8 @@ impl Executor<'_> {
     }
 
     /// Prints a line about a host.
-    pub(super) fn show(&self, status: StepStatus, index: usize, (phase, text): (&str, &str)) {
-        show(self.output, status, self.hosts[index].name(), (phase, text), None);
+    pub(super) fn show(&self, status: StepStatus, index: usize, phase: &str, text: &str) {
+        show(self.output, status, self.hosts[index].name(), phase, text, None);
     }
 
     /// Runs the step on its hosts in parallel, and waits for all of them.
@@ -130,9 +130,9 @@ impl Executor<'_> {
                 (Ok(_), Action::Check) => StepStatus::Ok,
                 (Ok(_), _) => StepStatus::Changed,
             };
-            show(self.output, status, name, (phase, &text), Some(elapsed));
+            show(self.output, status, name, phase, &text, Some(elapsed));
             for warning in warnings? {
-                self.show(StepStatus::Warning, index, (phase, &warning));
+                self.show(StepStatus::Warning, index, phase, &warning);
             }
             Ok(())
         };
@@ -145,8 +145,9 @@ impl Executor<'_> {
         let tls_dir = remote.entry.spec.tls.dir.as_str();
         let wait = format!("--wait={}", arguments.wait);
         let move_drop_ins_aside = || {
-            let script = (MOVE_DROP_INS_ASIDE, &[paths::CONFIG_LAYERS][..]);
-            remote.script(script, Input::None, progress).map(drop)
+            remote
+                .script(MOVE_DROP_INS_ASIDE, &[paths::CONFIG_LAYERS], Input::None, progress)
+                .map(drop)
         };
         let staged = |line: &[&str]| {
             self.repeat_while_locked(remote, progress, || remote.provision(line, Input::None, progress))
@@ -165,7 +166,7 @@ impl Executor<'_> {
         let checked = (!state.has_data || state.member.is_some()).then_some("--checked");
         let configure = |line: &[&str]| {
             if self.hosts[index].has_manual_config && overwrite.is_none() {
-                remote.script((KEEP_COPY, &[paths::CONFIG_FILE]), Input::None, progress)?;
+                remote.script(KEEP_COPY, &[paths::CONFIG_FILE], Input::None, progress)?;
             }
             staged(&[line, overwrite.as_slice()].concat())?;
             move_drop_ins_aside()
@@ -174,7 +175,7 @@ impl Executor<'_> {
             Action::Check => return self.check(index, progress),
             Action::Install => {
                 let dir = remote.staged_package().unwrap_or_default();
-                remote.script((INSTALL, &[&dir]), Input::None, progress)?;
+                remote.script(INSTALL, &[&dir], Input::None, progress)?;
             }
             Action::Adopt => {
                 let unmanaged = arguments.unmanaged.then_some("--unmanaged");
@@ -187,11 +188,11 @@ impl Executor<'_> {
                 as_configured(&line, unmanaged)?;
             }
             Action::DiscardCertificates => {
-                remote.script((MOVE_ASIDE, &[tls_dir]), Input::None, progress)?;
+                remote.script(MOVE_ASIDE, &[tls_dir], Input::None, progress)?;
             }
             Action::RestoreCa => {
                 let key = self.secrets.ca_path();
-                remote.script((WRITE_CA, &[tls_dir]), Input::File(&key), progress)?;
+                remote.script(WRITE_CA, &[tls_dir], Input::File(&key), progress)?;
             }
             Action::InitCa => {
                 staged(&["pki", "init"])?;
@@ -228,7 +229,7 @@ impl Executor<'_> {
                 let line = ["upgrade", &server, "--rolling", &wait, &trial];
                 as_configured(&line, arguments.again.then_some("--again")).map_err(suggest_old_package)?;
                 if let Some(dir) = staged {
-                    remote.script((INSTALL, &[&dir]), Input::None, progress)?;
+                    remote.script(INSTALL, &[&dir], Input::None, progress)?;
                     // Points the unit to the installed binary, without a restart.
                     as_configured(&["upgrade"], None)?;
                 }
@@ -342,7 +343,7 @@ impl Executor<'_> {
         }
         let remote = &self.fleet.hosts[index];
         let path = CertDir::for_host(&remote.entry.spec.tls).authority_path("ca.key");
-        let text = remote.script((READ_FILE, &[&path.to_string_lossy()]), Input::None, &|_| {})?;
+        let text = remote.script(READ_FILE, &[&path.to_string_lossy()], Input::None, &|_| {})?;
         let ca = CertificateAuthority::read(None, &text)
             .map_err(|why| remote.error(Exit::Failed, &format!("{}: {why}", path.display())))?;
         let save = || match self.secrets.ca()? {
@@ -355,7 +356,7 @@ impl Executor<'_> {
     /// Issues a client certificate on the host with the CA, and stores it on the operator's machine.
     pub(super) fn issue_client(&self, index: usize) -> Result<(), DeployError> {
         let remote = &self.fleet.hosts[index];
-        let text = remote.script((ISSUE_CLIENT, &[&remote.program()]), Input::None, &|_| {})?;
+        let text = remote.script(ISSUE_CLIENT, &[&remote.program()], Input::None, &|_| {})?;
         let files: Vec<String> = text.split_terminator("\n\n").map(|it| format!("{it}\n")).collect();
         let [bundle, certificate, key] = &files[..] else {
             return Err(remote.error(Exit::Failed, "the client's certificate is incomplete"));
@@ -370,14 +371,14 @@ impl Executor<'_> {
         if !remote.entry.spec.backup.enabled {
             return;
         }
-        let (status, text) = match remote.script((BACK_UP, &[]), Input::None, &|_| {}) {
+        let (status, text) = match remote.script(BACK_UP, &[], Input::None, &|_| {}) {
             Ok(_) => (StepStatus::Changed, "made the first backup"),
             Err(_) => (
                 StepStatus::Warning,
                 "the first backup failed; see on that host: journalctl -u holdfast-backup",
             ),
         };
-        self.show(status, 0, ("backup", text));
+        self.show(status, 0, "backup", text);
     }
 
     /// Writes a key through the first member, reads it through all, and deletes it.
@@ -385,7 +386,7 @@ impl Executor<'_> {
         // The value is in the key, so that concurrent runs do not disturb each other.
         let value = clock::unix_time().as_nanos().to_string();
         let key = format!("{TEST_KEY}/{value}");
-        let client = |remote: &Remote<'_>, line: &[&str]| remote.script((CLIENT, line), Input::None, &|_| {});
+        let client = |remote: &Remote<'_>, line: &[&str]| remote.script(CLIENT, line, Input::None, &|_| {});
         let first = &self.fleet.hosts[0];
         client(first, &["put", &key, &value])?;
         let read = parallel_map(&self.fleet.hosts, |remote| {
@@ -400,7 +401,8 @@ impl Executor<'_> {
         self.show(
             StepStatus::Ok,
             0,
-            ("test", "wrote a key, and read it through every member"),
+            "test",
+            "wrote a key, and read it through every member",
         );
         Ok(())
     }

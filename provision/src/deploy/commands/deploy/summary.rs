@@ -17,7 +17,7 @@ pub(super) fn show_settings(hosts: &[Observed<'_>], output: &Output) {
     for host in hosts {
         for SettingChange { key, old, new, .. } in &host.changes {
             let text = format!("{key}: {old} -> {new}");
-            show(output, StepStatus::Pending, host.name(), ("setting", &text), None);
+            show(output, StepStatus::Pending, host.name(), "setting", &text, None);
         }
     }
 }
@@ -36,7 +36,7 @@ pub(super) fn show_plan(executor: &Executor<'_>, plan: &DeployPlan) -> Exit {
     for step in &plan.steps {
         for &host in &step.hosts {
             let (phase, text) = executor.describe(&step.action, host);
-            executor.show(StepStatus::Pending, host, (phase, &text));
+            executor.show(StepStatus::Pending, host, phase, &text);
             count += 1;
         }
     }
@@ -84,7 +84,7 @@ pub(super) fn finish(
         if !ca.is_some_and(|ca| secrets.has_current_client(ca, tls.renew_at)) {
             executor.issue_client(signer)?;
             let text = "issued a client certificate for this machine";
-            executor.show(StepStatus::Changed, signer, ("pki", text));
+            executor.show(StepStatus::Changed, signer, "pki", text);
         }
     }
     let endpoints: Vec<String> = hosts.iter().map(|it| it.client_url().to_string()).collect();

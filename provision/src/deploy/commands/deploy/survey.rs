@@ -33,7 +33,7 @@ pub(super) fn observe<'a>(
 fn observe_host<'a>(host: &mut Remote<'a>, progress: Progress<'_>) -> Result<Observed<'a>, DeployError> {
     let entry = host.entry;
     // The first script waits for the commands of an earlier run, which may install the package.
-    host.script((":", &[]), Input::None, progress)?;
+    host.script(":", &[], Input::None, progress)?;
     if host.needs_install {
         host.refresh()?;
     }

@@ -229,7 +229,7 @@ impl ReturnToEtcd<'_> {
             .service_ids()?
             .ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
         for dir in &self.rollback.folders {
-            dir.chown((ids.user, ids.group))?;
+            dir.chown(ids.user, ids.group)?;
         }
         let plan = planning::make(&prepared, Goal::Serving, false);
         planning::execute_plan(&mut prepared, &plan, self.output)?;

@@ -294,7 +294,7 @@ impl Takeover<'_> {
             .service_ids()?
             .ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
         for dir in &self.rollback.folders {
-            dir.chown((ids.user, ids.group))?;
+            dir.chown(ids.user, ids.group)?;
         }
         let dir = self.discovered.spec.tls.dir.as_path();
         for certificate in &self.discovered.certificates {

@@ -112,7 +112,8 @@ pub(crate) fn run<C: Caller>(address: &ServerAddress, callers: &mut [C], end: In
 /// false.
 pub(crate) fn listen(
     address: &ServerAddress,
-    (path, streams): (&'static str, usize),
+    path: &'static str,
+    streams: usize,
     messages: impl IntoIterator<Item = Vec<u8>>,
     mut on_message: impl FnMut(Bytes) -> bool,
 ) {

@@ -77,7 +77,7 @@ fn listen(
 ) -> Vec<Duration> {
     let (mut uncreated, mut open) = (watches.len(), watches.len());
     let mut latencies = Vec::new();
-    connection::listen(address, (WATCH, streams), watches.map(create), |response| {
+    connection::listen(address, WATCH, streams, watches.map(create), |response| {
         let response = WatchResponse::decode(response).expect("an answer");
         if response.created {
             uncreated -= 1;
