@@ -3,6 +3,7 @@
 
 mod api;
 mod auth;
+mod client;
 pub mod commands;
 pub mod config;
 mod handle;

@@ -163,7 +163,7 @@ impl AuthService {
                     state_machine::CommandResult::Authenticated { index } => {
                         format!("{token_prefix}.{index}")
                     }
-                    other => return Err(super::write::unexpected_result(&other)),
+                    other => return Err(super::kv::write::unexpected_result(&other)),
                 },
             };
             return Ok((token, header));

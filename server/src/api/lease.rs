@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::write::unexpected_result;
+use super::kv::write::unexpected_result;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::rpc::response_memory::MemoryPermit;

@@ -1,18 +1,15 @@
-//! The gRPC API for clients: one file per service.
+//! The gRPC API for clients: one module per service.
 //!
 //! Unknown services and methods return `Unimplemented`.
 
 mod auth;
-mod budget;
 mod changes;
-pub(crate) mod check;
+mod check;
 mod cluster;
 mod election;
 mod forward;
 mod health;
 mod kv;
-mod kv_handler;
-mod kv_service;
 mod lease;
 mod level;
 mod lock;
@@ -22,17 +19,12 @@ pub(crate) mod member_pages;
 mod ownership;
 mod past;
 pub(crate) mod peer_handler;
-mod range;
-mod range_stream;
-mod read_groups;
 mod renewal_batches;
 mod renewals;
 mod require_leader;
 mod space;
-mod txn;
 mod unary;
 mod watch;
-mod write;
 
 use std::convert::Infallible;
 use std::future::{Future, ready};
@@ -185,7 +177,7 @@ impl Api {
             "etcdserverpb.KV" => {
                 let kv = kv::KvService::new(self.member.clone());
                 Box::pin(async move {
-                    let response = kv_service::serve(kv, &call.method, request).await;
+                    let response = kv::task::serve(kv, &call.method, request).await;
                     Ok(response.unwrap_or_else(Status::into_http))
                 })
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tonic::{Request, Status};
 
-use super::kv_handler::KvHandler;
+use super::kv::inline::KvHandler;
 use super::lease::LeaseService;
 use super::renewals::RenewalStream;
 use super::require_leader::await_leader_loss;

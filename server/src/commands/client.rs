@@ -17,8 +17,8 @@ use tonic::{Request, Status};
 
 use super::CommandError;
 use super::host::{self, HostDefaults};
+use crate::client::{ClientTimeouts, DialTarget, error_chain};
 use crate::config::{DiscoveryTls, duration};
-use crate::startup::client::{ClientTimeouts, DialTarget, error_chain};
 
 /// The idle time before a keepalive ping while a call is in flight, and the timeout of that ping.
 const KEEPALIVE: Duration = Duration::from_secs(30);

@@ -16,8 +16,8 @@ use tonic::{Code, Response, Status};
 
 use super::CommandError;
 use super::client::{ClientArguments, Connection};
+use crate::client::DialTarget;
 use crate::config::UrlTarget;
-use crate::startup::client::DialTarget;
 use crate::sys::clock;
 
 /// The head start of each endpoint over the next one (RFC 8305 uses the same for addresses).

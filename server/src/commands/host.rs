@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use super::CommandError;
+use crate::client::DialTarget;
 use crate::config::{DiscoveryTls, UrlTarget};
-use crate::startup::client::DialTarget;
 use crate::startup::data_dir::DataDirPaths;
 
 const FILE: &str = "/etc/holdfast-client.env";

@@ -16,9 +16,9 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::client::{self, ClientTimeouts, DialTarget};
 use crate::config::Discovery;
 use crate::startup::bootstrap::{DiscoveryService, KeyListing, ListedKey};
-use crate::startup::client::{self, ClientTimeouts, DialTarget};
 
 /// A client of the discovery service. Its methods block, so they must not be called on a runtime's thread.
 pub(crate) struct DiscoveryClient<'r> {

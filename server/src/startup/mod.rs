@@ -1,9 +1,8 @@
 //! What a member does before it serves: open or create its data directory, and find its cluster.
 
 pub(crate) mod bootstrap;
-pub(crate) mod client;
 pub(crate) mod data_dir;
-pub(crate) mod discovery_client;
+mod discovery_client;
 pub(crate) mod ext4_fast_commit;
 pub(crate) mod peer_query;
 pub(crate) mod settings_log;

@@ -30,7 +30,7 @@ use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
 
 use super::kv::decode;
-use super::kv_service::{grpc_response, trailers};
+use super::kv::task::{grpc_response, trailers};
 use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::{CallBody, ResponseSink, StreamHandler};
 use frames::{CHUNK_BYTES, FrameBuffer};

@@ -1,8 +1,17 @@
 //! The key-value service: from a decoded request to an encoded response.
 //!
 //! Every KV call ends up here, whether it runs on its connection's thread, in a task of its own
-//! ([`super::kv_service`]), or on behalf of another service. The futures may be polled on a connection thread, so all
+//! ([`super::kv::task`]), or on behalf of another service. The futures may be polled on a connection thread, so all
 //! work whose cost grows with the data goes through [`budget`].
+
+mod budget;
+pub(super) mod inline;
+mod range;
+mod range_stream;
+mod read_groups;
+pub(super) mod task;
+mod txn;
+pub(super) mod write;
 
 use std::sync::Arc;
 
@@ -14,10 +23,10 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnReque
 use state_machine::{CommandResult, Txn, precheck_txn, read_txn};
 use tonic::Status;
 
-use super::budget::{self, Budget, BudgetError};
-use super::range::{RangeRead, observe_read};
-use super::write::{self, WriteRequest};
-use super::{check, txn};
+use self::budget::{Budget, BudgetError};
+use self::range::{RangeRead, observe_read};
+use self::write::WriteRequest;
+use super::check;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::BadRequest;
@@ -75,7 +84,7 @@ impl KvService {
     }
 
     /// Validates a range request.
-    pub(super) fn prepare_range(
+    fn prepare_range(
         credentials: Credentials,
         request: RangeRequest,
         received: std::time::Instant,
@@ -89,14 +98,14 @@ impl KvService {
         })
     }
 
-    pub(super) async fn range(self, read: RangeRead) -> Result<UnaryResponse, Status> {
+    async fn range(self, read: RangeRead) -> Result<UnaryResponse, Status> {
         let current = self.await_readable(read.request.serializable).await;
         current.inspect_err(|_| read.record_failure(&self.member))?;
         self.range_of_published_state(read).await
     }
 
     /// Executes a read that has already waited for its read index, if it needs one.
-    pub(super) async fn range_of_published_state(self, read: RangeRead) -> Result<UnaryResponse, Status> {
+    async fn range_of_published_state(self, read: RangeRead) -> Result<UnaryResponse, Status> {
         budget::run(&self.member, move |budget| {
             let state = budget.member.views.load();
             read.respond(&state, budget, &mut HeaderCache::default())

@@ -16,11 +16,11 @@ use state_machine::RequestId;
 use tonic::Status;
 
 use super::budget::{Budget, BudgetError};
-use super::kv::{KvRequest, KvService, is_read_only};
 use super::range::RangeRead;
 use super::read_groups::{GroupedRead, ReadGroups};
-use super::unary::admit_inline;
 use super::write::{self, WriteRequest};
+use super::{KvRequest, KvService, is_read_only};
+use crate::api::unary::admit_inline;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status;
@@ -35,7 +35,7 @@ use crate::threads::requests::{OutcomeInbox, RequestOutcome, SubmitError};
 use crate::threads::views::AppliedState;
 
 /// The calls of one connection.
-pub(super) struct KvHandler {
+pub(in crate::api) struct KvHandler {
     kv: KvService,
     /// Proposals that have not been submitted yet.
     unsent: Vec<Proposal>,
@@ -60,7 +60,7 @@ struct PendingWrite {
 }
 
 impl KvHandler {
-    pub(super) fn new(member: Arc<LocalMember>) -> KvHandler {
+    pub(in crate::api) fn new(member: Arc<LocalMember>) -> KvHandler {
         KvHandler {
             kv: KvService::new(member),
             unsent: Vec::new(),

@@ -7,7 +7,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use proto::etcdserverpb::TxnRequest;
 use tonic::Status;
 
-use super::check::{DEPTH_MAX, total_operations_max};
+use crate::api::check::{DEPTH_MAX, total_operations_max};
 use crate::handle::status::BadRequest;
 
 /// Field numbers of `TxnRequest` and `RequestOp`.

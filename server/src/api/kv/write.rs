@@ -7,7 +7,7 @@ use state_machine::{CommandResult, TXN_PAIRS_MAX};
 use tonic::Status;
 
 use super::budget::{Budget, BudgetError};
-use super::check;
+use crate::api::check;
 use crate::handle::caller::Caller;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
@@ -23,7 +23,7 @@ use crate::threads::encoded_request::RaftRequestField;
 const PUT_OVERHEAD: u64 = 256;
 
 /// A request that changes keys.
-pub(super) trait WriteRequest: RaftRequestField + 'static {
+pub(in crate::api) trait WriteRequest: RaftRequestField + 'static {
     /// The request's estimated cost against the database quota, in bytes.
     fn cost(&self) -> u64;
 
@@ -40,7 +40,7 @@ pub(super) trait WriteRequest: RaftRequestField + 'static {
 }
 
 /// Validates a write and identifies its caller. The caller's permissions are checked later, when the write is applied.
-pub(super) fn admit<R: WriteRequest>(
+pub(in crate::api) fn admit<R: WriteRequest>(
     member: &LocalMember,
     credentials: &Credentials,
     request: &R,
@@ -78,7 +78,7 @@ pub(super) fn respond(
     }
 }
 
-pub(super) fn too_many_pairs() -> Status {
+pub(in crate::api) fn too_many_pairs() -> Status {
     Status::resource_exhausted(format!(
         "etcdserver: the ranges of a transaction return more than {TXN_PAIRS_MAX} keys; \
          read them with separate requests; its writes, if any, have been applied"
@@ -152,7 +152,7 @@ fn differs_across_versions(request: &TxnRequest, is_nested: bool) -> bool {
     })
 }
 
-pub(super) fn unexpected_result(answer: &CommandResult) -> Status {
+pub(in crate::api) fn unexpected_result(answer: &CommandResult) -> Status {
     tracing::error!(?answer, "a request received the response to a different request");
     Status::internal("holdfast: a request received the response to a different request")
 }

@@ -18,15 +18,18 @@ use tonic::body::Body;
 use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder, Streaming};
 use tonic::{Code, Status};
 
-use super::budget;
-use super::kv::{KvService, decode};
 use super::range_stream::RangeCursor;
+use super::{KvService, budget, decode};
 use crate::handle::credentials::{CallMetadata, Credentials};
 use crate::handle::local_member::MESSAGE_OVERHEAD;
 use crate::http::{CallBody, Disconnect, PREFIX_BYTES, UnaryResponse};
 
 /// Serves one call of `etcdserverpb.KV`.
-pub(super) async fn serve(kv: KvService, method: &str, request: Request<CallBody>) -> Result<Response<Body>, Status> {
+pub(in crate::api) async fn serve(
+    kv: KvService,
+    method: &str,
+    request: Request<CallBody>,
+) -> Result<Response<Body>, Status> {
     let (mut head, body) = request.into_parts();
     let metadata = CallMetadata::from_headers(&head.headers);
     let credentials = metadata.credentials(head.extensions.get());
@@ -132,7 +135,7 @@ fn respond(messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
 }
 
 /// Builds a gRPC response whose body consists of `frames`.
-pub(super) fn grpc_response(
+pub(in crate::api) fn grpc_response(
     frames: impl Stream<Item = Frame<Bytes>> + Send + 'static,
     is_gzip: bool,
 ) -> Response<Body> {
@@ -145,7 +148,7 @@ pub(super) fn grpc_response(
     response
 }
 
-pub(super) fn trailers(status: &Status) -> HeaderMap {
+pub(in crate::api) fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     if status.add_header(&mut trailers).is_err() {
         trailers.insert("grpc-status", HeaderValue::from(Code::Unknown as i32));

@@ -8,9 +8,9 @@ use proto::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use state_machine::range_query;
 use tonic::Status;
 
+use super::KvService;
 use super::budget::{Budget, BudgetError};
-use super::check;
-use super::kv::KvService;
+use crate::api::check;
 use crate::handle::credentials::Credentials;
 use crate::http::UnaryResponse;
 use crate::rpc::wire;
