@@ -237,7 +237,7 @@ impl Node {
             id: identity.member,
             apply_loop: ApplyLoop::new(applied, options),
             snapshot_dir: data_paths(config).snap,
-            space_return: config.space_return,
+            defrag_pace: config.defrag_pace,
             slow_apply: config.warning_apply_duration,
         };
         let apply_thread = ApplyThread::new(init, channels);

@@ -15,7 +15,7 @@ use consensus::{Entry, EntryKind, Index, SnapshotReceived};
 use holdfast_tests::rng::Rng;
 use mvcc::{CompactionStep, View};
 use state_machine::{AppliedEntry, LeaseClocks, MemberChange, StateMachineSettings, schema};
-use storage::{Batch, Committed, StorageError, Store, Vacuum, wal};
+use storage::{Batch, Committed, DefragPass, StorageError, Store, wal};
 
 use crate::data_dir::paths;
 use crate::member::{Effect, Member};
@@ -30,8 +30,8 @@ const APPLY_BATCHES_MAX: usize = 64;
 const COMPACTION_PAUSE: Micros = 2 * MILLISECOND;
 /// The number of changes that triggers an immediate commit.
 const COMMIT_OPERATIONS: u64 = 10_000;
-/// The number of pages that one step of a vacuum pass writes.
-const VACUUM_PAGES: u64 = 4;
+/// The number of pages that one step of a defrag pass writes.
+const DEFRAG_PAGES: u64 = 4;
 /// The number of entries between two comparisons of the whole state.
 const DIGEST_EVERY: u64 = 16;
 
@@ -279,13 +279,13 @@ impl Member {
             }
             let commit = |store: &mut Store| store.commit(batch);
             (Box::new(commit), AfterJob::Committed(after))
-        } else if !is_busy && self.scenario.vacuum && applier.rng.one_in(40) {
+        } else if !is_busy && self.scenario.defrag && applier.rng.one_in(40) {
             let is_dense = applier.rng.one_in(2);
-            let vacuum = move |store: &mut Store| {
-                let mut vacuum = Vacuum::new(store.committed(), is_dense);
-                store.vacuum(&mut vacuum, VACUUM_PAGES)
+            let defrag = move |store: &mut Store| {
+                let mut defrag = DefragPass::new(store.committed(), is_dense);
+                store.defrag_step(&mut defrag, DEFRAG_PAGES)
             };
-            (Box::new(vacuum), AfterJob::Rewritten)
+            (Box::new(defrag), AfterJob::Rewritten)
         } else {
             return Ok(());
         };

@@ -133,7 +133,7 @@ pub(crate) struct Scenario {
     /// One request in this many is a compaction; 0 for none.
     pub(crate) compaction_odds: u64,
     /// Whether free space is reclaimed during the run.
-    pub(crate) vacuum: bool,
+    pub(crate) defrag: bool,
     /// Whether all hosts lose power once more after recovery, and lose all unsynced data.
     pub(crate) ends_with_blackout: bool,
     /// The limits of replication, usually so small that they are reached.
@@ -179,7 +179,7 @@ impl Scenario {
             client_gap: rng.pick(&[10, 30, 60]) * MILLISECOND,
             keys: rng.pick(&[2, 6, 30]),
             compaction_odds: rng.pick(&[0, 20, 60]),
-            vacuum: rng.one_in(3),
+            defrag: rng.one_in(3),
             ends_with_blackout: rng.one_in(3),
             limits: limits(rng),
             files_kept: 2,

@@ -69,7 +69,7 @@ fn print_summary(reports: &[Report], started: Instant) {
 
 /// How the simulation covers past bugs of etcd:
 /// - crashes at every moment, of one host or of all, also with the loss of all unsynced data: [D1] [D2] [D4] [D10]
-///   [D14] [M5] [M6]; during compactions of a few keys per step: [D5]; during vacuum passes: [D3];
+///   [D14] [M5] [M6]; during compactions of a few keys per step: [D5]; during defrag passes: [D3];
 /// - disks that are slow, stall and resume, together with every other fault;
 /// - databases that are read for other members while their owner continues to commit: [D16];
 /// - members that are added, promoted and removed, sensibly or not: [D18] [M2];

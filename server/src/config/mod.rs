@@ -38,7 +38,7 @@ pub use validated::{
     AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles, LogFormat, LogLevel,
     LogOutput, Quota,
 };
-pub use values::{MetricsDetail, SpaceReturnPace};
+pub use values::{DefragPace, MetricsDetail};
 pub use version::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION, HOLDFAST_VERSION};
 
 #[cfg(test)]

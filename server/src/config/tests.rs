@@ -139,7 +139,7 @@ fn defaults_match_etcd() {
         backend_batch_limit: count(10_000),
         compaction_batch_limit: count(500),
         compaction_sleep_interval: Duration::from_millis(2),
-        space_return: SpaceReturnPace {
+        defrag_pace: DefragPace {
             enabled: true,
             pages: 256,
             disk_percent: 20,
@@ -285,12 +285,12 @@ const ACCEPTED: &[Accepted] = &[
     ("peer-skip-client-san-verification", "true", |c| {
         c.peer_skip_client_san_verification = true;
     }),
-    ("space-return", "false", |c| c.space_return.enabled = false),
+    ("space-return", "false", |c| c.defrag_pace.enabled = false),
     ("space-return-pages", "1000", |c| {
-        c.space_return.pages = 1000;
+        c.defrag_pace.pages = 1000;
     }),
     ("space-return-disk-share", "100", |c| {
-        c.space_return.disk_percent = 100;
+        c.defrag_pace.disk_percent = 100;
     }),
     ("answer-memory-bytes", "67108864", |c| {
         c.response_memory_bytes = Some(67_108_864);

@@ -20,7 +20,7 @@ use super::validated::{
     AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles, LogFormat, LogLevel,
     LogOutput, Quota,
 };
-use super::values::{MetricsDetail, SpaceReturnPace};
+use super::values::{DefragPace, MetricsDetail};
 use super::{duration, flags};
 use crate::auth::{BCRYPT_COSTS, JwtOptions, TokenSetting};
 
@@ -149,7 +149,7 @@ impl Config {
             backend_batch_limit: flags::BACKEND_BATCH_LIMIT.read(settings)?,
             compaction_batch_limit: flags::COMPACTION_BATCH_LIMIT.read(settings)?,
             compaction_sleep_interval: flags::COMPACTION_SLEEP_INTERVAL.read(settings)?,
-            space_return: SpaceReturnPace {
+            defrag_pace: DefragPace {
                 enabled: flags::SPACE_RETURN.read(settings)?,
                 pages: flags::SPACE_RETURN_PAGES.read(settings)?,
                 disk_percent: flags::SPACE_RETURN_DISK_SHARE.read_u32(settings)?,

@@ -10,7 +10,7 @@ use super::discovery::Discovery;
 use super::initial_cluster::{DiscoverySrv, InitialMember};
 use super::listen_tls::ListenTls;
 use super::notice::Notice;
-use super::values::{MetricsDetail, SpaceReturnPace};
+use super::values::{DefragPace, MetricsDetail};
 use crate::auth::TokenSetting;
 
 /// The action that the command line requests.
@@ -131,7 +131,7 @@ pub struct Config {
     /// Pause between two batches of a compaction.
     pub compaction_sleep_interval: Duration,
     /// How free space of the database file is returned to the file system.
-    pub space_return: SpaceReturnPace,
+    pub defrag_pace: DefragPace,
     /// The database is defragmented at startup if it has at least this many free bytes. 0 disables defragmentation at
     /// startup.
     pub defrag_threshold_bytes: u64,

@@ -10,13 +10,13 @@ pub enum MetricsDetail {
     Extensive,
 }
 
-/// Rate limits of a vacuum pass.
+/// Rate limits of a defrag pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SpaceReturnPace {
-    /// Whether vacuum passes start automatically.
+pub struct DefragPace {
+    /// Whether defrag passes start automatically.
     pub enabled: bool,
     /// The approximate number of pages that one commit writes.
     pub pages: u64,
-    /// The maximum percentage of time that a vacuum pass spends in commits. Never 0.
+    /// The maximum percentage of time that a defrag pass spends in commits. Never 0.
     pub disk_percent: u32,
 }

@@ -476,7 +476,7 @@ impl LocalMember {
     pub(crate) async fn defragment(&self) -> Result<(), Status> {
         let before = self.state().size;
         let (sender, done) = oneshot::channel();
-        self.send_to_apply(ApplyInput::Shrink(sender))?;
+        self.send_to_apply(ApplyInput::Defragment(sender))?;
         done.await.map_err(|_| SubmitError::Stopped)?;
         let state = self.state();
         let after = state.size;

@@ -24,7 +24,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use crate::auth::TokenProvider;
-use crate::config::SpaceReturnPace;
+use crate::config::DefragPace;
 use crate::peer::Transport;
 use crate::revision_log::RevisionLog;
 use crate::sys::clock;
@@ -33,12 +33,12 @@ use crate::telemetry::slow_request;
 use crate::telemetry::trace::{CommittedEntries, EntryTimings};
 use crate::threads::checkpoints::Checkpoints;
 use crate::threads::compaction_report::CompactionReport;
+use crate::threads::defrag_scheduler::DefragScheduler;
 use crate::threads::failure::NodeFailure;
 use crate::threads::inputs::{ApplyInput, CommitJob, JobResult, RaftInput};
 use crate::threads::lessor::Lessor;
 use crate::threads::raft_queue::RaftSender;
 use crate::threads::requests::RequestTracker;
-use crate::threads::vacuum_scheduler::VacuumScheduler;
 use crate::threads::views::{AppliedState, ConsensusState, Views};
 use crate::threads::watch::WatchHub;
 
@@ -85,7 +85,7 @@ pub(crate) struct ApplyThread {
     compaction_steps: SyncSender<CompactionStep>,
     compaction_results: Receiver<Result<ScanResult, mvcc::MvccError>>,
     compaction_report: CompactionReport,
-    space_return: VacuumScheduler,
+    defrag_scheduler: DefragScheduler,
     checkpoints: Checkpoints,
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct ApplyThreadInit {
     /// Directory of the database.
     pub snapshot_dir: PathBuf,
     /// When the database file is shrunk.
-    pub space_return: SpaceReturnPace,
+    pub defrag_pace: DefragPace,
     /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
 }
@@ -144,7 +144,7 @@ pub(crate) struct ApplyChannels {
 enum RunningJob {
     Commit(AfterCommit<CommitWaiter>),
     Replace,
-    Vacuum { moved_before: u64 },
+    Defrag { moved_before: u64 },
 }
 
 impl ApplyThread {
@@ -153,7 +153,7 @@ impl ApplyThread {
             id,
             apply_loop,
             snapshot_dir,
-            space_return,
+            defrag_pace,
             slow_apply,
         } = init;
         let metrics = channels.metrics;
@@ -182,7 +182,7 @@ impl ApplyThread {
             compaction_steps: channels.compaction_steps,
             compaction_results: channels.compaction_results,
             compaction_report: CompactionReport::new(metrics.clone()),
-            space_return: VacuumScheduler::new(space_return, metrics.clone()),
+            defrag_scheduler: DefragScheduler::new(defrag_pace, metrics.clone()),
             checkpoints: channels.checkpoints,
             metrics,
         }
@@ -219,13 +219,13 @@ impl ApplyThread {
         let due = self.apply_loop.next_due(is_disk_busy);
         let wait = due.map(|due| due.saturating_sub(self.now()));
         let now = clock::monotonic();
-        let vacuum_due = if is_disk_busy {
+        let defrag_due = if is_disk_busy {
             None
         } else {
-            self.space_return.next_due(now)
+            self.defrag_scheduler.next_due(now)
         };
         let checkpoint_due = self.checkpoints.next_due(self.apply_loop.machine_mut().store());
-        let shortest = vacuum_due
+        let shortest = defrag_due
             .into_iter()
             .chain(checkpoint_due)
             .map(|due| due.saturating_duration_since(now))
@@ -261,7 +261,7 @@ impl ApplyThread {
                     let is_snapshot_pending = self.is_snapshot_pending();
                     self.apply_loop.truncate_log(waiting, is_snapshot_pending);
                 }
-                ApplyInput::Shrink(waiting) => self.space_return.request_defrag(waiting),
+                ApplyInput::Defragment(waiting) => self.defrag_scheduler.request_defrag(waiting),
                 ApplyInput::AwaitCompaction(at, waiting) => {
                     self.apply_loop.await_compaction(at, waiting);
                 }
@@ -431,7 +431,7 @@ impl ApplyThread {
         // 2. Load the state from the new database.
         let ReplacedState { revision, members } = self.apply_loop.install_snapshot(received, committed)?;
         self.compaction_report.reset();
-        self.space_return.reset();
+        self.defrag_scheduler.reset();
         self.checkpoints.reset();
 
         // 3. Update the components that track the state.
@@ -477,7 +477,7 @@ impl ApplyThread {
     fn finish_job(&mut self, done: JobResult) -> Result<(), StateMachineError> {
         let JobResult {
             committed,
-            vacuum,
+            defrag,
             took,
         } = done;
         match self.job.take().expect("an outcome follows a job") {
@@ -496,15 +496,15 @@ impl ApplyThread {
                     let _ = waiting.send(committed.clone());
                 }
             }
-            RunningJob::Vacuum { moved_before } => {
+            RunningJob::Defrag { moved_before } => {
                 self.apply_loop.rewritten(committed.clone())?;
-                let vacuum = vacuum.expect("the job was a vacuum");
-                self.space_return
-                    .record_moved_pages(vacuum.moved_pages() - moved_before);
+                let defrag = defrag.expect("the job was a defrag");
+                self.defrag_scheduler
+                    .record_moved_pages(defrag.moved_pages() - moved_before);
                 let now = clock::monotonic();
-                // Publish first, so that callers waiting for the vacuum see the new size.
+                // Publish first, so that callers waiting for the defrag see the new size.
                 self.publish();
-                self.space_return.finish_step(now, vacuum, took, &committed);
+                self.defrag_scheduler.finish_step(now, defrag, took, &committed);
             }
         }
         self.publish();
@@ -538,13 +538,13 @@ impl ApplyThread {
         let machine = self.apply_loop.machine_mut();
         let alarms = machine.alarms();
         let is_out_of_space = alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
-        self.space_return.set_out_of_space(is_out_of_space);
+        self.defrag_scheduler.set_out_of_space(is_out_of_space);
         let committed = machine.store().committed();
         let now = clock::monotonic();
-        if let Some((vacuum, pages)) = self.space_return.take_due_pass(now, committed) {
-            let moved_before = vacuum.moved_pages();
-            let job = CommitJob::Vacuum(vacuum, pages);
-            self.start(job, RunningJob::Vacuum { moved_before });
+        if let Some((defrag, pages)) = self.defrag_scheduler.take_due_pass(now, committed) {
+            let moved_before = defrag.moved_pages();
+            let job = CommitJob::Defrag(defrag, pages);
+            self.start(job, RunningJob::Defrag { moved_before });
         }
     }
 
@@ -560,7 +560,7 @@ impl ApplyThread {
             is_for_copy: after.has_readers(),
             checkpoint: self.checkpoints.begin_commit(),
         };
-        self.space_return.record_write(clock::monotonic());
+        self.defrag_scheduler.record_write(clock::monotonic());
         self.start(job, RunningJob::Commit(after));
     }
 

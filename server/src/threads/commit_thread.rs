@@ -47,7 +47,7 @@ impl CommitThread {
             // applied again, so the records of committed entries would not be recreated.
             self.revision_log.flush();
             let started = clock::monotonic();
-            let (outcome, vacuum) = match job {
+            let (outcome, defrag) = match job {
                 CommitJob::Commit {
                     batch,
                     is_for_copy,
@@ -60,7 +60,7 @@ impl CommitThread {
                     }
                     (committed, None)
                 }
-                CommitJob::Vacuum(mut vacuum, pages) => (self.store.vacuum(&mut vacuum, pages), Some(vacuum)),
+                CommitJob::Defrag(mut defrag, pages) => (self.store.defrag_step(&mut defrag, pages), Some(defrag)),
                 CommitJob::Replace(path) => (self.store.replace(&path), None),
             };
             self.consensus.database.set_writing_since(None);
@@ -69,7 +69,7 @@ impl CommitThread {
             metric.observe(took.as_secs_f64());
             let outcome = outcome.map(|committed| JobResult {
                 committed,
-                vacuum,
+                defrag,
                 took,
             });
             let failed = outcome.is_err();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use consensus::{ConfState, ConfigurationChange, Envelope, Index, NodeId, Progress, SnapshotReceived, Term};
 use mvcc::Revision;
 use storage::raft_snapshot::RaftSnapshot;
-use storage::{Batch, CheckpointId, Committed, Vacuum};
+use storage::{Batch, CheckpointId, Committed, DefragPass};
 use tokio::sync::oneshot;
 
 use crate::telemetry::trace::{CommittedEntries, Trace};
@@ -80,7 +80,7 @@ pub(crate) enum ApplyInput {
     /// consensus has the snapshot. If there is nothing to truncate, the sender is dropped without a reply.
     TruncateLog(oneshot::Sender<Committed>),
     /// Reply when the database file is as small as it can be.
-    Shrink(oneshot::Sender<()>),
+    Defragment(oneshot::Sender<()>),
     /// Reply when the compaction at this revision has finished.
     AwaitCompaction(Revision, oneshot::Sender<Committed>),
     /// Reply once all earlier inputs are applied and published.
@@ -101,8 +101,8 @@ pub(crate) enum CommitJob {
         /// A new index checkpoint for the database to name.
         checkpoint: Option<CheckpointId>,
     },
-    /// Continue a vacuum pass with a commit that writes about this many pages.
-    Vacuum(Vacuum, u64),
+    /// Continue a defrag pass with a commit that writes about this many pages.
+    Defrag(DefragPass, u64),
     /// Replace the database by renaming this file, which was received from a leader.
     Replace(PathBuf),
 }
@@ -111,8 +111,8 @@ pub(crate) enum CommitJob {
 pub(crate) struct JobResult {
     /// The newest durable state.
     pub committed: Committed,
-    /// The vacuum pass that was continued.
-    pub vacuum: Option<Vacuum>,
+    /// The defrag pass that was continued.
+    pub defrag: Option<DefragPass>,
     /// How long the disk was busy with the job.
     pub took: Duration,
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use crate::StorageError;
 use crate::batch::Batch;
+use crate::defrag::{DefragPass, compact_end_page};
 use crate::disk::map::Map;
 use crate::disk::{
     Disk, File, LockKind, OpenMode, file_size, lock_file, open_file, parent_dir, path_exists, recreate_file,
@@ -24,7 +25,6 @@ use crate::recover::{ReachablePages, find_reachable};
 use crate::rewrite::{
     DirtyNode, FILL_APPENDED, FILL_RANDOM, FillPercent, LeafChange, MergedRoot, PageAllocator, Rewriter, rewrite_root,
 };
-use crate::vacuum::{Vacuum, compact_end_page};
 
 /// Page size of new files. It equals the memory page size of the supported operating systems.
 pub const PAGE_SIZE: u32 = 4096;
@@ -275,14 +275,14 @@ impl Store {
         })
     }
 
-    /// Runs the next step of a vacuum pass: a commit that writes about `pages_max` pages and changes no content.
-    pub fn vacuum(&mut self, vacuum: &mut Vacuum, pages_max: u64) -> Result<Committed, StorageError> {
+    /// Runs the next step of a defrag pass: a commit that writes about `pages_max` pages and changes no content.
+    pub fn defrag_step(&mut self, defrag: &mut DefragPass, pages_max: u64) -> Result<Committed, StorageError> {
         let committed = self.transact(|previous, pages| {
-            pages.is_vacuum = true;
-            vacuum.step(previous, pages, pages_max)
+            pages.is_defrag = true;
+            defrag.step(previous, pages, pages_max)
         })?;
         if self.is_truncation_due(committed.state.meta.high_water.0) {
-            vacuum.add_trailing_commit();
+            defrag.add_trailing_commit();
         }
         Ok(committed)
     }
@@ -311,7 +311,7 @@ impl Store {
             written: BTreeMap::new(),
             slack: 0,
             flips: Vec::new(),
-            is_vacuum: false,
+            is_defrag: false,
         };
         let root = prepare(&previous, &mut pages)?;
         if self.checkpoint.is_some() {
@@ -589,7 +589,7 @@ struct NewPages<'s> {
     slack: i64,
     /// The first page of each run that was allocated or released, and the page after its last.
     flips: Vec<u64>,
-    is_vacuum: bool,
+    is_defrag: bool,
 }
 
 impl NewPages<'_> {
@@ -597,7 +597,7 @@ impl NewPages<'_> {
     fn record_in(&mut self, map: &mut PageMap) {
         let mut flips = std::mem::take(&mut self.flips);
         let blocks_truncation = |page: &PageNumber| page.0 >= self.compact_end_page;
-        if map.is_long() || self.is_vacuum && map.pages().iter().any(blocks_truncation) {
+        if map.is_long() || self.is_defrag && map.pages().iter().any(blocks_truncation) {
             for page in std::mem::take(map).pages() {
                 self.free_pages(*page, 1);
             }

@@ -160,7 +160,7 @@ impl Fixture {
             id: identity.member,
             apply_loop: ApplyLoop::new(recovered, pace),
             snapshot_dir: data_paths(&config).snap,
-            space_return: config.space_return,
+            defrag_pace: config.defrag_pace,
             slow_apply: config.warning_apply_duration,
         };
         Fixture {

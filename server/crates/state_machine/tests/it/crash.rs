@@ -13,7 +13,7 @@ use state_machine::{
     LogPosition, Member, MemberChange, MemberId, StateMachine, StateMachineSettings, read_position, schema,
 };
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
-use storage::{Batch, Committed, SizeSteps, StorageError, Store, Vacuum};
+use storage::{Batch, Committed, DefragPass, SizeSteps, StorageError, Store};
 
 use crate::common::{
     Content, Entry, compaction, content, delete_request, lease_grant, lease_revoke, member, op, put_request, txn_of,
@@ -39,7 +39,7 @@ const TIMINGS: [(u64, u64); 5] = [(1, 0), (1, 2), (2, 1), (3, 0), (5, 3)];
 struct Fixture {
     store: Store,
     machine: StateMachine,
-    vacuum: Vacuum,
+    defrag: DefragPass,
     /// Maximum size of the file so far.
     size_max: u64,
 }
@@ -57,7 +57,7 @@ impl Fixture {
         store.set_size_steps(SIZE_STEPS);
         let machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("valid");
         Fixture {
-            vacuum: Vacuum::new(store.committed(), false),
+            defrag: DefragPass::new(store.committed(), false),
             size_max: 0,
             store,
             machine,
@@ -98,16 +98,16 @@ impl Fixture {
         Ok(())
     }
 
-    /// Does the background work that a member does between commits: a compaction step, then a vacuum.
+    /// Does the background work that a member does between commits: a compaction step, then a defrag.
     fn run_maintenance(&mut self) -> Result<(), StorageError> {
         if self.machine.store().compaction_state() == CompactionState::Runnable {
             self.machine.store().compact_step(2).expect("readable");
         }
-        if self.vacuum.is_done() {
-            self.vacuum = Vacuum::new(self.store.committed(), false);
+        if self.defrag.is_done() {
+            self.defrag = DefragPass::new(self.store.committed(), false);
         }
         self.size_max = self.size_max.max(self.store.committed().size());
-        let committed = self.store.vacuum(&mut self.vacuum, 2)?;
+        let committed = self.store.defrag_step(&mut self.defrag, 2)?;
         let result = self.machine.store().file_rewritten(committed);
         result.expect("readable");
         Ok(())
@@ -131,7 +131,7 @@ impl Fixture {
 /// When a test run commits its batches.
 #[derive(Clone, Copy, Debug)]
 struct Timing {
-    /// Whether compaction and vacuum run between commits.
+    /// Whether compaction and defrag run between commits.
     with_maintenance: bool,
     /// Number of entries per batch.
     entries: u64,
@@ -297,10 +297,10 @@ fn crash_during_apply_neither_skips_nor_repeats_entries() {
     crash_at_every_call(&entries, false, |_, _| ());
 }
 
-/// [D5] No entry is skipped or applied twice when the crash hits while a compaction deletes history and a vacuum frees
+/// [D5] No entry is skipped or applied twice when the crash hits while a compaction deletes history and a defrag frees
 /// the space. A restart resumes the compaction and reaches the same final state.
 #[test]
-fn crash_during_compaction_and_vacuum_preserves_state() {
+fn crash_during_compaction_and_defrag_preserves_state() {
     let compact = |revision| Entry::command(&compaction(revision));
     let remove = |key| Entry::command(&delete_request(key));
     let puts = |keys: &[&str]| -> Vec<Entry> { keys.iter().map(|key| put_entry(key, 0)).collect() };

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use fastrand::Rng;
 use storage::disk::simulated::{FailedSync, PowerLoss, SimulatedDisk};
 use storage::disk::{Disk, OpenMode};
-use storage::{Batch, Committed, SizeSteps, StorageError, Store, Vacuum, check};
+use storage::{Batch, Committed, DefragPass, SizeSteps, StorageError, Store, check};
 
 const DB: &str = "/db";
 /// Number of commits in a workload.
 const COMMITS: usize = 14;
-/// A key whose deletion frees enough space that the next vacuum pass truncates the file.
+/// A key whose deletion frees enough space that the next defrag pass truncates the file.
 const LARGE: Bytes = Bytes::from_static(b"large");
 const LARGE_BYTES: usize = 250_000;
 const LARGE_PUT_AT: usize = 9;
@@ -61,7 +61,7 @@ struct RunResult {
 }
 
 /// Commits random batches until the workload is complete or an error occurs. Rewrites the file half-way through, and
-/// vacuums it now and then.
+/// defragments it now and then.
 fn run(disk: &SimulatedDisk, seed: u64) -> RunResult {
     let mut run = RunResult {
         states: vec![Model::new()],
@@ -107,10 +107,10 @@ fn run_workload(disk: &SimulatedDisk, seed: u64, run: &mut RunResult) -> Result<
         if number == COMMITS / 2 {
             store.rewrite()?;
         }
-        // [D3] A vacuum between commits frees space and changes no content.
+        // [D3] A defrag between commits frees space and changes no content.
         if number % 3 == 2 {
             let before = size(disk);
-            vacuum(&mut store, number % 2 == 0)?;
+            defrag(&mut store, number % 2 == 0)?;
             run.truncated += usize::from(size(disk) < before);
         }
     }
@@ -123,10 +123,10 @@ fn size(disk: &SimulatedDisk) -> Option<u64> {
     file.size().ok()
 }
 
-fn vacuum(store: &mut Store, dense: bool) -> Result<(), StorageError> {
-    let mut vacuum = Vacuum::new(store.committed(), dense);
-    while !vacuum.is_done() {
-        store.vacuum(&mut vacuum, 4)?;
+fn defrag(store: &mut Store, dense: bool) -> Result<(), StorageError> {
+    let mut defrag = DefragPass::new(store.committed(), dense);
+    while !defrag.is_done() {
+        store.defrag_step(&mut defrag, 4)?;
     }
     Ok(())
 }

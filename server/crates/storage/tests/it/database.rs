@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use storage::disk::real::RealDisk;
-use storage::{BackupReader, Batch, Committed, PAGE_SIZE, StorageError, Store, Vacuum, check, open_read_only};
+use storage::{BackupReader, Batch, Committed, DefragPass, PAGE_SIZE, StorageError, Store, check, open_read_only};
 
 const BUCKETS: [&str; 3] = ["key", "lease", "meta"];
 
@@ -101,7 +101,7 @@ enum Step {
     DropReader,
     Reopen,
     Rewrite,
-    Vacuum { dense: bool, pages: u64 },
+    Defrag { dense: bool, pages: u64 },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -117,7 +117,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::DropReader),
         1 => Just(Step::Reopen),
         1 => Just(Step::Rewrite),
-        3 => (any::<bool>(), 1..40u64).prop_map(|(dense, pages)| Step::Vacuum { dense, pages }),
+        3 => (any::<bool>(), 1..40u64).prop_map(|(dense, pages)| Step::Defrag { dense, pages }),
     ]
 }
 
@@ -182,11 +182,11 @@ proptest! {
                     prop_assert_eq!(slack, Some(reopened.committed().slack()));
                     store = Some(reopened);
                 }
-                Step::Vacuum { dense, pages } => {
+                Step::Defrag { dense, pages } => {
                     let store = store.as_mut().unwrap();
-                    let mut vacuum = Vacuum::new(store.committed(), dense);
-                    while !vacuum.is_done() {
-                        let committed = store.vacuum(&mut vacuum, pages).unwrap();
+                    let mut defrag = DefragPass::new(store.committed(), dense);
+                    while !defrag.is_done() {
+                        let committed = store.defrag_step(&mut defrag, pages).unwrap();
                         compare_open(&committed, &durable);
                     }
                 }
@@ -317,23 +317,23 @@ fn file_with_holes(store: &mut Store, sizes: &[usize], keep: u32) -> Model {
     Model::from([("key", pairs)])
 }
 
-/// Runs one vacuum pass and checks that no step writes many more pages than its limit.
-fn vacuum(store: &mut Store, dense: bool, model: &Model) {
-    let mut vacuum = Vacuum::new(store.committed(), dense);
+/// Runs one defrag pass and checks that no step writes many more pages than its limit.
+fn defrag(store: &mut Store, dense: bool, model: &Model) {
+    let mut defrag = DefragPass::new(store.committed(), dense);
     let mut steps = 0;
-    while !vacuum.is_done() {
-        let committed = store.vacuum(&mut vacuum, 64).expect("committed");
+    while !defrag.is_done() {
+        let committed = store.defrag_step(&mut defrag, 64).expect("committed");
         steps += 1;
         if steps % 16 == 0 {
             compare(&committed, model);
         }
-        assert!(steps < 10_000, "the vacuum pass does not end: {vacuum:?}");
+        assert!(steps < 10_000, "the defrag pass does not end: {defrag:?}");
     }
     compare(store.committed(), model);
 }
 
 #[test]
-fn vacuum_shrinks_file_to_size_in_use() {
+fn defrag_shrinks_file_to_size_in_use() {
     for (sizes, keep) in [
         (&[50usize, 300, 700][..], 5),
         (&[500], 2),
@@ -345,7 +345,7 @@ fn vacuum_shrinks_file_to_size_in_use() {
         let model = file_with_holes(&mut store, sizes, keep);
         let before = store.committed().size();
         let used = store.committed().size_in_use();
-        vacuum(&mut store, false, &model);
+        defrag(&mut store, false, &model);
         let after = store.committed().size();
         assert!(before > used * 3 / 2, "there is no space to free: {before}, {used}");
         let limit = used + used / 20 + (1 << 20);
@@ -359,28 +359,28 @@ fn vacuum_shrinks_file_to_size_in_use() {
 }
 
 #[test]
-fn vacuum_that_merges_sparse_leaves_is_nearly_as_compact_as_a_rewrite() {
+fn defrag_that_merges_sparse_leaves_is_nearly_as_compact_as_a_rewrite() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
     // One key in three stays. The leaves are a third full, and no ordinary commit merges them.
     let model = file_with_holes(&mut store, &[300], 3);
-    vacuum(&mut store, true, &model);
-    vacuum(&mut store, false, &model);
-    let vacuumed = store.committed().size();
+    defrag(&mut store, true, &model);
+    defrag(&mut store, false, &model);
+    let defragmented = store.committed().size();
     let rewritten = store.rewrite().expect("rewritten").size();
     assert!(
-        vacuumed <= rewritten + rewritten / 8,
-        "{vacuumed} after the vacuum, {rewritten} after a rewrite"
+        defragmented <= rewritten + rewritten / 8,
+        "{defragmented} after the defrag, {rewritten} after a rewrite"
     );
 }
 
 #[test]
-fn vacuum_preserves_pages_visible_to_readers() {
+fn defrag_preserves_pages_visible_to_readers() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
     let model = file_with_holes(&mut store, &[300], 5);
     let reader = store.committed().clone();
-    vacuum(&mut store, false, &model);
+    defrag(&mut store, false, &model);
     compare(&reader, &model);
     assert_eq!(
         store.committed().size(),
@@ -388,7 +388,7 @@ fn vacuum_preserves_pages_visible_to_readers() {
         "the reader's state uses the end of the file"
     );
     drop(reader);
-    vacuum(&mut store, false, &model);
+    defrag(&mut store, false, &model);
     assert!(store.committed().size() < store.committed().size_in_use() * 11 / 10);
 }
 
@@ -434,7 +434,7 @@ fn copy_of_committed_state_is_a_valid_file() {
     store.record_free_pages();
     let mut reading = BackupReader::new(&committed).expect("valid");
     let mut copy = Vec::new();
-    let mut vacuum = Vacuum::new(store.committed(), false);
+    let mut defrag = DefragPass::new(store.committed(), false);
     loop {
         // [D16] Concurrent writes and moved pages do not change the copy.
         let mut batch = Batch::new();
@@ -446,14 +446,14 @@ fn copy_of_committed_state_is_a_valid_file() {
         let chunk = reading.read(32_768).expect("readable");
         let before = chunk.to_vec();
         store.commit(batch).expect("committed");
-        store.vacuum(&mut vacuum, 8).expect("committed");
+        store.defrag_step(&mut defrag, 8).expect("committed");
         assert_eq!(before, chunk, "a chunk changed after it was read");
         if chunk.is_empty() {
             break;
         }
         copy.extend_from_slice(&chunk);
     }
-    assert!(vacuum.moved_pages() > 0);
+    assert!(defrag.moved_pages() > 0);
     assert_eq!(copy.len() as u64, committed.size());
     assert_eq!(reading.size(), committed.size());
     let path = fixture.dir.path().join("copy");

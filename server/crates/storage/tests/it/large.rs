@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::disk::real::RealDisk;
 use storage::page::{BUCKET_FLAG, ELEMENT_SIZE, HEADER_SIZE, Meta, PageHeader, PageKind, PageNumber};
-use storage::{Batch, PAGE_SIZE, Store, Vacuum, check};
+use storage::{Batch, DefragPass, PAGE_SIZE, Store, check};
 
 const PAGE_BYTES: u64 = PAGE_SIZE as u64;
 /// Number of pages by which all pages are moved up.
@@ -27,9 +27,9 @@ fn sparse_50_gib_file_opens_and_shrinks() {
     assert!(store.committed().size_in_use() < 8 << 20);
     compare(&store, &pairs);
 
-    let mut vacuum = Vacuum::new(store.committed(), false);
-    while !vacuum.is_done() {
-        store.vacuum(&mut vacuum, 64).expect("committed");
+    let mut defrag = DefragPass::new(store.committed(), false);
+    while !defrag.is_done() {
+        store.defrag_step(&mut defrag, 64).expect("committed");
     }
     compare(&store, &pairs);
     let (size, used) = (store.committed().size(), store.committed().size_in_use());

@@ -10,7 +10,7 @@ use std::{env, fs, thread};
 
 use bytes::Bytes;
 use storage::disk::real::RealDisk;
-use storage::{Batch, Committed, Store, Vacuum, check};
+use storage::{Batch, Committed, DefragPass, Store, check};
 
 /// The test of this file that runs under memcheck.
 const WORKLOAD: &str = "memory::reader_slices_stay_valid_across_file_changes";
@@ -46,11 +46,11 @@ const ROUNDS: u32 = 14;
 const KEYS: u32 = 16;
 /// Value sizes: some fit in a leaf, some need overflow pages.
 const SIZES: [usize; 4] = [20, 600, 5_000, 1 << 20];
-/// Number of states that a reader holds at a time. The number is small enough that a vacuum pass can finish.
+/// Number of states that a reader holds at a time. The number is small enough that a defrag pass can finish.
 const HELD: usize = 2;
 const REWRITES: u32 = 3;
-/// Maximum number of vacuum passes until the file is as small as possible.
-const VACUUMS_MAX: u32 = 5;
+/// Maximum number of defrag passes until the file is as small as possible.
+const DEFRAG_PASSES_MAX: u32 = 5;
 
 #[test]
 fn reader_slices_stay_valid_across_file_changes() {
@@ -68,10 +68,10 @@ fn reader_slices_stay_valid_across_file_changes() {
     }
     let grown = size();
     send_to_reader(store.commit(delete_batch()).expect("committed"));
-    for _ in 0..VACUUMS_MAX {
-        let mut vacuum = Vacuum::new(store.committed(), false);
-        while !vacuum.is_done() {
-            send_to_reader(store.vacuum(&mut vacuum, 64).expect("committed"));
+    for _ in 0..DEFRAG_PASSES_MAX {
+        let mut defrag = DefragPass::new(store.committed(), false);
+        while !defrag.is_done() {
+            send_to_reader(store.defrag_step(&mut defrag, 64).expect("committed"));
         }
     }
     let shrunk = size();

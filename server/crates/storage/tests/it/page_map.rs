@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 use storage::disk::{Disk, OpenMode};
-use storage::{Batch, CheckpointId, Committed, PAGE_SIZE, Store, Vacuum, check};
+use storage::{Batch, CheckpointId, Committed, DefragPass, PAGE_SIZE, Store, check};
 
 const DB: &str = "/db";
 const ID: CheckpointId = [7; 32];
@@ -46,13 +46,13 @@ fn overwrite(disk: &SimulatedDisk, offset: u64) {
 }
 
 #[test]
-fn page_map_follows_commits_vacuums_readers_and_restarts() {
+fn page_map_follows_commits_defragments_readers_and_restarts() {
     let mut rng = Rng::with_seed(1);
     let (mut disk, mut store) = create();
-    let (mut readers, mut vacuum) = (Vec::new(), None::<Vacuum>);
+    let (mut readers, mut defrag) = (Vec::new(), None::<DefragPass>);
     for step in 0..400 {
-        match vacuum.as_mut().filter(|it| !it.is_done() && rng.bool()) {
-            Some(vacuum) => store.vacuum(vacuum, 50).unwrap(),
+        match defrag.as_mut().filter(|it| !it.is_done() && rng.bool()) {
+            Some(defrag) => store.defrag_step(defrag, 50).unwrap(),
             None => store
                 .commit(random_batch(&mut rng, if step % 50 == 0 { 3000 } else { 20 }))
                 .unwrap(),
@@ -62,7 +62,7 @@ fn page_map_follows_commits_vacuums_readers_and_restarts() {
         match rng.usize(..30) {
             0 => readers.push(store.committed().clone()),
             1 => readers.clear(),
-            2 => vacuum = Some(Vacuum::new(store.committed(), rng.bool())),
+            2 => defrag = Some(DefragPass::new(store.committed(), rng.bool())),
             3 => {
                 let walked = Store::open(after_power_loss(&disk), Path::new(DB)).unwrap();
                 disk = disk.crash(PowerLoss::NothingKept);
@@ -120,9 +120,9 @@ fn page_map_does_not_keep_the_file_large() {
     let mut batch = Batch::new();
     (0..4000).for_each(|key| batch.delete("key", format!("{key:05}").into()));
     store.commit(batch).unwrap();
-    let mut vacuum = Vacuum::new(store.committed(), false);
-    while !vacuum.is_done() {
-        store.vacuum(&mut vacuum, 50).unwrap();
+    let mut defrag = DefragPass::new(store.committed(), false);
+    while !defrag.is_done() {
+        store.defrag_step(&mut defrag, 50).unwrap();
     }
     assert!(store.committed().size() < 64 * PAGE, "{}", store.committed().size());
 }

@@ -1,6 +1,6 @@
-//! Online vacuum: moves nodes from the end of the file into free pages near its start, then truncates the file.
+//! Online defrag: moves nodes from the end of the file into free pages near its start, then truncates the file.
 //!
-//! A vacuum pass walks all trees once in key order, and handles a bounded number of pages per transaction. Branch pages
+//! A defrag pass walks all trees once in key order, and handles a bounded number of pages per transaction. Branch pages
 //! hold the positions of their leaves, so leaves that stay in place are not read. A node that moves is copied to a
 //! lower page and its parents are rewritten, as after any other change. So each step is an ordinary commit, which is
 //! crash-safe and invisible to readers. The last steps of a pass are empty commits. After two empty commits neither
@@ -18,32 +18,32 @@ use crate::rewrite::{DirtyNode, FILL_APPENDED, FILL_RANDOM, PageAllocator, Rewri
 const BRANCHES_READ_MAX: u64 = 2_000;
 /// Maximum number of branch pages per step of a dense pass, which also reads all their leaves.
 const BRANCHES_READ_MAX_DENSE: u64 = 32;
-/// Number of empty commits at the start of a vacuum pass. These commits free the pages that the last ordinary commit
+/// Number of empty commits at the start of a defrag pass. These commits free the pages that the last ordinary commit
 /// released.
 const LEADING_COMMITS: u32 = 1;
-/// Number of empty commits at the end of a vacuum pass. Two commits make both meta pages refer to the new pages, and
+/// Number of empty commits at the end of a defrag pass. Two commits make both meta pages refer to the new pages, and
 /// the third truncates the file.
 const TRAILING_COMMITS: u32 = 3;
-/// A vacuum pass ends after more than this many steps without progress, which happens when readers hold the released
+/// A defrag pass ends after more than this many steps without progress, which happens when readers hold the released
 /// pages.
 const IDLE_STEPS_MAX: u32 = 8;
 /// A run of leaves is repacked only if that saves at least `1 / DENSE_GAIN` of its pages.
 const DENSE_GAIN: usize = 8;
 
-/// The progress of a vacuum pass.
+/// The progress of a defrag pass.
 #[derive(Debug, Clone)]
-pub struct Vacuum {
+pub struct DefragPass {
     /// Nodes at or above this page number are moved to pages below it.
     target: u64,
     dense: bool,
-    phase: VacuumPhase,
+    phase: DefragPhase,
     idle_steps: u32,
     moved: u64,
     slack_kept: u64,
 }
 
 #[derive(Debug, Clone)]
-enum VacuumPhase {
+enum DefragPhase {
     /// Number of empty commits left before the walk starts.
     Starting(u32),
     /// The walk continues at this key of this bucket.
@@ -56,14 +56,14 @@ enum VacuumPhase {
     Done,
 }
 
-impl Vacuum {
-    /// Creates a vacuum pass that shrinks the file to about the size of the pages now in use. A `dense` pass also
+impl DefragPass {
+    /// Creates a defrag pass that shrinks the file to about the size of the pages now in use. A `dense` pass also
     /// merges half-empty leaves, which requires reading the whole file.
-    pub fn new(committed: &Committed, dense: bool) -> Vacuum {
-        Vacuum {
+    pub fn new(committed: &Committed, dense: bool) -> DefragPass {
+        DefragPass {
             target: compact_end_page(committed),
             dense,
-            phase: VacuumPhase::Starting(LEADING_COMMITS),
+            phase: DefragPhase::Starting(LEADING_COMMITS),
             idle_steps: 0,
             moved: 0,
             slack_kept: 0,
@@ -72,7 +72,7 @@ impl Vacuum {
 
     /// Whether all nodes were visited and the file was truncated.
     pub fn is_done(&self) -> bool {
-        matches!(self.phase, VacuumPhase::Done)
+        matches!(self.phase, DefragPhase::Done)
     }
 
     /// Whether the pass merges half-empty leaves.
@@ -89,7 +89,7 @@ impl Vacuum {
     /// Extends a finished pass by one empty commit. Called when the file can be truncated further.
     pub(crate) fn add_trailing_commit(&mut self) {
         if self.is_done() {
-            self.phase = VacuumPhase::Finishing(1);
+            self.phase = DefragPhase::Finishing(1);
         }
     }
 
@@ -106,22 +106,22 @@ impl Vacuum {
         pages_max: u64,
     ) -> Result<PageNumber, StorageError> {
         let (bucket, key) = match &self.phase {
-            VacuumPhase::Walking { bucket, key } => (bucket.clone(), key.clone()),
-            VacuumPhase::Starting(rest) if *rest > 0 => {
-                self.phase = VacuumPhase::Starting(rest - 1);
+            DefragPhase::Walking { bucket, key } => (bucket.clone(), key.clone()),
+            DefragPhase::Starting(rest) if *rest > 0 => {
+                self.phase = DefragPhase::Starting(rest - 1);
                 return Ok(previous.meta().root);
             }
-            VacuumPhase::Starting(_) => (Vec::new(), Vec::new()),
-            VacuumPhase::Finishing(rest) => {
+            DefragPhase::Starting(_) => (Vec::new(), Vec::new()),
+            DefragPhase::Finishing(rest) => {
                 self.phase = match rest - 1 {
-                    0 => VacuumPhase::Done,
-                    rest => VacuumPhase::Finishing(rest),
+                    0 => DefragPhase::Done,
+                    rest => DefragPhase::Finishing(rest),
                 };
                 return Ok(previous.meta().root);
             }
-            VacuumPhase::Done => return Ok(previous.meta().root),
+            DefragPhase::Done => return Ok(previous.meta().root),
         };
-        let mut step_state = VacuumStep {
+        let mut step_state = DefragStep {
             target: self.target,
             dense: self.dense,
             from: key,
@@ -145,7 +145,7 @@ impl Vacuum {
             _ => 0,
         };
         if self.idle_steps > IDLE_STEPS_MAX {
-            self.phase = VacuumPhase::Finishing(TRAILING_COMMITS);
+            self.phase = DefragPhase::Finishing(TRAILING_COMMITS);
         }
         Ok(root)
     }
@@ -155,11 +155,11 @@ impl Vacuum {
         previous: &Committed,
         pages: &mut impl PageAllocator,
         from: &[u8],
-        step_state: &mut VacuumStep,
+        step_state: &mut DefragStep,
     ) -> Result<PageNumber, StorageError> {
         let root = previous.root_bucket()?;
         let mut headers: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
-        self.phase = VacuumPhase::Finishing(TRAILING_COMMITS);
+        self.phase = DefragPhase::Finishing(TRAILING_COMMITS);
         for name in previous.bucket_names()? {
             if name[..] < *from {
                 continue;
@@ -191,7 +191,7 @@ impl Vacuum {
             }
             if let Some(key) = step_state.next.take() {
                 let bucket = name.to_vec();
-                self.phase = VacuumPhase::Walking { bucket, key };
+                self.phase = DefragPhase::Walking { bucket, key };
                 break;
             }
             step_state.from.clear();
@@ -209,7 +209,7 @@ pub(crate) fn compact_end_page(committed: &Committed) -> u64 {
 }
 
 /// State of one step.
-struct VacuumStep {
+struct DefragStep {
     target: u64,
     dense: bool,
     /// The key to start at.
@@ -226,7 +226,7 @@ struct VacuumStep {
     stuck: bool,
 }
 
-impl VacuumStep {
+impl DefragStep {
     fn is_exhausted(&self) -> bool {
         self.pages_left == 0 || self.branches_left == 0
     }
@@ -238,7 +238,7 @@ impl VacuumStep {
 
 impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
     /// Moves the nodes of a tree that are at or above the target page. Returns the new root page if the root changed.
-    fn relocate(&mut self, root: PageNumber, step_state: &mut VacuumStep) -> Result<Option<PageNumber>, StorageError> {
+    fn relocate(&mut self, root: PageNumber, step_state: &mut DefragStep) -> Result<Option<PageNumber>, StorageError> {
         step_state.leaf_depth = self.leaf_depth(root)?;
         let from = std::mem::take(&mut step_state.from);
         self.relocate_node(root, &from, 0, step_state)
@@ -262,7 +262,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         page: PageNumber,
         from: &[u8],
         depth: usize,
-        step_state: &mut VacuumStep,
+        step_state: &mut DefragStep,
     ) -> Result<Option<PageNumber>, StorageError> {
         // Do not read a leaf that stays in place.
         if depth >= step_state.leaf_depth && page.0 < step_state.target {
@@ -282,7 +282,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         mut items: Vec<BranchItem<'a>>,
         from: &[u8],
         depth: usize,
-        step_state: &mut VacuumStep,
+        step_state: &mut DefragStep,
     ) -> Result<Option<PageNumber>, StorageError> {
         if depth > DEPTH_MAX {
             return Err(self.state.too_deep_error());
@@ -341,7 +341,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         &mut self,
         page: PageNumber,
         extent: Extent,
-        step_state: &mut VacuumStep,
+        step_state: &mut DefragStep,
     ) -> Result<Option<PageNumber>, StorageError> {
         let count = self.page_count(extent);
         if page.0 < step_state.target {
@@ -376,7 +376,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
     fn pack_leaves(
         &mut self,
         items: Vec<BranchItem<'a>>,
-        step_state: &mut VacuumStep,
+        step_state: &mut DefragStep,
     ) -> Result<Vec<BranchItem<'a>>, StorageError> {
         let mut packed = Vec::with_capacity(items.len());
         let mut run: Vec<(BranchItem<'a>, Vec<LeafItem<'a>>)> = Vec::new();
@@ -400,7 +400,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         &mut self,
         run: Vec<(BranchItem<'a>, Vec<LeafItem<'a>>)>,
         packed: &mut Vec<BranchItem<'a>>,
-        step_state: &mut VacuumStep,
+        step_state: &mut DefragStep,
     ) {
         let all: Vec<LeafItem<'a>> = run.iter().flat_map(|(_, leaf)| leaf.iter().copied()).collect();
         let needed = self.split_points(&all, LeafItem::size, 1).len();

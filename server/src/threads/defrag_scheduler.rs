@@ -1,6 +1,6 @@
 //! Decides when free space of the database file is reclaimed, and how much at a time.
 //!
-//! A vacuum pass (see `storage::Vacuum`) starts automatically once enough of the file is free, and advances by one
+//! A defrag pass (see `storage::DefragPass`) starts automatically once enough of the file is free, and advances by one
 //! small commit whenever `commit_thread` is idle. The pass pauses after each commit to limit its share of disk time.
 //! That share is tiny while clients write, since the raft log is synced on the same disk. Half-empty leaf pages do not
 //! count as free pages, so a pass first packs such leaves. Once a member has reached its quota, even small amounts of
@@ -9,52 +9,52 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use storage::{Committed, Vacuum};
+use storage::{Committed, DefragPass};
 use tokio::sync::oneshot;
 
-use crate::config::SpaceReturnPace;
+use crate::config::DefragPace;
 use crate::telemetry::metrics::Metrics;
 
-/// No vacuum pass starts automatically while fewer bytes than this are free.
+/// No defrag pass starts automatically while fewer bytes than this are free.
 const FREE_BYTES_MIN: u64 = 4 << 20;
-/// No vacuum pass starts automatically until at least `file size / FREE_DIVISOR` bytes are free.
+/// No defrag pass starts automatically until at least `file size / FREE_DIVISOR` bytes are free.
 const FREE_DIVISOR: u64 = 8;
 /// Leaves are packed once their slack exceeds `bytes in use / SLACK_DIVISOR`. Slack that the last packing could not
 /// reclaim does not count.
 const SLACK_DIVISOR: u64 = 4;
-/// If a vacuum pass reclaims less than `file size / GAIN_DIVISOR` bytes, no further pass follows.
+/// If a defrag pass reclaims less than `file size / GAIN_DIVISOR` bytes, no further pass follows.
 const GAIN_DIVISOR: u64 = 64;
-/// Maximum number of vacuum passes per Defragment call.
+/// Maximum number of defrag passes per Defragment call.
 const DEFRAG_PASSES_MAX: u32 = 6;
 /// Backoff after a pass that gained almost nothing, for example because a long read pins an old state.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Minimum interval between two packings, since packing rewrites all half-empty leaves.
 const PACK_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// The percentage of disk time that a vacuum pass may use while clients write. A write that coincides with a vacuum
+/// The percentage of disk time that a defrag pass may use while clients write. A write that coincides with a pass
 /// commit waits for the disk, so the same percentage of writes is slower. These writes are too few to affect the 99th
 /// percentile.
 const DISK_PERCENT_UNDER_WRITES: u32 = 1;
-/// The longest pause of a vacuum pass, so that it finishes on a slow disk, too.
+/// The longest pause of a defrag pass, so that it finishes on a slow disk, too.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Clients count as writing if they have written within this time. For comparison, ordinary commits are about 100 ms
 /// apart.
 const RECENT_WRITE_WINDOW: Duration = Duration::from_secs(1);
 /// The minimum pace for a Defragment call, whose caller is waiting.
-const DEFRAG_PACE: SpaceReturnPace = SpaceReturnPace {
+const DEFRAG_PACE: DefragPace = DefragPace {
     enabled: true,
     pages: 256,
     disk_percent: 50,
 };
 
-/// Schedules the vacuum passes that reclaim free space. `apply_thread` owns the scheduler.
-pub(crate) struct VacuumScheduler {
-    pace: SpaceReturnPace,
+/// Schedules the defrag passes that reclaim free space. `apply_thread` owns the scheduler.
+pub(crate) struct DefragScheduler {
+    pace: DefragPace,
     metrics: Arc<Metrics>,
-    /// The current vacuum pass and the time at which it continues; `None` while `commit_thread` runs it.
-    vacuum: Option<(Vacuum, Instant)>,
+    /// The current defrag pass and the time at which it continues; `None` while `commit_thread` runs it.
+    pass: Option<(DefragPass, Instant)>,
     /// Whether `commit_thread` is running the pass.
     is_in_flight: bool,
-    /// The file's size when the vacuum pass started.
+    /// The file's size when the defrag pass started.
     size_before: u64,
     /// The file's latest known size.
     size: u64,
@@ -81,13 +81,13 @@ struct DefragRun {
     passes: u32,
 }
 
-impl VacuumScheduler {
-    /// Creates a scheduler with no vacuum pass in progress.
-    pub(crate) fn new(pace: SpaceReturnPace, metrics: Arc<Metrics>) -> VacuumScheduler {
-        VacuumScheduler {
+impl DefragScheduler {
+    /// Creates a scheduler with no defrag pass in progress.
+    pub(crate) fn new(pace: DefragPace, metrics: Arc<Metrics>) -> DefragScheduler {
+        DefragScheduler {
             pace,
             metrics,
-            vacuum: None,
+            pass: None,
             is_in_flight: false,
             size_before: 0,
             size: 0,
@@ -106,7 +106,7 @@ impl VacuumScheduler {
         self.defrag_waiters.push(waiting);
         self.metrics.disk.defrag_inflight.set(1);
         // Cancel any automatic pass, which would only delay the request.
-        self.vacuum = self.vacuum.take().filter(|_| self.defrag.is_some());
+        self.pass = self.pass.take().filter(|_| self.defrag.is_some());
     }
 
     /// Records that client writes are being committed.
@@ -119,9 +119,9 @@ impl VacuumScheduler {
         self.is_out_of_space = is_out_of_space;
     }
 
-    /// The time at which [`VacuumScheduler::take_due_pass`] will next have work, unless something changes before then.
+    /// The time at which [`DefragScheduler::take_due_pass`] will next have work, unless something changes before then.
     pub(crate) fn next_due(&self, now: Instant) -> Option<Instant> {
-        match &self.vacuum {
+        match &self.pass {
             _ if self.is_in_flight => None,
             Some((_, due)) => Some(*due),
             None if !self.defrag_waiters.is_empty() => Some(now),
@@ -134,13 +134,13 @@ impl VacuumScheduler {
         }
     }
 
-    /// The vacuum pass to continue now, with the number of pages for its next commit.
-    pub(crate) fn take_due_pass(&mut self, now: Instant, committed: &Committed) -> Option<(Vacuum, u64)> {
+    /// The defrag pass to continue now, with the number of pages for its next commit.
+    pub(crate) fn take_due_pass(&mut self, now: Instant, committed: &Committed) -> Option<(DefragPass, u64)> {
         self.record_size(committed);
-        let due = match self.vacuum.take() {
-            Some((vacuum, due)) if due <= now => Some(vacuum),
+        let due = match self.pass.take() {
+            Some((pass, due)) if due <= now => Some(pass),
             Some(later) => {
-                self.vacuum = Some(later);
+                self.pass = Some(later);
                 None
             }
             None => self.start_pass(now, committed),
@@ -150,10 +150,10 @@ impl VacuumScheduler {
             Some(_) => self.pace.pages.max(DEFRAG_PACE.pages),
             None => self.pace.pages,
         };
-        due.map(|vacuum| (vacuum, pages))
+        due.map(|pass| (pass, pages))
     }
 
-    fn start_pass(&mut self, now: Instant, committed: &Committed) -> Option<Vacuum> {
+    fn start_pass(&mut self, now: Instant, committed: &Committed) -> Option<DefragPass> {
         if self.defrag.is_none() && !self.defrag_waiters.is_empty() {
             self.defrag = Some(DefragRun {
                 waiting: std::mem::take(&mut self.defrag_waiters),
@@ -162,7 +162,7 @@ impl VacuumScheduler {
             });
             self.size_before = self.size;
             // The first pass packs leaves, which requires reading the whole file.
-            return Some(Vacuum::new(committed, true));
+            return Some(DefragPass::new(committed, true));
         }
         let threshold = |part: u64| {
             if self.is_out_of_space {
@@ -177,7 +177,7 @@ impl VacuumScheduler {
         if self.pace.enabled && needs_packing && may_pack {
             self.size_before = self.size;
             tracing::debug!(slack = committed.slack(), "packing half-empty pages");
-            return Some(Vacuum::new(committed, true));
+            return Some(DefragPass::new(committed, true));
         }
         let free = committed.size() - committed.size_in_use();
         self.backoff = self
@@ -188,23 +188,23 @@ impl VacuumScheduler {
         }
         self.size_before = self.size;
         tracing::debug!(size = self.size, free, "reclaiming free space");
-        Some(Vacuum::new(committed, false))
+        Some(DefragPass::new(committed, false))
     }
 
-    /// Takes a vacuum pass back after a commit that lasted `took`, and schedules its next step.
-    pub(crate) fn finish_step(&mut self, now: Instant, vacuum: Vacuum, took: Duration, committed: &Committed) {
+    /// Takes a defrag pass back after a commit that lasted `took`, and schedules its next step.
+    pub(crate) fn finish_step(&mut self, now: Instant, pass: DefragPass, took: Duration, committed: &Committed) {
         self.is_in_flight = false;
         self.record_size(committed);
         if self.defrag.is_none() && !self.defrag_waiters.is_empty() {
             return;
         }
-        if !vacuum.is_done() {
+        if !pass.is_done() {
             let pause = took * 100 / self.disk_percent(now) - took;
-            self.vacuum = Some((vacuum, now + pause.min(PAUSE_MAX)));
+            self.pass = Some((pass, now + pause.min(PAUSE_MAX)));
             return;
         }
-        if vacuum.is_dense() {
-            self.slack_kept = vacuum.slack_kept();
+        if pass.is_dense() {
+            self.slack_kept = pass.slack_kept();
             self.pack_not_before = Some(now + PACK_INTERVAL_MIN);
         }
         let gained = self.size_before.saturating_sub(self.size);
@@ -213,7 +213,7 @@ impl VacuumScheduler {
             tracing::info!(
                 size_before = self.size_before,
                 size = self.size,
-                moved_pages = vacuum.moved_pages(),
+                moved_pages = pass.moved_pages(),
                 "reclaimed space of the database"
             );
         }
@@ -223,7 +223,7 @@ impl VacuumScheduler {
             // The first pass packs leaves, which needs extra space. Only later passes truncate the file, so a second
             // pass always runs.
             if (worthwhile || defrag.passes < 2) && defrag.passes < DEFRAG_PASSES_MAX {
-                self.vacuum = Some((Vacuum::new(committed, false), now));
+                self.pass = Some((DefragPass::new(committed, false), now));
                 return;
             }
             let defrag = self.defrag.take().expect("a Defragment run is in progress");
@@ -238,7 +238,7 @@ impl VacuumScheduler {
         }
         // A pass that packed leaves has freed pages that the next pass can reclaim, so there is no backoff after such a
         // pass.
-        if !worthwhile && !vacuum.is_dense() {
+        if !worthwhile && !pass.is_dense() {
             let free = committed.size() - committed.size_in_use();
             self.backoff = Some((now + RETRY_DELAY, free));
         }
@@ -258,7 +258,7 @@ impl VacuumScheduler {
     /// Resets the scheduler after the database was replaced. The current pass is dropped, and the Defragment calls keep
     /// waiting.
     pub(crate) fn reset(&mut self) {
-        self.vacuum = None;
+        self.pass = None;
         self.backoff = None;
         self.slack_kept = 0;
         if let Some(defrag) = self.defrag.take() {
