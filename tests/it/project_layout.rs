@@ -11,16 +11,15 @@ const TEXT_BYTES_MAX: u64 = 1024 * 1024;
 
 #[test]
 fn crate_dependencies_follow_the_layering() {
-    // server -> all; member -> state_machine, consensus; state_machine -> mvcc -> storage; watchers -> mvcc; dialer ->
-    // certificates; the others use none of our crates.
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        ("consensus", &[][..]),
+        ("raft_types", &[][..]),
+        ("consensus", &["raft_types"]),
         ("prerequisites", &[]),
         ("proto", &[]),
         ("certificates", &[]),
         ("dialer", &["certificates"]),
         ("timespec", &[]),
-        ("storage", &[]),
+        ("storage", &["raft_types"]),
         ("transport", &[]),
         ("mvcc", &["storage"]),
         ("watchers", &["mvcc"]),
@@ -55,6 +54,7 @@ fn crate_dependencies_follow_the_layering() {
     ]);
     // The core crates never block and have no side effects, so they must not depend on a runtime or on the network.
     let pure = [
+        "raft_types",
         "consensus",
         "member",
         "mvcc",

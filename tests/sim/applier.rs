@@ -15,7 +15,7 @@ use consensus::{Entry, EntryKind, Index, SnapshotReceived};
 use holdfast_tests::rng::Rng;
 use mvcc::{CompactionStep, View};
 use state_machine::{AppliedEntry, LeaseClocks, MemberChange, StateMachineSettings, schema};
-use storage::{Batch, Committed, DefragPass, StorageError, Store, wal};
+use storage::{Batch, Committed, DefragPass, StorageError, Store};
 
 use crate::data_dir::paths;
 use crate::member::{Effect, Member};
@@ -259,7 +259,7 @@ impl Member {
         let installing = applier.installing.clone().filter(|_| !is_busy);
         let mut needs_log = Index(0);
         let (work, then): (DiskWork, AfterJob) = if let Some(received) = installing {
-            let name = snapshot_db_name(wal::Index(received.mark.index.0));
+            let name = snapshot_db_name(received.mark.index);
             let replace = move |store: &mut Store| store.replace(&paths().snap.join(name));
             (Box::new(replace), AfterJob::Replaced(received))
         } else if let Some(commit) = applier.apply_loop.next_commit(world.time(), is_busy) {

@@ -52,7 +52,7 @@ pub(crate) fn conf_change(kind: ConfigurationChangeKind, id: u64, promotes: bool
 /// The first log entries of every initial member.
 fn bootstrap(members: u64) -> Vec<Entry> {
     let entry = |id: u64| Entry {
-        kind: EntryKind::ConfigurationChange,
+        kind: EntryKind::ConfChange,
         term: Term(1),
         index: Index(id),
         data: conf_change(ConfigurationChangeKind::AddNode, id, false).encode(),
@@ -91,7 +91,7 @@ pub(crate) fn open(
         mut initial,
     } = opened;
     if scenario.bug == Some(Bug::VoteForgotten) {
-        initial.hard_state.vote = 0;
+        initial.hard_state.vote = NodeId(0);
     }
     let snapshot_index = initial.snapshot.index.0;
     let stored_state = initial.hard_state;
@@ -174,6 +174,6 @@ pub(crate) fn receive(
     if bug != Some(Bug::ReceivedNotSynced) {
         receiving.sync()?;
     }
-    receiving.finish(wal::Index(index.0))?;
+    receiving.finish(index)?;
     Ok(())
 }

@@ -92,7 +92,7 @@ impl LogStream {
         }
 
         // Beyond this index, the files may still have entries that a later leader has replaced.
-        let durable = wal::Index(member.consensus.durable.get().0);
+        let durable = member.consensus.durable.get();
         let mut tailer = self.tailer;
         let (tailer, entries) = run_blocking(move || {
             let entries = tailer.read(applied.min(durable), MESSAGE_BYTES);

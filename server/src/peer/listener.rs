@@ -241,7 +241,7 @@ async fn handle_snapshot(shared: &TransportState, request: Request<RequestBody>)
     let started = clock::monotonic();
     let settings = &shared.settings;
     let inflight = settings.metrics.peers.start_snapshot_receive(from);
-    let stored = store_database(settings, wal::Index(index.0), rest, body).await;
+    let stored = store_database(settings, index, rest, body).await;
     let took = clock::monotonic() - started;
     drop(inflight);
     if let Some(peer) = shared.find(from) {

@@ -468,10 +468,7 @@ fn snapshot_mark() -> SnapshotMark {
     SnapshotMark {
         index: consensus::Index(9),
         term: consensus::Term(1),
-        conf_state: ConfState {
-            voters: vec![NodeId(1), NodeId(2)],
-            learners: vec![],
-        },
+        conf_state: ConfState::new(vec![NodeId(1), NodeId(2)], vec![]),
     }
 }
 

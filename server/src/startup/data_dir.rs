@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use consensus::EntryKind;
 pub(crate) use member::DataDirPaths;
-use member::{DataDirError, RecoveredDataDir, StartupNotice, clean_snapshot_dir, to_wal_entry, to_wal_state};
+use member::{DataDirError, RecoveredDataDir, StartupNotice, clean_snapshot_dir};
 use state_machine::{Command, LogPosition, Member, MemberId, StateMachine, StateMachineSettings, read_position};
 use storage::disk::Disk;
 use storage::{StorageError, Store, wal};
@@ -277,8 +277,7 @@ fn write_force_new_cluster(
         appended_changes = appended.len(),
         "forcing a new cluster: this member continues alone"
     );
-    let records: Vec<wal::Entry> = appended.iter().map(to_wal_entry).collect();
-    log.append(&records, Some(&to_wal_state(hard_state)))?;
+    log.append(&appended, Some(&hard_state))?;
     log.sync()?;
     entries.extend(appended);
     Ok(consensus::InitialState {

@@ -38,13 +38,13 @@ fn entry_text(entry: &Entry) -> String {
     match entry.kind {
         EntryKind::Normal if Command::is_v2_request(&entry.data) => "v2_request".to_owned(),
         EntryKind::Normal => format_entry(&entry.data),
-        EntryKind::ConfigurationChange => match ConfigurationChange::decode(&entry.data) {
+        EntryKind::ConfChange => match ConfigurationChange::decode(&entry.data) {
             Ok(ConfigurationChange { kind, node_id, .. }) => {
                 format!("conf_change:<type:{kind:?} member:{node_id}>")
             }
             Err(error) => format!("unreadable: {error}"),
         },
-        EntryKind::ConfigurationChangeV2 => "conf_change_v2".to_owned(),
+        EntryKind::ConfChangeV2 => "conf_change_v2".to_owned(),
     }
 }
 

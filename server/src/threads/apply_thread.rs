@@ -19,7 +19,7 @@ use member::{
 };
 use mvcc::{CompactionStep, EventKind, RevisionEvents, ScanResult};
 use state_machine::{AlarmKind, AppliedEntry, AuthChange, MemberId, StateMachineError};
-use storage::{Committed, wal};
+use storage::Committed;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
@@ -419,7 +419,7 @@ impl ApplyThread {
             // replaced.
             let _ = self.compaction_results.recv();
         }
-        let name = member::snapshot_db_name(wal::Index(mark.index.0));
+        let name = member::snapshot_db_name(mark.index);
         let database = self.snapshot_dir.join(name);
         self.start(CommitJob::Replace(database), RunningJob::Replace);
         let committed = match self.outcomes.recv() {

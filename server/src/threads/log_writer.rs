@@ -76,7 +76,7 @@ impl LogWriter {
             }
         }
         if let Some(index) = work.installed {
-            self.remove_received(wal::Index(index.0))?;
+            self.remove_received(index)?;
         }
         if work.purge_snapshots {
             self.purge_due = None;

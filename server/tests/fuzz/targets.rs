@@ -209,16 +209,13 @@ fn step(envelope: Envelope) -> bool {
     let initial = InitialState {
         hard_state: HardState {
             term: Term(2),
-            vote: 0,
+            vote: NodeId(0),
             commit: Index(4),
         },
         snapshot: SnapshotMark {
             index: Index(3),
             term: Term(1),
-            conf_state: ConfState {
-                voters: vec![NodeId(1), NodeId(2), NodeId(3)],
-                learners: vec![],
-            },
+            conf_state: ConfState::new(vec![NodeId(1), NodeId(2), NodeId(3)], vec![]),
         },
         entries: (4..9).map(entry).collect(),
     };

@@ -43,7 +43,7 @@ fn cost(batch: u64, bytes: usize) -> f64 {
 fn drain_work(node: &mut Node) {
     while let Some(work) = node.next_work() {
         for entry in work.committed.iter() {
-            if entry.kind == EntryKind::ConfigurationChange {
+            if entry.kind == EntryKind::ConfChange {
                 let change = ConfigurationChange::decode(&entry.data).expect("encoded here");
                 node.apply_configuration(Some(&change)).expect("adds a voter");
             }
@@ -65,7 +65,7 @@ fn leader() -> Node {
         context: None,
     };
     let first = Entry {
-        kind: EntryKind::ConfigurationChange,
+        kind: EntryKind::ConfChange,
         term: Term(1),
         index: Index(1),
         data: change.encode(),
@@ -73,7 +73,7 @@ fn leader() -> Node {
     let initial = InitialState {
         hard_state: HardState {
             term: Term(1),
-            vote: 0,
+            vote: NodeId(0),
             commit: Index(1),
         },
         snapshot: SnapshotMark::default(),

@@ -3,10 +3,12 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{self, EntryType, MessageType};
+use raft_types::{ConfState, Index, NodeId, Term};
 use thiserror::Error;
 
-use crate::log::{INDEX_MAX, Index, Term, hide_conf_change, reveal_conf_change};
-use crate::members::{ConfState, ConfigurationChange, NodeId};
+use crate::conversion::RaftConversion;
+use crate::log::{INDEX_MAX, hide_conf_change, reveal_conf_change};
+use crate::members::ConfigurationChange;
 use crate::node::ENTRY_BYTES_MAX;
 
 /// Maximum size of the entries in a message, in bytes; etcd's value.
@@ -266,7 +268,7 @@ fn snapshot_error(message: &eraftpb::Message, receiver: &ReceiverState) -> Optio
     if is_joint || members.voters.is_empty() {
         return Some("a snapshot whose configuration is joint or has no voter".to_owned());
     }
-    ConfState::from_raft(members).validation_error()
+    ConfState::from_raft(members.clone()).validation_error()
 }
 
 fn conf_change_error(data: &Bytes) -> Option<String> {
@@ -310,9 +312,11 @@ mod tests {
     use raft::eraftpb::MessageType::*;
 
     use super::*;
-    use crate::log::{Entry, EntryKind, HardState};
     use crate::node::{InitialState, Node, Options, SnapshotMark};
     use crate::wire::kind_from_wire;
+    use raft_types::Entry;
+    use raft_types::EntryKind;
+    use raft_types::HardState;
 
     /// Creates a node in a cluster of three, with entries 4 and 5 after a snapshot at index 3. Entry 4 is committed.
     fn node() -> Node {
@@ -335,16 +339,13 @@ mod tests {
         let initial = InitialState {
             hard_state: HardState {
                 term: Term(2),
-                vote: 0,
+                vote: NodeId(0),
                 commit: Index(4),
             },
             snapshot: SnapshotMark {
                 index: Index(3),
                 term: Term(1),
-                conf_state: ConfState {
-                    voters,
-                    learners: vec![],
-                },
+                conf_state: ConfState::new(voters, vec![]),
             },
             entries: vec![entry(4), entry(5)],
         };

@@ -1,9 +1,8 @@
 //! The errors of a node.
 
+use raft_types::{Index, NodeId, Term};
 use thiserror::Error;
 
-use crate::log::{Index, Term};
-use crate::members::NodeId;
 use crate::node::ENTRY_BYTES_MAX;
 
 /// Why a node cannot start, or why a configuration change failed.

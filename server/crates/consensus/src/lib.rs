@@ -14,6 +14,7 @@
 //!
 //! Steps 1 and 2 of further work need not wait while earlier work is still being written.
 
+mod conversion;
 mod envelope;
 mod error;
 mod limits;
@@ -27,11 +28,12 @@ mod work;
 pub use envelope::{Envelope, EnvelopeError};
 pub use error::{ConsensusError, ProposeError, ReadError};
 pub use limits::Limits;
-pub use log::{Entry, EntryKind, HardState, INDEX_MAX, Index, Term};
-pub use members::{ConfState, ConfigurationChange, ConfigurationChangeKind, MalformedChange, NodeId};
+pub use log::INDEX_MAX;
+pub use members::{ConfigurationChange, ConfigurationChangeKind, MalformedChange};
 pub use node::{
     ENTRY_BYTES_MAX, InitialState, Node, Options, SnapshotMark, UNAPPLIED_BYTES_MAX, UNAPPLIED_ENTRIES_MAX,
 };
+pub use raft_types::{ConfState, Entry, EntryKind, HardState, Index, NodeId, Term};
 pub use wire::{
     AppendReader, AppendWriter, EnvelopeKind, Frame, MESSAGE_BYTES_MAX, MalformedMessage, read_length_prefixed,
     write_length_prefixed, write_length_prefixed_heartbeat,

@@ -2,98 +2,17 @@
 //! before they are durable, and the raft crate tracks which ones are.
 
 use std::collections::VecDeque;
-use std::fmt;
 
-use bytes::Bytes;
 use raft::eraftpb;
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
+use raft_types::{ConfState, Entry, Index, Term};
 
-use crate::members::ConfState;
+use crate::conversion::RaftConversion;
 use crate::node::SnapshotMark;
-
-/// Index of a log entry; the first one is 1.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Index(pub u64);
-
-/// A raft term.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Term(pub u64);
-
-impl fmt::Display for Index {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl fmt::Display for Term {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// Every received index or term must be below this limit, because the raft crate adds to indexes and terms without
 /// overflow checks. No real log comes close to the limit.
 pub const INDEX_MAX: u64 = 1 << 62;
-
-/// The type of an entry, with raft's enum values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum EntryKind {
-    /// A command, or the empty entry with which a leader starts its term.
-    Normal = 0,
-    /// A [`crate::ConfigurationChange`].
-    ConfigurationChange = 1,
-    /// raft's second form of configuration changes. etcd never writes it and refuses to apply it.
-    ConfigurationChangeV2 = 2,
-}
-
-/// An entry of the replicated log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// The type of `data`.
-    pub kind: EntryKind,
-    /// The term of the leader that proposed the entry.
-    pub term: Term,
-    /// The entry's index.
-    pub index: Index,
-    /// The payload. It is opaque to this crate unless the entry is a configuration change.
-    pub data: Bytes,
-}
-
-impl Entry {
-    pub(crate) fn from_raft(mut entry: eraftpb::Entry) -> Entry {
-        reveal_conf_change(&mut entry);
-        let kind = match entry.entry_type {
-            eraftpb::EntryType::EntryNormal => EntryKind::Normal,
-            eraftpb::EntryType::EntryConfChange => EntryKind::ConfigurationChange,
-            eraftpb::EntryType::EntryConfChangeV2 => EntryKind::ConfigurationChangeV2,
-        };
-        Entry {
-            kind,
-            term: Term(entry.term),
-            index: Index(entry.index),
-            data: entry.data,
-        }
-    }
-
-    fn to_raft(&self) -> eraftpb::Entry {
-        eraftpb::Entry {
-            entry_type: match self.kind {
-                EntryKind::Normal => eraftpb::EntryType::EntryNormal,
-                EntryKind::ConfigurationChange => eraftpb::EntryType::EntryConfChange,
-                EntryKind::ConfigurationChangeV2 => eraftpb::EntryType::EntryConfChangeV2,
-            },
-            term: self.term.0,
-            index: self.index.0,
-            data: self.data.clone(),
-            ..Default::default()
-        }
-    }
-
-    /// Memory used by the entry, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.data.len() + size_of::<Entry>()
-    }
-}
 
 /// Hides the data of a proposed configuration change from the raft crate, whose decoder fails on etcd's AddLearnerNode
 /// (3) and treats UpdateNode (2) as adding a learner. The crate then sees an empty change, which passes its only check
@@ -109,36 +28,6 @@ pub(crate) fn hide_conf_change(entry: &mut eraftpb::Entry) {
 pub(crate) fn reveal_conf_change(entry: &mut eraftpb::Entry) {
     if !entry.context.is_empty() {
         entry.data = std::mem::take(&mut entry.context);
-    }
-}
-
-/// The state besides the entries that raft requires to survive a crash.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HardState {
-    /// The current term.
-    pub term: Term,
-    /// The candidate voted for in that term; 0 means none, as in etcd.
-    pub vote: u64,
-    /// Highest index known to be committed. After a crash it may be lower than the actual one.
-    pub commit: Index,
-}
-
-impl HardState {
-    pub(crate) fn from_raft(state: &eraftpb::HardState) -> HardState {
-        HardState {
-            term: Term(state.term),
-            vote: state.vote,
-            commit: Index(state.commit),
-        }
-    }
-
-    pub(crate) fn to_raft(self) -> eraftpb::HardState {
-        eraftpb::HardState {
-            term: self.term.0,
-            vote: self.vote,
-            commit: self.commit.0,
-            ..Default::default()
-        }
     }
 }
 
@@ -185,7 +74,7 @@ impl Log {
             bytes: 0,
             applied: compacted.0,
             unapplied_bytes: 0,
-            conf_state: ConfState::from_raft(&initial.conf_state),
+            conf_state: ConfState::from_raft(initial.conf_state.clone()),
             initial,
             offers_snapshot: false,
         };

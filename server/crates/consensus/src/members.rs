@@ -9,98 +9,11 @@
 //!
 //! Readers treat an absent field as zero and skip unknown fields.
 
-use std::fmt;
-
 use bytes::{Bytes, BytesMut};
 use prost::encoding;
 use raft::eraftpb;
+use raft_types::{ConfState, NodeId};
 use thiserror::Error;
-
-/// ID of a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeId(pub u64);
-
-impl NodeId {
-    /// Whether a member may have this ID. 0 means "none", and etcd's raft reserves the two highest values.
-    pub fn is_valid(self) -> bool {
-        self.0 != 0 && self.0 < u64::MAX - 1
-    }
-
-    pub(crate) fn from_raft(id: u64) -> Option<NodeId> {
-        (id != raft::INVALID_ID).then_some(NodeId(id))
-    }
-}
-
-impl fmt::Display for NodeId {
-    /// Lower-case hexadecimal without leading zeros, as etcd prints member IDs.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
-
-/// The members at an index of the log. There are no joint configurations, because etcd never uses them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConfState {
-    /// Voting members, ascending.
-    pub voters: Vec<NodeId>,
-    /// Members without a vote, ascending.
-    pub learners: Vec<NodeId>,
-}
-
-impl ConfState {
-    /// Returns the first reason why this configuration is invalid, if there is one.
-    pub(crate) fn validation_error(&self) -> Option<String> {
-        let mut all: Vec<NodeId> = self.voters.iter().chain(&self.learners).copied().collect();
-        if let Some(id) = all.iter().find(|id| !id.is_valid()) {
-            return Some(format!("member id {id} is reserved"));
-        }
-        all.sort_unstable();
-        if let Some(pair) = all.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Some(format!("member {} is listed twice", pair[0]));
-        }
-        if self.voters.is_empty() && !self.learners.is_empty() {
-            return Some("there are learners but no voter".to_owned());
-        }
-        None
-    }
-
-    /// The configuration that results from applying an accepted change.
-    pub(crate) fn with_change(&self, change: &ConfigurationChange) -> ConfState {
-        let mut after = self.clone();
-        let id = change.node_id;
-        if change.kind != ConfigurationChangeKind::UpdateNode {
-            after.voters.retain(|voter| *voter != id);
-            after.learners.retain(|learner| *learner != id);
-        }
-        match change.kind {
-            ConfigurationChangeKind::AddNode => after.voters.push(id),
-            ConfigurationChangeKind::AddLearnerNode => after.learners.push(id),
-            ConfigurationChangeKind::RemoveNode | ConfigurationChangeKind::UpdateNode => {}
-        }
-        after.voters.sort_unstable();
-        after.learners.sort_unstable();
-        after
-    }
-
-    pub(crate) fn to_raft(&self) -> eraftpb::ConfState {
-        let mut state = eraftpb::ConfState::default();
-        state.set_voters(self.voters.iter().map(|id| id.0).collect());
-        state.set_learners(self.learners.iter().map(|id| id.0).collect());
-        state
-    }
-
-    pub(crate) fn from_raft(state: &eraftpb::ConfState) -> ConfState {
-        let ascending = |ids: &[u64]| {
-            let mut ids: Vec<NodeId> = ids.iter().copied().map(NodeId).collect();
-            ids.sort_unstable();
-            ids
-        };
-        ConfState {
-            voters: ascending(&state.voters),
-            learners: ascending(&state.learners),
-        }
-    }
-}
 
 /// The type of a configuration change, with etcd's enum values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -142,6 +55,24 @@ pub struct ConfigurationChange {
 }
 
 impl ConfigurationChange {
+    /// The configuration that results from applying this change, once it is accepted.
+    pub(crate) fn applied_to(&self, before: &ConfState) -> ConfState {
+        let mut after = before.clone();
+        let id = self.node_id;
+        if self.kind != ConfigurationChangeKind::UpdateNode {
+            after.voters.retain(|voter| *voter != id);
+            after.learners.retain(|learner| *learner != id);
+        }
+        match self.kind {
+            ConfigurationChangeKind::AddNode => after.voters.push(id),
+            ConfigurationChangeKind::AddLearnerNode => after.learners.push(id),
+            ConfigurationChangeKind::RemoveNode | ConfigurationChangeKind::UpdateNode => {}
+        }
+        after.voters.sort_unstable();
+        after.learners.sort_unstable();
+        after
+    }
+
     /// Encodes the data of a log entry.
     pub fn encode(&self) -> Bytes {
         let context_length = self.context.as_ref().map_or(0, Bytes::len);

@@ -9,8 +9,8 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use raft::eraftpb;
+use raft_types::Index;
 
-use crate::log::Index;
 use crate::work::{ReadContext, ReadReady};
 
 /// Maximum number of unconfirmed read requests. Requests beyond the limit are dropped, which is safe because each

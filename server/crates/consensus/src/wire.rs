@@ -14,11 +14,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{self, DecodeContext};
 use prost::{DecodeError, Message as _};
 use raft::eraftpb::{self, EntryType, MessageType};
+use raft_types::{Index, NodeId, Term};
 use thiserror::Error;
 
+use crate::conversion::RaftConversion;
 use crate::envelope::Envelope;
-use crate::log::{Index, Term};
-use crate::members::NodeId;
 use crate::node::SnapshotMark;
 
 /// Maximum size of a received message, in bytes; etcd's value.

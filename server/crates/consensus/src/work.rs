@@ -1,10 +1,9 @@
 //! The output of a node: the work for the caller, and its status.
 
 use bytes::Bytes;
+use raft_types::{Entry, HardState, Index, NodeId, Term};
 
 use crate::envelope::Envelope;
-use crate::log::{Entry, HardState, Index, Term};
-use crate::members::NodeId;
 use crate::node::SnapshotMark;
 
 /// Sequence number of a [`Work`]. Work must be persisted in this order.

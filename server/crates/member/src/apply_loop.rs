@@ -16,7 +16,7 @@ use state_machine::{
 use storage::raft_snapshot::RaftSnapshot;
 use storage::{Batch, Committed, wal};
 
-use crate::wal_conversion::{rebuild_members, to_wal_conf_state};
+use crate::membership::rebuild_members;
 
 /// When to commit, and how fast to compact.
 #[derive(Debug, Clone, Copy)]
@@ -265,14 +265,14 @@ impl<W> ApplyLoop<W> {
                 let applied = self.machine.apply(position, &entry.data)?;
                 Ok(ApplyOutcome::Applied(applied))
             }
-            EntryKind::ConfigurationChange => {
+            EntryKind::ConfChange => {
                 let change = ConfigurationChange::decode(&entry.data)
                     .map_err(|error| entry_error(CommandError::Malformed(error.to_string())))?;
                 self.change_members(position, change)
                     .map(ApplyOutcome::Configure)
                     .map_err(entry_error)
             }
-            EntryKind::ConfigurationChangeV2 => Err(entry_error(CommandError::Unsupported("configuration change V2"))),
+            EntryKind::ConfChangeV2 => Err(entry_error(CommandError::Unsupported("configuration change V2"))),
         }
     }
 
@@ -307,7 +307,7 @@ impl<W> ApplyLoop<W> {
         let is_effective = pending.is_new && pending.result.is_ok();
         if is_effective {
             let ids = |ids: &[NodeId]| ids.iter().map(|id| MemberId(id.0)).collect::<Vec<_>>();
-            let ConfState { voters, learners } = &self.configuration;
+            let ConfState { voters, learners, .. } = &self.configuration;
             self.machine.set_configuration(&ids(voters), &ids(learners));
         }
         let applied = AppliedEntry {
@@ -421,7 +421,7 @@ impl<W> ApplyLoop<W> {
             RaftSnapshot {
                 index: wal::Index(position.index),
                 term: wal::Term(position.term),
-                conf_state: to_wal_conf_state(&self.configuration),
+                conf_state: self.configuration.clone(),
                 data: self.machine.members().to_v2_tree(position.index),
             }
         });

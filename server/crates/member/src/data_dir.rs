@@ -25,10 +25,8 @@ use storage::raft_snapshot;
 use storage::{StorageError, Store, wal};
 
 use crate::checkpoint_file::{CheckpointFile, UnusableCheckpoint};
+use crate::membership::{rebuild_members, to_snapshot_mark};
 use crate::snapshot_db;
-use crate::wal_conversion::{
-    from_wal_entry, from_wal_state, rebuild_members, to_snapshot_mark, to_wal_entry, to_wal_state,
-};
 
 /// Why a member cannot start on a data directory.
 #[derive(Debug, thiserror::Error)]
@@ -121,11 +119,11 @@ pub fn create(
     let machine = open_machine(&store, None, settings)?;
     let hard_state = entries.last().map(|last| HardState {
         term: last.term,
-        vote: 0,
+        vote: NodeId(0),
         commit: last.index,
     });
-    let first = entries.iter().map(to_wal_entry).map(wal::Record::Entry);
-    let state = hard_state.map(to_wal_state).map(wal::Record::State);
+    let first = entries.iter().cloned().map(wal::Record::Entry);
+    let state = hard_state.map(wal::Record::State);
     let first: Vec<wal::Record> = first.chain(state).collect();
     let log = wal::Log::create(disk.clone(), &paths.wal, metadata, &first, options)?;
     let initial = InitialState {
@@ -224,13 +222,13 @@ impl RecoveredDataDir {
     #[must_use]
     pub fn initial(&self) -> InitialState {
         let recovered = self.log.recovered();
-        let mut hard_state = from_wal_state(recovered.hard_state);
+        let mut hard_state = recovered.hard_state;
         // The stored commit index can be lower; see `wal::valid_snapshots_from`.
         hard_state.commit = hard_state.commit.max(self.snapshot.index);
         InitialState {
             hard_state,
             snapshot: self.snapshot.clone(),
-            entries: recovered.entries.iter().map(from_wal_entry).collect(),
+            entries: recovered.entries.clone(),
         }
     }
 }
@@ -254,8 +252,8 @@ pub fn reopen(
     }
     let snapshot = to_snapshot_mark(loaded.snapshot.as_ref());
     let start = wal::SnapshotPoint {
-        index: wal::Index(snapshot.index.0),
-        term: wal::Term(snapshot.term.0),
+        index: snapshot.index,
+        term: snapshot.term,
     };
 
     // 2. Read the log without changing anything.
@@ -293,7 +291,7 @@ pub fn reopen(
     }
     let checkpoint = loaded_index.as_ref().map(Checkpoint::revision);
     let mut machine = open_machine(&store, loaded_index, settings)?;
-    let own_id = NodeId(recovered.metadata.node_id.0);
+    let own_id = recovered.metadata.node_id;
     check_storage_version(paths, &store, &machine, supported)?;
     check_db_matches_wal(paths, &machine, own_id, &snapshot, recovered)?;
     check_entries_decode(paths, machine.applied(), &recovered.entries)?;
@@ -369,7 +367,7 @@ fn check_db_matches_wal(
     let applied = machine.applied().index;
     // The members in the raft snapshot also count as known, because they may be more current than the members in the
     // database: see `rebuild_members`.
-    let ConfState { voters, learners } = &snapshot.conf_state;
+    let ConfState { voters, learners, .. } = &snapshot.conf_state;
     let known = members.get(MemberId(own_id.0)).is_some()
         || members.is_removed(MemberId(own_id.0))
         || voters.contains(&own_id)
@@ -440,7 +438,7 @@ fn recover_applied_term(
 /// The index at which the log adds this member to the cluster. A member that has joined may so far have applied only
 /// earlier entries, and its database then does not list it yet.
 fn member_added_index(own_id: NodeId, snapshot: &SnapshotMark, entries: &[wal::Entry]) -> Option<u64> {
-    let ConfState { voters, learners } = &snapshot.conf_state;
+    let ConfState { voters, learners, .. } = &snapshot.conf_state;
     if voters.contains(&own_id) || learners.contains(&own_id) {
         return Some(snapshot.index.0);
     }

@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use consensus::{HardState, Index, SnapshotReceived};
+use consensus::{HardState, Index, NodeId, SnapshotReceived};
 use storage::disk::Disk;
 use storage::raft_snapshot::{self, RaftSnapshot, SaveStep};
 use storage::{StorageError, wal};
 
-use crate::wal_conversion::{to_wal_conf_state, to_wal_entry, to_wal_state};
 use crate::write_queue::LogWrite;
 
 /// The location and retention of WAL segments and raft snapshots.
@@ -76,12 +75,11 @@ impl Journal {
             let stored = self.log.hard_state();
             assert!(state.term.0 >= stored.term.0, "the term never decreases");
             assert!(
-                state.term.0 > stored.term.0 || [0, state.vote].contains(&stored.vote.0),
+                state.term.0 > stored.term.0 || [NodeId(0), state.vote].contains(&stored.vote),
                 "a member votes once in a term"
             );
         }
-        let entries: Vec<wal::Entry> = write.entries.iter().map(to_wal_entry).collect();
-        self.log.append(&entries, write.hard_state.map(to_wal_state).as_ref())
+        self.log.append(&write.entries, write.hard_state.as_ref())
     }
 
     /// Makes everything written durable.
@@ -103,9 +101,9 @@ impl Journal {
     ) -> Result<(), StorageError> {
         let mark = &received.mark;
         let snapshot = RaftSnapshot {
-            index: wal::Index(mark.index.0),
-            term: wal::Term(mark.term.0),
-            conf_state: to_wal_conf_state(&mark.conf_state),
+            index: mark.index,
+            term: mark.term,
+            conf_state: mark.conf_state.clone(),
             data: received.data.clone(),
         };
         self.save(&snapshot, on_step)?;
@@ -114,7 +112,7 @@ impl Journal {
         if let Some(state) = hard_state {
             let commit = state.commit.min(mark.index);
             let state = HardState { commit, ..state };
-            self.log.append(&[], Some(&to_wal_state(state)))?;
+            self.log.append(&[], Some(&state))?;
         }
         self.log.release_to(snapshot.index);
         Ok(())

@@ -21,11 +21,11 @@ mod data_dir;
 mod disk_monitor;
 mod in_flight;
 mod journal;
+mod membership;
 mod raft_loop;
 mod reads;
 mod snapshot_db;
 mod start;
-mod wal_conversion;
 mod write_queue;
 
 pub use apply_loop::{
@@ -38,14 +38,11 @@ pub use data_dir::{
 };
 pub use disk_monitor::{DatabaseActivity, DiskHealth};
 pub use journal::{Journal, RetentionOptions};
+pub use membership::{rebuild_members, to_conf_state, to_snapshot_mark};
 pub use raft_loop::{Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop};
 pub use reads::ReadBatcher;
 pub use snapshot_db::{
     DEFRAGMENTED_PREFIX, IncomingSnapshot, clean_snapshot_dir, remove_stale_snapshot_dbs, snapshot_db_name,
 };
 pub use start::start_consensus;
-pub use wal_conversion::{
-    from_wal_entry, from_wal_state, rebuild_members, to_conf_state, to_snapshot_mark, to_wal_conf_state, to_wal_entry,
-    to_wal_state,
-};
 pub use write_queue::{LogBatch, LogWrite};

@@ -3,7 +3,7 @@
 use consensus::{ConfState, ConsensusError, Index, InitialState, Node, Options};
 use state_machine::StateMachine;
 
-use crate::wal_conversion::to_conf_state;
+use crate::membership::to_conf_state;
 
 /// Starts consensus after the last entry applied to the database, ignoring `options.applied`. Also returns the cluster
 /// membership as of that entry.

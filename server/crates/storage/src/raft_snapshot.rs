@@ -10,10 +10,12 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use raft_types::{ConfState, Index, Term};
 
 use crate::StorageError;
 use crate::disk::{Disk, OpenMode, file_size, open_file, parent_dir, path_exists, recreate_file, rename, sync_dir};
-use crate::wal::{ConfState, Fields, Index, Malformed, SnapshotMark, Term, parse_hex, put_bytes, put_number};
+use crate::wal::entry::{decode_conf_state, encode_conf_state};
+use crate::wal::{Fields, Malformed, SnapshotMark, parse_hex, put_bytes, put_number};
 
 /// Maximum size of a raft snapshot file. etcd accepts no larger message from a peer, and the member store takes only a
 /// few kilobytes. Without a limit, an oversized file would cause an equally large allocation.
@@ -133,7 +135,7 @@ impl RaftSnapshot {
 
     fn encode(&self) -> Vec<u8> {
         let mut conf_state = Vec::new();
-        self.conf_state.encode(&mut conf_state);
+        encode_conf_state(&self.conf_state, &mut conf_state);
         let mut metadata = Vec::new();
         put_bytes(&mut metadata, 1, &conf_state);
         put_number(&mut metadata, 2, self.index.0);
@@ -182,7 +184,7 @@ fn decode_snapshot(message: &[u8]) -> Result<RaftSnapshot, Malformed> {
             (2, value) => {
                 for field in Fields::new(value.bytes()?) {
                     match field? {
-                        (1, value) => snapshot.conf_state = ConfState::decode(value.bytes()?)?,
+                        (1, value) => snapshot.conf_state = decode_conf_state(value.bytes()?)?,
                         (2, value) => snapshot.index = Index(value.number()?),
                         (3, value) => snapshot.term = Term(value.number()?),
                         _ => {}
@@ -309,7 +311,7 @@ mod tests {
 
     use super::*;
     use crate::disk::simulated::{FailedSync, PowerLoss, SimulatedDisk};
-    use crate::wal::NodeId;
+    use raft_types::NodeId;
 
     const DIR: &str = "/snap";
 

@@ -165,8 +165,8 @@ impl Replay {
             term: Term(entry.term),
             kind: match entry.kind {
                 0 => EntryKind::Normal,
-                1 => EntryKind::ConfigurationChange,
-                _ => EntryKind::ConfigurationChangeV2,
+                1 => EntryKind::ConfChange,
+                _ => EntryKind::ConfChangeV2,
             },
             data: entry.data.clone(),
         };

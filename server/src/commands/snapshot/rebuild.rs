@@ -13,7 +13,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use member::{create_dir_durably, to_wal_entry};
+use member::create_dir_durably;
 use mvcc::Revision;
 use state_machine::{NewCluster, StateMachine};
 use storage::disk::{Disk, OpenMode, parent_dir};
@@ -343,7 +343,7 @@ fn create_log(disk: &dyn Disk, plan: &RestorePlan, raft: &RaftSnapshot, path: &P
     };
     let records: Vec<Record> = entries
         .iter()
-        .map(|entry| Record::Entry(to_wal_entry(entry)))
+        .map(|entry| Record::Entry(entry.clone()))
         .chain([Record::State(state), Record::Snapshot(raft.mark())])
         .collect();
     let metadata = wal::Metadata {

@@ -53,7 +53,7 @@ pub(crate) fn plan_single_member(recovered: &RecoveredLog<'_>) -> Result<ForceNe
     changes.extend(others.into_iter().map(removal));
 
     let entry = |(number, change): (usize, ConfigurationChange)| Entry {
-        kind: EntryKind::ConfigurationChange,
+        kind: EntryKind::ConfChange,
         term: recovered.hard_state.term,
         index: Index(kept.0 + 1 + number as u64),
         data: change.encode(),
@@ -73,14 +73,14 @@ pub(crate) fn plan_single_member(recovered: &RecoveredLog<'_>) -> Result<ForceNe
 /// The members of the cluster after these entries.
 fn members_after<'a>(snapshot: &SnapshotMark, entries: impl Iterator<Item = &'a Entry>) -> Result<ConfState, String> {
     let mut members = snapshot.conf_state.clone();
-    for entry in entries.filter(|entry| entry.kind == EntryKind::ConfigurationChange) {
+    for entry in entries.filter(|entry| entry.kind == EntryKind::ConfChange) {
         let change = ConfigurationChange::decode(&entry.data)
             .map_err(|error| format!("entry {} of the log: {error}", entry.index))?;
         let id = change.node_id;
         if change.kind == ConfigurationChangeKind::UpdateNode {
             continue;
         }
-        let ConfState { voters, learners } = &mut members;
+        let ConfState { voters, learners, .. } = &mut members;
         learners.retain(|learner| *learner != id);
         match change.kind {
             ConfigurationChangeKind::RemoveNode => voters.retain(|voter| *voter != id),

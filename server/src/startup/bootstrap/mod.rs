@@ -238,7 +238,7 @@ pub(crate) fn bootstrap_entries(mut members: Vec<Member>) -> Vec<Entry> {
             context: Some(context.into()),
         };
         Entry {
-            kind: EntryKind::ConfigurationChange,
+            kind: EntryKind::ConfChange,
             term: consensus::Term(1),
             index: consensus::Index(number as u64 + 1),
             data: change.encode(),

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+use consensus::NodeId;
 use state_machine::{MemberChange, Members, decode_member_change};
 
 use super::join::{Downgrade, are_compatible};
@@ -174,7 +175,7 @@ fn new_cluster_ids_and_entries_match_etcd() {
     for (number, (entry, (id, context))) in state.entries.iter().zip(ENTRIES).enumerate() {
         assert_eq!(entry.index.0, number as u64 + 1);
         assert_eq!(entry.term.0, 1);
-        assert_eq!(entry.kind, EntryKind::ConfigurationChange);
+        assert_eq!(entry.kind, EntryKind::ConfChange);
         let change = ConfigurationChange::decode(&entry.data).unwrap();
         assert_eq!(change.kind, ConfigurationChangeKind::AddNode);
         assert_eq!((change.id, change.node_id.0), (0, id));
@@ -444,7 +445,7 @@ fn change(index: u64, kind: ConfigurationChangeKind, id: u64) -> Entry {
         context: None,
     };
     Entry {
-        kind: EntryKind::ConfigurationChange,
+        kind: EntryKind::ConfChange,
         term: consensus::Term(1),
         index: consensus::Index(index),
         data: change.encode(),
@@ -463,10 +464,7 @@ fn forced(
     let snapshot = consensus::SnapshotMark {
         index: consensus::Index(10),
         term: consensus::Term(1),
-        conf_state: consensus::ConfState {
-            voters: ids(voters),
-            learners: ids(learners),
-        },
+        conf_state: consensus::ConfState::new(ids(voters), ids(learners)),
     };
     let entries: Vec<Entry> = (11..)
         .zip(changes)
@@ -477,7 +475,7 @@ fn forced(
         snapshot: &snapshot,
         hard_state: consensus::HardState {
             term: consensus::Term(4),
-            vote: 3,
+            vote: NodeId(3),
             commit: consensus::Index(commit),
         },
         applied: consensus::Index(10),
@@ -509,7 +507,7 @@ fn force_new_cluster_leaves_self_as_only_voter() {
         let indexes: Vec<u64> = plan.appended.iter().map(|entry| entry.index.0).collect();
         let last = kept + expected.len() as u64;
         assert_eq!(indexes, (kept + 1..=last).collect::<Vec<_>>());
-        assert_eq!((plan.hard_state.term.0, plan.hard_state.vote), (4, 3));
+        assert_eq!((plan.hard_state.term.0, plan.hard_state.vote.0), (4, 3));
         assert_eq!(plan.hard_state.commit.0, last);
     };
     let remove = |id| (RemoveNode, id, None);

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use consensus::ConfigurationChange;
-use member::from_wal_entry;
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use state_machine::{LogPosition, MemberChange, decode_member_change, schema};
@@ -60,7 +59,7 @@ fn apply_to(opened: &mut OpenedDataDir, last: u64) {
             break;
         }
         match entry.kind {
-            EntryKind::ConfigurationChange => {
+            EntryKind::ConfChange => {
                 let change = ConfigurationChange::decode(&entry.data).unwrap();
                 let context = change.context.unwrap_or_default();
                 let change = decode_member_change(change.kind as i32, change.node_id.0, &context);
@@ -238,12 +237,12 @@ fn joined_member_can_restart_before_it_has_applied_the_entry_that_adds_it() {
     let first = member(2, &["http://127.0.0.1:31002"], "");
     let entries: Vec<wal::Entry> = bootstrap::bootstrap_entries(vec![first])
         .iter()
-        .map(to_wal_entry)
+        .cloned()
         .chain([put(2, 1)])
         .collect();
     opened.log.append(&entries, Some(&state(2))).unwrap();
     opened.log.sync().unwrap();
-    opened.initial.entries = entries.iter().map(from_wal_entry).collect();
+    opened.initial.entries = entries.clone();
     apply_to(&mut opened, 2);
     drop(opened);
     let opened = reopen_on(&disk, &[]).unwrap();
@@ -647,7 +646,7 @@ fn restored_multi_member_dir_opens() {
     let records: Vec<Record> = bootstrapped
         .entries
         .iter()
-        .map(|entry| Record::Entry(to_wal_entry(entry)))
+        .map(|entry| Record::Entry(entry.clone()))
         .chain([Record::State(hard_state), Record::Snapshot(snapshot.mark())])
         .collect();
     let metadata = wal::Metadata {

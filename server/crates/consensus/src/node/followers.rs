@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState, Raft, StateRole};
+use raft_types::Index;
 
 use crate::limits::Limits;
-use crate::log::{Index, Log, Retention};
+use crate::log::{Log, Retention};
 
 /// Replication has stalled if no further entry reaches a quorum for this many election timeouts.
 const STALL_TIMEOUTS: usize = 5;

@@ -13,17 +13,19 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft::eraftpb::{self, EntryType, Message, MessageType};
 use raft::{INVALID_ID, RawNode, SnapshotStatus, StateRole};
+use raft_types::{ConfState, Entry, HardState, Index, NodeId, Term};
 use slog::Logger;
 
 use self::deferred::DeferredRequests;
 use self::followers::Followers;
 use self::unsynced::{SyncedParts, UnsyncedWork};
 use self::validate::{check_initial, check_members, check_options, check_skipped};
+use crate::conversion::{RaftConversion, optional_id};
 use crate::envelope::{Envelope, EnvelopeError, ReceiverState};
 use crate::error::{ConsensusError, ProposeError, ReadError};
 use crate::limits::Limits;
-use crate::log::{Entry, HardState, Index, Log, Term, hide_conf_change};
-use crate::members::{ConfState, ConfigurationChange, NodeId};
+use crate::log::{Log, hide_conf_change};
+use crate::members::ConfigurationChange;
 use crate::reads::ReadIndexTracker;
 use crate::work::{Progress, ReadContext, Role, SnapshotReceived, Status, Work, WorkNumber};
 
@@ -176,7 +178,7 @@ impl Node {
         let last_term = entries.last().map_or(snapshot.term, |entry| entry.term);
         if last_term > hard_state.term {
             hard_state.term = last_term;
-            hard_state.vote = INVALID_ID;
+            hard_state.vote = NodeId(INVALID_ID);
         }
         let state = raft::RaftState::new(hard_state.to_raft(), members.to_raft());
         let log = Log::new((snapshot.index, snapshot.term), entries, state, options.applied);
@@ -196,7 +198,7 @@ impl Node {
             suffix: Bytes::new(),
             unsynced: UnsyncedWork::default(),
             deferred: DeferredRequests::default(),
-            vote: (hard_state.term.0, hard_state.vote),
+            vote: (hard_state.term.0, hard_state.vote.0),
             leader_commit: Index(0),
             transfer_term: Term(0),
             acknowledged: (0, 0),
@@ -297,7 +299,7 @@ impl Node {
         if let Some(change) = change.filter(|_| self.has_pending_snapshot()) {
             // The pending snapshot already includes this change, and maybe later ones, so the raft crate's
             // configuration is left alone.
-            self.members = self.members.with_change(change);
+            self.members = change.applied_to(&self.members);
             return Ok(self.members.clone());
         }
         let Some(change) = change.and_then(ConfigurationChange::to_raft) else {
@@ -615,7 +617,7 @@ impl Node {
         let mut work = Work {
             number,
             messages: Vec::new(),
-            hard_state: ready.hs().map(HardState::from_raft),
+            hard_state: ready.hs().cloned().map(HardState::from_raft),
             must_sync: ready.must_sync(),
             messages_after_sync: Vec::new(),
             committed: convert(ready.take_committed_entries()),
@@ -742,7 +744,7 @@ impl Node {
     /// The status of the node.
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
-        let ConfState { voters, learners } = self.conf_state();
+        let ConfState { voters, learners, .. } = self.conf_state();
         Status {
             id: NodeId(raft.id),
             role: match raft.state {
@@ -752,8 +754,8 @@ impl Node {
                 StateRole::Leader => Role::Leader,
             },
             term: Term(raft.term),
-            vote: NodeId::from_raft(raft.vote),
-            leader: NodeId::from_raft(raft.leader_id),
+            vote: optional_id(raft.vote),
+            leader: optional_id(raft.leader_id),
             commit: Index(raft.raft_log.committed),
             leader_commit: self.leader_commit,
             applied: Index(raft.raft_log.applied),
@@ -766,7 +768,7 @@ impl Node {
             log_bytes: self.raw.store().bytes(),
             voters,
             learners,
-            transferee: raft.lead_transferee.and_then(NodeId::from_raft),
+            transferee: raft.lead_transferee.and_then(optional_id),
             is_replication_stalled: self.campaign_pause > 0 || self.followers.is_replication_stalled(raft),
         }
     }
@@ -935,7 +937,7 @@ impl Node {
     }
 
     fn conf_state(&self) -> ConfState {
-        ConfState::from_raft(&self.raw.raft.prs().conf().to_conf_state())
+        ConfState::from_raft(self.raw.raft.prs().conf().to_conf_state())
     }
 
     /// Replaces the random election timeout, which the raft crate chooses whenever its role or term changes, with a
@@ -964,7 +966,7 @@ fn snapshot_received(snapshot: &eraftpb::Snapshot) -> SnapshotReceived {
         mark: SnapshotMark {
             index: Index(metadata.index),
             term: Term(metadata.term),
-            conf_state: ConfState::from_raft(metadata.get_conf_state()),
+            conf_state: ConfState::from_raft(metadata.get_conf_state().clone()),
         },
         data: snapshot.data.clone(),
     }

@@ -1,9 +1,10 @@
 //! Validates the options and the recovered state before a node starts.
 
+use raft_types::{ConfState, EntryKind, Index};
+
 use super::{InitialState, Options};
 use crate::error::ConsensusError;
-use crate::log::{EntryKind, INDEX_MAX, Index};
-use crate::members::ConfState;
+use crate::log::INDEX_MAX;
 
 pub(super) fn check_options(options: &Options) -> Result<(), ConsensusError> {
     if !options.id.is_valid() {

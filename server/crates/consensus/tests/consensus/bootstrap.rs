@@ -76,7 +76,7 @@ fn a_commit_index_behind_the_applied_index_is_raised() {
 fn torn_hard_state_takes_term_from_last_entry() {
     let mut initial = valid_state();
     initial.hard_state.term = Term(1);
-    initial.hard_state.vote = 1;
+    initial.hard_state.vote = NodeId(1);
     let status = Node::new(&applied_at(2), initial).unwrap().status();
     assert_eq!((status.term, status.vote), (Term(3), None));
 }
@@ -152,14 +152,11 @@ fn valid_state() -> InitialState {
         index: Index(index),
         data: text("x"),
     };
-    let conf_state = ConfState {
-        voters: vec![NodeId(1)],
-        learners: vec![],
-    };
+    let conf_state = ConfState::new(vec![NodeId(1)], vec![]);
     InitialState {
         hard_state: HardState {
             term: Term(3),
-            vote: 1,
+            vote: NodeId(1),
             commit: Index(3),
         },
         snapshot: SnapshotMark {

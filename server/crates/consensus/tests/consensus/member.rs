@@ -25,7 +25,7 @@ impl Disk {
     /// The initial log of an etcd member: one committed entry for each member.
     pub(crate) fn bootstrapped(ids: &[u64]) -> Disk {
         let entry = |(index, id): (u64, &u64)| Entry {
-            kind: EntryKind::ConfigurationChange,
+            kind: EntryKind::ConfChange,
             term: Term(1),
             index: Index(index),
             data: change(ConfigurationChangeKind::AddNode, *id).encode(),
@@ -34,7 +34,7 @@ impl Disk {
         let commit = Index(ids.len() as u64);
         records.push(Record::HardState(HardState {
             term: Term(1),
-            vote: 0,
+            vote: NodeId(0),
             commit,
         }));
         let durable = records.len();
@@ -200,7 +200,7 @@ impl Member {
     }
 
     fn apply(&mut self, entry: Entry) {
-        if entry.kind == EntryKind::ConfigurationChange {
+        if entry.kind == EntryKind::ConfChange {
             let change = ConfigurationChange::decode(&entry.data).expect("the change was proposed by a test");
             self.members = self
                 .node

@@ -90,10 +90,7 @@ pub(crate) fn compact_past_member_3(members: &mut [Member; 3]) -> SnapshotMark {
     SnapshotMark {
         index: status.applied,
         term: status.term,
-        conf_state: ConfState {
-            voters: IDS.map(NodeId).to_vec(),
-            learners: vec![],
-        },
+        conf_state: ConfState::new(IDS.map(NodeId).to_vec(), vec![]),
     }
 }
 

@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use consensus::{Entry, EntryKind, Term};
+use consensus::{Entry, EntryKind, NodeId, Term};
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 
 use super::*;
@@ -38,7 +38,7 @@ fn journal_with_old_commit_index(disk: &SimulatedDisk) -> Journal {
             }],
             hard_state: Some(HardState {
                 term: Term(1),
-                vote: 1,
+                vote: NodeId(1),
                 commit: Index(1),
             }),
         };

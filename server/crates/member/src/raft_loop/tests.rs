@@ -22,14 +22,11 @@ fn member(voters: &[u64]) -> Loop {
     let snapshot = SnapshotMark {
         index: Index(1),
         term: Term(1),
-        conf_state: ConfState {
-            voters: voters.iter().map(|id| NodeId(*id)).collect(),
-            learners: Vec::new(),
-        },
+        conf_state: ConfState::new(voters.iter().map(|id| NodeId(*id)).collect(), Vec::new()),
     };
     let hard_state = HardState {
         term: Term(1),
-        vote: 0,
+        vote: NodeId(0),
         commit: Index(1),
     };
     let initial = InitialState {

@@ -1,82 +1,13 @@
-//! The contents of log records: entries, the hard state, snapshot marks and metadata.
+//! The encoding of log records: entries, the hard state, snapshot marks and metadata.
 
 use bytes::Bytes;
+use raft_types::{ConfState, Entry, EntryKind, HardState, Index, NodeId, Term};
 
 use super::protobuf::{Fields, Malformed, Value, put_bytes, put_length, put_number};
-
-/// Position of an entry in the replicated log; the first is 1.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Index(pub u64);
-
-/// A raft term.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Term(pub u64);
-
-/// ID of a member; 0 means none.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeId(pub u64);
 
 /// ID of a cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
-
-/// The type of an entry's data. The numbers are those of etcd's `raftpb.EntryType`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum EntryKind {
-    /// The data is a request, or is empty.
-    #[default]
-    Normal = 0,
-    /// A change of one member.
-    ConfChange = 1,
-    /// A change of several members.
-    ConfChangeV2 = 2,
-}
-
-/// An entry of the replicated log: `raftpb.Entry {1 type, 2 term, 3 index, 4 data}`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Entry {
-    /// The type of the data.
-    pub kind: EntryKind,
-    /// The term of the leader that created the entry.
-    pub term: Term,
-    /// The entry's position in the log.
-    pub index: Index,
-    /// The request or membership change, opaque to this crate.
-    pub data: Bytes,
-}
-
-/// The state that raft requires to survive a crash: `raftpb.HardState {1 term, 2 vote, 3 commit}`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct HardState {
-    /// The latest term that the member has seen.
-    pub term: Term,
-    /// The candidate that the member voted for in `term`.
-    pub vote: NodeId,
-    /// Index of the last entry known to be committed.
-    pub commit: Index,
-}
-
-impl HardState {
-    /// Whether this is the initial, all-zero hard state, which is never written to the log.
-    pub fn is_empty(&self) -> bool {
-        *self == HardState::default()
-    }
-}
-
-/// The raft configuration: `raftpb.ConfState {1 voters, 2 learners, 3 voters_outgoing, 4 learners_next, 5 auto_leave}`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ConfState {
-    /// Voting members.
-    pub voters: Vec<NodeId>,
-    /// Non-voting members.
-    pub learners: Vec<NodeId>,
-    /// The previous voters during a joint configuration change.
-    pub voters_outgoing: Vec<NodeId>,
-    /// Voters that become learners when the joint configuration change ends.
-    pub learners_next: Vec<NodeId>,
-    /// Whether the joint configuration change ends automatically.
-    pub auto_leave: bool,
-}
 
 /// The record of a saved snapshot: `walpb.Snapshot {1 index, 2 term, 3 conf_state}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -99,99 +30,95 @@ pub struct Metadata {
     pub cluster_id: ClusterId,
 }
 
-impl Entry {
-    /// Encodes the whole message except the bytes of `data`, which the caller must append. If `data` is empty, its
-    /// field is omitted.
-    pub(crate) fn encode_head(&self, buffer: &mut Vec<u8>) {
-        put_number(buffer, 1, self.kind as u64);
-        put_number(buffer, 2, self.term.0);
-        put_number(buffer, 3, self.index.0);
-        if !self.data.is_empty() {
-            put_length(buffer, 4, self.data.len());
-        }
-    }
-
-    pub(crate) fn decode(message: &[u8]) -> Result<Entry, Malformed> {
-        let mut entry = Entry::default();
-        for field in Fields::new(message) {
-            match field? {
-                (1, value) => entry.kind = EntryKind::from_number(value.number()?)?,
-                (2, value) => entry.term = Term(value.counter()?),
-                (3, value) => entry.index = Index(value.counter()?),
-                (4, value) => entry.data = Bytes::copy_from_slice(value.bytes()?),
-                _ => {}
-            }
-        }
-        match entry.index {
-            Index(0) => Err(Malformed("an entry with index 0")),
-            _ => Ok(entry),
-        }
+/// Encodes the whole message except the bytes of `data`, which the caller must append. If `data` is empty, its
+/// field is omitted.
+pub(crate) fn encode_entry_head(entry: &Entry, buffer: &mut Vec<u8>) {
+    put_number(buffer, 1, entry.kind as u64);
+    put_number(buffer, 2, entry.term.0);
+    put_number(buffer, 3, entry.index.0);
+    if !entry.data.is_empty() {
+        put_length(buffer, 4, entry.data.len());
     }
 }
 
-impl EntryKind {
-    fn from_number(number: u64) -> Result<EntryKind, Malformed> {
-        match number {
-            0 => Ok(EntryKind::Normal),
-            1 => Ok(EntryKind::ConfChange),
-            2 => Ok(EntryKind::ConfChangeV2),
-            _ => Err(Malformed("an entry of an unknown type, written by a newer version")),
+pub(crate) fn decode_entry(message: &[u8]) -> Result<Entry, Malformed> {
+    let mut entry = Entry::default();
+    for field in Fields::new(message) {
+        match field? {
+            (1, value) => entry.kind = entry_kind(value.number()?)?,
+            (2, value) => entry.term = Term(value.counter()?),
+            (3, value) => entry.index = Index(value.counter()?),
+            (4, value) => entry.data = Bytes::copy_from_slice(value.bytes()?),
+            _ => {}
         }
+    }
+    match entry.index {
+        Index(0) => Err(Malformed("an entry with index 0")),
+        _ => Ok(entry),
     }
 }
 
-impl HardState {
-    pub(crate) fn encode(&self, buffer: &mut Vec<u8>) {
-        put_number(buffer, 1, self.term.0);
-        put_number(buffer, 2, self.vote.0);
-        put_number(buffer, 3, self.commit.0);
-    }
-
-    pub(crate) fn decode(message: &[u8]) -> Result<HardState, Malformed> {
-        let mut state = HardState::default();
-        for field in Fields::new(message) {
-            match field? {
-                (1, value) => state.term = Term(value.counter()?),
-                (2, value) => state.vote = NodeId(value.number()?),
-                (3, value) => state.commit = Index(value.counter()?),
-                _ => {}
-            }
-        }
-        Ok(state)
+fn entry_kind(number: u64) -> Result<EntryKind, Malformed> {
+    match number {
+        0 => Ok(EntryKind::Normal),
+        1 => Ok(EntryKind::ConfChange),
+        2 => Ok(EntryKind::ConfChangeV2),
+        _ => Err(Malformed("an entry of an unknown type, written by a newer version")),
     }
 }
 
-impl ConfState {
-    pub(crate) fn encode(&self, buffer: &mut Vec<u8>) {
-        let lists = [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next];
-        for (field, list) in (1..).zip(lists) {
-            for member in list {
-                put_number(buffer, field, member.0);
-            }
-        }
-        put_number(buffer, 5, u64::from(self.auto_leave));
-    }
+pub(crate) fn encode_hard_state(state: &HardState, buffer: &mut Vec<u8>) {
+    put_number(buffer, 1, state.term.0);
+    put_number(buffer, 2, state.vote.0);
+    put_number(buffer, 3, state.commit.0);
+}
 
-    pub(crate) fn decode(message: &[u8]) -> Result<ConfState, Malformed> {
-        let mut lists: [Vec<u64>; 4] = Default::default();
-        let mut auto_leave = false;
-        for field in Fields::new(message) {
-            match field? {
-                (field @ 1..=4, value) => value.add_to(&mut lists[field as usize - 1])?,
-                (5, value) => auto_leave = value.flag()?,
-                _ => {}
-            }
+pub(crate) fn decode_hard_state(message: &[u8]) -> Result<HardState, Malformed> {
+    let mut state = HardState::default();
+    for field in Fields::new(message) {
+        match field? {
+            (1, value) => state.term = Term(value.counter()?),
+            (2, value) => state.vote = NodeId(value.number()?),
+            (3, value) => state.commit = Index(value.counter()?),
+            _ => {}
         }
-        let [voters, learners, voters_outgoing, learners_next] =
-            lists.map(|list| list.into_iter().map(NodeId).collect());
-        Ok(ConfState {
-            voters,
-            learners,
-            voters_outgoing,
-            learners_next,
-            auto_leave,
-        })
     }
+    Ok(state)
+}
+
+pub(crate) fn encode_conf_state(conf_state: &ConfState, buffer: &mut Vec<u8>) {
+    let lists = [
+        &conf_state.voters,
+        &conf_state.learners,
+        &conf_state.voters_outgoing,
+        &conf_state.learners_next,
+    ];
+    for (field, list) in (1..).zip(lists) {
+        for member in list {
+            put_number(buffer, field, member.0);
+        }
+    }
+    put_number(buffer, 5, u64::from(conf_state.auto_leave));
+}
+
+pub(crate) fn decode_conf_state(message: &[u8]) -> Result<ConfState, Malformed> {
+    let mut lists: [Vec<u64>; 4] = Default::default();
+    let mut auto_leave = false;
+    for field in Fields::new(message) {
+        match field? {
+            (field @ 1..=4, value) => value.add_to(&mut lists[field as usize - 1])?,
+            (5, value) => auto_leave = value.flag()?,
+            _ => {}
+        }
+    }
+    let [voters, learners, voters_outgoing, learners_next] = lists.map(|list| list.into_iter().map(NodeId).collect());
+    Ok(ConfState {
+        voters,
+        learners,
+        voters_outgoing,
+        learners_next,
+        auto_leave,
+    })
 }
 
 impl SnapshotMark {
@@ -200,7 +127,7 @@ impl SnapshotMark {
         put_number(buffer, 2, self.term.0);
         if let Some(conf_state) = &self.conf_state {
             let mut inner = Vec::new();
-            conf_state.encode(&mut inner);
+            encode_conf_state(conf_state, &mut inner);
             put_bytes(buffer, 3, &inner);
         }
     }
@@ -211,7 +138,7 @@ impl SnapshotMark {
             match field? {
                 (1, value) => mark.index = Index(value.counter()?),
                 (2, value) => mark.term = Term(value.counter()?),
-                (3, value) => mark.conf_state = Some(ConfState::decode(value.bytes()?)?),
+                (3, value) => mark.conf_state = Some(decode_conf_state(value.bytes()?)?),
                 _ => {}
             }
         }

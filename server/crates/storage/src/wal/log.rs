@@ -5,7 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::entry::{Entry, HardState, Index, Metadata, SnapshotMark};
+use raft_types::{Entry, HardState, Index};
+
+use super::entry::{Metadata, SnapshotMark};
 use super::record::{Encoder, Record};
 use super::records::Scan;
 use super::recovered::{Recovered, Replay, SnapshotPoint, segments_for};

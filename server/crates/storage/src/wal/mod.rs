@@ -3,7 +3,7 @@
 //! A log is a directory of segment files. A segment is a sequence of frames, each frame holds a record, and a running
 //! CRC covers the records of all segments. [`Log`] appends and recovers; [`Records`] only reads.
 
-mod entry;
+pub(crate) mod entry;
 mod log;
 mod protobuf;
 mod record;
@@ -14,8 +14,9 @@ mod segment;
 mod tailer;
 mod zero_fill;
 
-pub use entry::{ClusterId, ConfState, Entry, EntryKind, HardState, Index, Metadata, NodeId, SnapshotMark, Term};
+pub use entry::{ClusterId, Metadata, SnapshotMark};
 pub use log::{LockedLog, Log, Options};
+pub use raft_types::{ConfState, Entry, EntryKind, HardState, Index, NodeId, Term};
 pub use record::Record;
 pub use records::{LocatedItem, LogItem, Records, valid_snapshots, valid_snapshots_from};
 pub use recovered::{Recovered, SnapshotPoint, read};

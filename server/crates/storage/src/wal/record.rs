@@ -13,8 +13,11 @@
 //! segments. Each record stores the running CRC up to and including its own data. Each segment starts with a record of
 //! type crc, which has no data and stores the running CRC at the end of the previous segment.
 
-use super::entry::{Entry, HardState, Metadata, SnapshotMark};
+use raft_types::{Entry, HardState};
+
+use super::entry::{Metadata, SnapshotMark};
 use super::protobuf::{Fields, Malformed, put_length, put_number};
+use crate::wal::entry::{decode_entry, decode_hard_state, encode_entry_head, encode_hard_state};
 
 /// Bytes of the length field.
 pub(crate) const FRAME_HEAD_SIZE: u64 = 8;
@@ -96,8 +99,8 @@ impl<'a> RawRecord<'a> {
     pub(crate) fn content(&self) -> Result<Record, Malformed> {
         Ok(match self.kind {
             RecordKind::Metadata => Record::Metadata(Metadata::decode(self.data)?),
-            RecordKind::Entry => Record::Entry(Entry::decode(self.data)?),
-            RecordKind::State => Record::State(HardState::decode(self.data)?),
+            RecordKind::Entry => Record::Entry(decode_entry(self.data)?),
+            RecordKind::State => Record::State(decode_hard_state(self.data)?),
             RecordKind::Crc => Record::Crc(self.crc),
             RecordKind::Snapshot => Record::Snapshot(SnapshotMark::decode(self.data)?),
         })
@@ -192,7 +195,7 @@ impl Encoder {
     }
 
     pub(crate) fn put_state(&mut self, state: &HardState) {
-        self.put(RecordKind::State, &[], |data| state.encode(data));
+        self.put(RecordKind::State, &[], |data| encode_hard_state(state, data));
     }
 
     pub(crate) fn put_snapshot(&mut self, mark: &SnapshotMark) {
@@ -201,7 +204,7 @@ impl Encoder {
 
     pub(crate) fn put_entry(&mut self, entry: &Entry) {
         self.put(RecordKind::Entry, &entry.data, |data| {
-            entry.encode_head(data);
+            encode_entry_head(entry, data);
         });
     }
 

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::entry::{Index, SnapshotMark};
+use raft_types::Index;
+
+use super::entry::SnapshotMark;
 use super::record::{FRAME_HEAD_SIZE, FrameHead, RawRecord, Record, RecordKind};
 use super::segment::{FrameAt, Segment, SegmentName, SegmentReader, list_segments};
 use crate::StorageError;

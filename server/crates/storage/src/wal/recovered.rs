@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::entry::{Entry, HardState, Index, Metadata, SnapshotMark, Term};
+use raft_types::{Entry, HardState, Index, Term};
+
+use super::entry::{Metadata, SnapshotMark};
 use super::record::Record;
 use super::records::{Scan, ScanStep};
 use super::repair::{self, Tail};

@@ -4,7 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::entry::Index;
+use raft_types::Index;
+
 use super::protobuf::COUNTER_MAX;
 use super::record::{FRAME_BYTES_MAX, FRAME_HEAD_SIZE, FrameHead, RawRecord, RecordKind};
 use crate::StorageError;

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::entry::{Entry, Index, Term};
+use raft_types::{Entry, Index, Term};
+
 use super::record::{Record, RecordKind};
 use super::records::{Scan, ScanStep};
 use super::recovered::SnapshotPoint;
@@ -50,13 +51,6 @@ pub enum TailError {
         /// The term that the caller expected.
         expected: Term,
     },
-}
-
-impl Entry {
-    /// The CRC-32C of the entry's term and data.
-    pub fn checksum(&self) -> u32 {
-        crc32c::crc32c_append(crc32c::crc32c(&self.term.0.to_le_bytes()), &self.data)
-    }
 }
 
 impl WalTailer {

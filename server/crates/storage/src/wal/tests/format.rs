@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::wal::entry::{decode_conf_state, decode_entry};
 use crate::wal::protobuf::COUNTER_MAX;
 use crate::wal::record::Encoder;
 
@@ -74,7 +75,7 @@ fn encoded_payloads_include_zero_valued_fields() {
 /// fields.
 #[test]
 fn payloads_of_other_etcd_versions_are_decoded() {
-    let decoded = Entry::decode(&bytes_of("10 02 18 03 22 01 78")).unwrap();
+    let decoded = decode_entry(&bytes_of("10 02 18 03 22 01 78")).unwrap();
     assert_eq!(decoded, entry(2, 3, "x"));
     let expected = ConfState {
         voters: vec![NodeId(1), NodeId(300)],
@@ -85,12 +86,12 @@ fn payloads_of_other_etcd_versions_are_decoded() {
         "0a 03 01 ac 02 12 01 03",
         "08 01 08 ac 02 10 03 28 00 f2 3f 02 78 78 f8 3f 01",
     ] {
-        assert_eq!(ConfState::decode(&bytes_of(hex)).unwrap(), expected);
+        assert_eq!(decode_conf_state(&bytes_of(hex)).unwrap(), expected);
     }
     assert_eq!(SnapshotMark::decode(&[]).unwrap(), SnapshotMark::default());
-    assert!(Entry::decode(&bytes_of("08 07")).is_err());
-    assert!(Entry::decode(&bytes_of("22 7f 01")).is_err());
-    assert!(ConfState::decode(&bytes_of("ff ff ff ff ff ff ff ff ff ff 01")).is_err());
+    assert!(decode_entry(&bytes_of("08 07")).is_err());
+    assert!(decode_entry(&bytes_of("22 7f 01")).is_err());
+    assert!(decode_conf_state(&bytes_of("ff ff ff ff ff ff ff ff ff ff 01")).is_err());
 }
 
 fn conf_state() -> impl Strategy<Value = ConfState> {
