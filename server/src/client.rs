@@ -25,17 +25,17 @@ const HTTP_2: &[u8] = b"h2";
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ClientTimeouts {
+pub struct ClientTimeouts {
     /// Timeout for connecting.
-    pub(crate) connect: Duration,
+    pub connect: Duration,
     /// Idle time before a keepalive ping while a call is in flight.
-    pub(crate) keepalive: Duration,
+    pub keepalive: Duration,
     /// How long a ping may stay unanswered.
-    pub(crate) keepalive_timeout: Duration,
+    pub keepalive_timeout: Duration,
 }
 
 /// A server and the TLS settings for it.
-pub(crate) struct DialTarget {
+pub struct DialTarget {
     address: Address,
     tls: Option<Arc<ClientConfig>>,
 }
@@ -46,7 +46,7 @@ impl DialTarget {
     ///
     /// # Errors
     /// An invalid endpoint, or certificate files that cannot be used.
-    pub(crate) fn new(endpoint: &str, tls: Option<&DiscoveryTls>) -> Result<DialTarget, String> {
+    pub fn new(endpoint: &str, tls: Option<&DiscoveryTls>) -> Result<DialTarget, String> {
         let address = DialTarget::address(endpoint, tls.is_some())?;
         let tls = if address.is_secure() {
             let mut config = client_config(tls.unwrap_or(&DiscoveryTls::default()))?;
@@ -59,7 +59,7 @@ impl DialTarget {
     }
 
     /// Parses an endpoint. `is_tls` applies if it has no scheme.
-    pub(crate) fn address(endpoint: &str, is_tls: bool) -> Result<Address, String> {
+    pub fn address(endpoint: &str, is_tls: bool) -> Result<Address, String> {
         let url = if endpoint.contains("://") || endpoint.starts_with("unix") {
             endpoint.to_owned()
         } else if is_tls {
@@ -70,11 +70,11 @@ impl DialTarget {
         Address::parse_remote(&normalize_url(&url)).map_err(|error| error.to_string())
     }
 
-    pub(crate) fn is_tls(&self) -> bool {
+    pub fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    pub(crate) async fn connect(self, timeouts: ClientTimeouts) -> Result<Channel, String> {
+    pub async fn connect(self, timeouts: ClientTimeouts) -> Result<Channel, String> {
         let host = match self.address.target() {
             UrlTarget::Port(host, port) if host.contains(':') => format!("[{host}]:{port}"),
             UrlTarget::Port(host, port) => format!("{host}:{port}"),
@@ -113,7 +113,7 @@ fn normalize_url(url: &str) -> String {
 }
 
 /// The text of an error with all its causes. The causes are included because a connection error alone has few details.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
+pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -1,11 +1,11 @@
 //! An etcd-compatible replicated key-value store. This crate does the I/O and the waiting; the logic without I/O is in
-//! `server/crates`.
+//! `server/crates`, and the binary with its tools in `server/cli`.
 
 mod api;
 mod auth;
 mod client;
-pub mod commands;
 pub mod config;
+pub mod for_tools;
 mod handle;
 mod http;
 mod node;
@@ -19,7 +19,7 @@ mod tasks;
 mod telemetry;
 mod threads;
 
-pub use sys::{console, tools};
+pub use sys::console;
 
 // Exported for the fuzz tests.
 pub use http::gateway_frame;

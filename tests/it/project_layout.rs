@@ -28,6 +28,20 @@ fn crate_dependencies_follow_the_layering() {
         (
             "holdfast",
             &[
+                "holdfast-server",
+                "consensus",
+                "dialer",
+                "member",
+                "timespec",
+                "mvcc",
+                "proto",
+                "state_machine",
+                "storage",
+            ],
+        ),
+        (
+            "holdfast-server",
+            &[
                 "certificates",
                 "consensus",
                 "dialer",
@@ -141,7 +155,11 @@ fn every_test_file_is_declared() {
 #[test]
 fn unsafe_code_is_confined_to_one_file() {
     // The second file is the counting allocator of a test; no released program contains it.
-    let allowed_files = ["server/crates/storage/src/disk/map.rs", "server/tests/fuzz/monitor.rs"].map(Path::new);
+    let allowed_files = [
+        "server/crates/storage/src/disk/map.rs",
+        "server/cli/tests/fuzz/monitor.rs",
+    ]
+    .map(Path::new);
     let forms: Vec<String> = ["{", "fn", "impl", "trait", "extern"]
         .map(|what| ["unsafe", what].join(" "))
         .into();

@@ -18,7 +18,7 @@ const UNITS: [(&str, u64); 8] = [
 const NANOSECONDS_MAX: u64 = i64::MAX as u64;
 
 /// Parses a duration, with Go's error messages. Negative durations are rejected: no setting has a use for them.
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+pub fn parse(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let unsigned = text.strip_prefix('+').unwrap_or(text);
     let (negative, unsigned) = match unsigned.strip_prefix('-') {

@@ -27,7 +27,7 @@ impl EffectiveSettings {
         environment: &[(OsString, OsString)],
     ) -> Result<EffectiveSettings, ConfigError> {
         match raw::collect(arguments, environment, super::validate::read_bounded)? {
-            RawInvocation::Print(_) => Ok(EffectiveSettings::default()),
+            RawInvocation::Help | RawInvocation::Print(_) => Ok(EffectiveSettings::default()),
             RawInvocation::Serve(settings) => EffectiveSettings::from_settings(&settings),
         }
     }

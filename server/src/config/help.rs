@@ -3,25 +3,14 @@ use std::fmt::Write;
 use super::flag::FlagSpec;
 use super::flags::FLAGS;
 use super::version::{ETCD_VERSION, HOLDFAST_VERSION};
-use crate::sys::tools::Tool;
 
 /// The column in which the explanations of all flags begin.
 const EXPLANATION_COLUMN: usize = 42;
 
-/// The output of `--help`.
+/// The flags in the output of `--help`.
 pub(super) fn help() -> String {
     let mut text = String::from(
-        "Holdfast, an etcd-compatible key-value server.\n\n\
-         Usage: holdfast [serve] [--FLAG=VALUE]...\n       \
-         holdfast TOOL --help\n\n\
-         Tools:\n",
-    );
-    for tool in Tool::ALL {
-        text.push_str(&format!("  {:10}{}\n", tool.name(), tool.summary()));
-    }
-    text.push_str(
-        "\n\
-         Every flag is also an environment variable: --data-dir is ETCD_DATA_DIR.\n\
+        "Every flag is also an environment variable: --data-dir is ETCD_DATA_DIR.\n\
          Setting both is an error. Times are written as 500ms, 30s, 1h30m.\n",
     );
     for section in FLAGS.chunk_by(|flag, next| flag.topic == next.topic) {

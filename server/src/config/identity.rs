@@ -6,11 +6,11 @@ use state_machine::MemberId;
 
 /// The id of a cluster, which never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ClusterId(pub u64);
+pub struct ClusterId(pub u64);
 
 /// The ids of a member and its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct NodeIdentity {
+pub struct NodeIdentity {
     pub cluster: ClusterId,
     pub member: MemberId,
 }
@@ -35,7 +35,7 @@ pub(crate) fn member_id(peer_urls: &[String], salt: &str) -> MemberId {
 }
 
 /// The id of a cluster: SHA-1 over the ids of its first members, ascending.
-pub(crate) fn cluster_id(members: &[MemberId]) -> ClusterId {
+pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
     let mut hash = Sha1::new();

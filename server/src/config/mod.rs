@@ -5,14 +5,14 @@
 
 mod address;
 mod discovery;
-pub(crate) mod duration;
+pub mod duration;
 mod effective;
 mod error;
 mod file;
 mod flag;
 mod flags;
 mod help;
-pub(crate) mod identity;
+pub mod identity;
 mod initial_cluster;
 mod listen_tls;
 mod notice;

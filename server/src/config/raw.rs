@@ -29,6 +29,8 @@ pub(super) struct RawSetting {
 
 /// The requested action.
 pub(super) enum RawInvocation {
+    /// Print the help.
+    Help,
     /// Print this text.
     Print(String),
     /// Run a server with these settings.
@@ -72,7 +74,7 @@ pub(super) fn collect(
 ) -> Result<RawInvocation, ConfigError> {
     let RawSettings { mut by_name, mut notes } = match parse_arguments(arguments)? {
         RawInvocation::Serve(settings) => settings,
-        print @ RawInvocation::Print(_) => return Ok(print),
+        print @ (RawInvocation::Help | RawInvocation::Print(_)) => return Ok(print),
     };
     if let Some(path) = config_file(&by_name, environment) {
         return from_file(path, read_file).map(RawInvocation::Serve);
@@ -162,7 +164,7 @@ fn parse_arguments(arguments: &[OsString]) -> Result<RawInvocation, ConfigError>
             ValueKind::Switch if name == flags::VERSION.name => {
                 return Ok(RawInvocation::Print(help::version()));
             }
-            ValueKind::Switch => return Ok(RawInvocation::Print(help::help())),
+            ValueKind::Switch => return Ok(RawInvocation::Help),
             ValueKind::Boolean => value.unwrap_or("true").to_owned(),
             _ => value_or_next()?.to_owned(),
         };

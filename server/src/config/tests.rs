@@ -1336,7 +1336,7 @@ fn env_variable_names_must_match_exactly() {
 fn help_and_version_ignore_other_settings() {
     for argument in ["--help", "-h", "-help", "--help=true"] {
         let printed = run(&[argument, "--nonsense"], &[("ETCD_NAME", "=")], None);
-        assert!(matches!(printed, Ok(Invocation::Print(text)) if text.contains("--data-dir")));
+        assert!(matches!(printed, Ok(Invocation::Help(text)) if text.contains("--data-dir")));
     }
     let printed = run(&["--version"], &[], None);
     assert!(matches!(printed, Ok(Invocation::Print(text)) if text.contains(ETCD_VERSION)));

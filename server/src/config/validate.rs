@@ -12,6 +12,7 @@ use super::discovery::discovery;
 use super::error::{ConfigError, Source};
 use super::file::FILE_BYTES_MAX;
 use super::flag::{Flag, List, Number, parse_number};
+use super::help::help;
 use super::initial_cluster::{discovery_srv, initial_cluster};
 use super::listen_tls::{peer_tls, tls};
 use super::notice::Notice;
@@ -62,6 +63,7 @@ impl Config {
         read_file: impl Fn(&Path) -> io::Result<String>,
     ) -> Result<Invocation, ConfigError> {
         match raw::collect(arguments, environment, read_file)? {
+            RawInvocation::Help => Ok(Invocation::Help(help())),
             RawInvocation::Print(text) => Ok(Invocation::Print(text)),
             RawInvocation::Serve(settings) => {
                 let add_unknown_keys = |error| match Notice::unknown_keys(&settings.notes) {

@@ -16,7 +16,9 @@ use crate::auth::TokenSetting;
 /// The action that the command line requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Invocation {
-    /// Print this text (help or versions) to standard output and exit successfully.
+    /// Print the help, which ends with this description of the flags.
+    Help(String),
+    /// Print this text to standard output and exit successfully.
     Print(String),
     /// Run a server.
     Serve(Box<Config>),

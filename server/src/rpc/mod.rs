@@ -4,4 +4,4 @@ pub(crate) mod methods;
 pub(crate) mod prefix;
 pub(crate) mod range_encoding;
 pub(crate) mod response_memory;
-pub(crate) mod wire;
+pub mod wire;

@@ -1,7 +1,7 @@
 //! Converts a prefix to the `key` and `range_end` of a request.
 
 /// The key and the range end of all keys with a prefix.
-pub(crate) fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
+pub fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let key = match prefix {
         // The smallest valid key; an empty key is rejected.
         [] => vec![0],

@@ -8,7 +8,7 @@ use proto::mvccpb;
 use proto::mvccpb::event::EventType;
 use state_machine::{AppliedEntry, CommandResult, DeleteRangeResult, OperationResult, PutResult, TxnResult};
 
-pub(crate) fn key_value(pair: &KeyValue) -> mvccpb::KeyValue {
+pub fn key_value(pair: &KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: pair.key_bytes(),
         create_revision: pair.create_revision.0,
@@ -19,7 +19,7 @@ pub(crate) fn key_value(pair: &KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-pub(crate) fn event(event: &Event) -> mvccpb::Event {
+pub fn event(event: &Event) -> mvccpb::Event {
     let kind = match event.kind {
         EventKind::Put => EventType::Put,
         EventKind::Delete => EventType::Delete,

@@ -10,7 +10,7 @@ pub(crate) fn wall() -> SystemTime {
 
 /// The monotonic time, which never decreases. Use it for measurements and timeouts.
 #[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
-pub(crate) fn monotonic() -> Instant {
+pub fn monotonic() -> Instant {
     Instant::now()
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn rfc3339() -> String {
 }
 
 /// The wall-clock time since the Unix epoch; zero if the clock is set before the epoch.
-pub(crate) fn since_unix_epoch() -> Duration {
+pub fn since_unix_epoch() -> Duration {
     wall().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 

@@ -12,7 +12,7 @@ pub fn print(text: &str) -> ExitCode {
 }
 
 /// The exit code after printing a result. A reader that closes the pipe early, as `head` does, is not a failure.
-pub(crate) fn exit_code(printed: io::Result<()>) -> ExitCode {
+pub fn exit_code(printed: io::Result<()>) -> ExitCode {
     match printed {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             print_error(&format!("holdfast: cannot write the output: {error}"));

@@ -1,6 +1,6 @@
 //! Access to the operating system: clocks, randomness, the console and the service manager.
 
-pub(crate) mod clock;
+pub mod clock;
 pub mod console;
 pub(crate) mod inbox;
 pub(crate) mod memory;
@@ -8,4 +8,3 @@ pub(crate) mod own_address;
 pub(crate) mod random;
 pub(crate) mod read_pool;
 pub(crate) mod service_notify;
-pub mod tools;

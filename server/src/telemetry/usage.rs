@@ -7,15 +7,15 @@ use mvcc::{MvccError, Revision, View};
 
 /// The combined usage of a set of keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct KeyUsage {
-    pub(crate) keys: u64,
+pub struct KeyUsage {
+    pub keys: u64,
     /// Bytes of the keys and their current values, without past versions.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// Bytes of past versions.
-    pub(crate) past_bytes: u64,
+    pub past_bytes: u64,
     /// Number of writes since each key was created.
-    pub(crate) writes: u64,
-    pub(crate) writes_last_minute: u64,
+    pub writes: u64,
+    pub writes_last_minute: u64,
 }
 
 impl KeyUsage {
@@ -35,7 +35,7 @@ impl KeyUsage {
 /// The usage of the keys directly in each directory. A key's directory is its prefix up to and including the last
 /// slash.
 #[derive(Debug, Default)]
-pub(crate) struct UsageByDir(BTreeMap<Vec<u8>, KeyUsage>);
+pub struct UsageByDir(BTreeMap<Vec<u8>, KeyUsage>);
 
 impl UsageByDir {
     /// Scans all keys with a prefix. This reads the whole store, so run it on a separate thread. `minute_ago` is the
@@ -69,7 +69,7 @@ impl UsageByDir {
     }
 
     /// Counts a key, or a past version.
-    pub(crate) fn add(&mut self, key: &[u8], usage: KeyUsage) {
+    pub fn add(&mut self, key: &[u8], usage: KeyUsage) {
         let slash = key.iter().rposition(|byte| *byte == b'/');
         let dir = &key[..slash.map_or(0, |slash| slash + 1)];
         match self.0.get_mut(dir) {
@@ -80,7 +80,7 @@ impl UsageByDir {
 
     /// The usage of a set of prefixes that together cover all keys, largest first. A prefix that holds nearly all the
     /// data is split into longer prefixes.
-    pub(crate) fn rows(&self) -> Vec<(Vec<u8>, KeyUsage)> {
+    pub fn rows(&self) -> Vec<(Vec<u8>, KeyUsage)> {
         let mut all = KeyUsage::default();
         self.0.values().for_each(|usage| all.add(*usage));
         if all == KeyUsage::default() {
@@ -142,7 +142,7 @@ fn segment_end(dir: &[u8], start: usize) -> usize {
 }
 
 /// The sum of several prefixes.
-pub(crate) fn total(rows: &[(Vec<u8>, KeyUsage)]) -> KeyUsage {
+pub fn total(rows: &[(Vec<u8>, KeyUsage)]) -> KeyUsage {
     let mut total = KeyUsage::default();
     for (_, usage) in rows {
         total.add(*usage);

@@ -11,7 +11,7 @@ use tracing::{Level, Metadata};
 const BURST: u32 = 30;
 const REFILL_INTERVAL: Duration = Duration::from_secs(5);
 /// Each warning of these modules is about another setting or request.
-const UNLIMITED: [&str; 2] = ["holdfast::config", "holdfast::telemetry::slow_request"];
+const UNLIMITED: [&str; 2] = ["holdfast_server::config", "holdfast_server::telemetry::slow_request"];
 
 #[derive(Default)]
 pub(super) struct WarningLimit(Mutex<HashMap<Identifier, Bucket>>);

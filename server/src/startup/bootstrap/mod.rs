@@ -51,7 +51,7 @@ pub(crate) trait ClusterQuerier {
 /// Why a query failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{target}: {reason}")]
-pub(crate) struct QueryError {
+pub struct QueryError {
     /// The URL or name.
     pub target: String,
     pub reason: String,
@@ -151,7 +151,7 @@ pub(crate) type HostResolver<'a> = dyn Fn(&str, u16) -> Result<Vec<SocketAddr>, 
 ///
 /// # Errors
 /// The difference between both lists of URLs.
-pub(crate) fn own_member(
+pub fn own_member(
     name: &str,
     advertised: &[PeerUrl],
     listed: &[InitialMember],
@@ -211,7 +211,7 @@ fn join(config: &Config, listed: &[InitialMember], querier: &dyn ClusterQuerier)
 }
 
 /// The initial members of a new cluster, in the order of the list.
-pub(crate) fn first_members(listed: &[InitialMember], token: &str) -> Vec<Member> {
+pub fn first_members(listed: &[InitialMember], token: &str) -> Vec<Member> {
     let member = |first: &InitialMember| {
         let peer_urls: Vec<String> = first.peer_urls.iter().map(ToString::to_string).collect();
         Member {
@@ -227,7 +227,7 @@ pub(crate) fn first_members(listed: &[InitialMember], token: &str) -> Vec<Member
 
 /// The first log entries, which are the same on every initial member. The entries add all members, in ascending order
 /// of their ids.
-pub(crate) fn bootstrap_entries(mut members: Vec<Member>) -> Vec<Entry> {
+pub fn bootstrap_entries(mut members: Vec<Member>) -> Vec<Entry> {
     members.sort_by_key(|member| member.id);
     let entry = |(number, member): (usize, &Member)| {
         let context = go_json(member);

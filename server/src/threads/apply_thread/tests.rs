@@ -205,7 +205,7 @@ fn snapshot_install_invalidates_tokens() {
     let disk = SimulatedDisk::new();
     drop(open(&disk));
     let mut fixture = Fixture::new(&disk);
-    let name = member::snapshot_db_name(wal::Index(INDEX));
+    let name = member::snapshot_db_name(consensus::Index(INDEX));
     let received = data_paths(&config(&[])).snap.join(name);
     let mut store = storage::Store::create(Arc::new(disk.clone()), &received).unwrap();
     let mut machine = StateMachine::open(store.committed().clone(), data_dir::settings(&config(&[]))).unwrap();

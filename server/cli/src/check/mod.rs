@@ -1,0 +1,80 @@
+//! `holdfast check`: verifies all data of a stopped member. It is read-only.
+
+mod database;
+mod log;
+
+use database::check_contents;
+use member::DataDirPaths;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Parser;
+use serde_json::json;
+use storage::disk::Disk;
+use storage::disk::real::RealDisk;
+use storage::{StorageError, open_read_only};
+
+use super::output_format::Report;
+use super::{CommandError, ToolExit, host, parse};
+
+/// The advice printed when a member's data is damaged.
+const ADVICE: &str = "restore this member from a backup with `holdfast snapshot restore`, or replace it";
+
+/// Verify every page, record and checksum of a stopped member's data. Exits with 0 and a summary if there is no damage,
+/// otherwise with 3 and the first damage. It is read-only.
+///
+/// Keys and values have no checksum in the database file, which has etcd's format. To verify them, compare
+/// `holdfast hashkv` with other members or an earlier result.
+#[derive(Parser)]
+#[command(name = "holdfast check", disable_version_flag = true)]
+struct Arguments {
+    /// The member's data directory; on a host that provision manages, the default is that of its member.
+    #[arg(long, env = "ETCD_DATA_DIR", value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The directory of the write-ahead log, if it is not in the data directory.
+    #[arg(long, env = "ETCD_WAL_DIR", value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
+    let arguments: Arguments = parse("holdfast check", arguments)?;
+    let paths = host::data_paths(arguments.data_dir.as_deref(), arguments.wal_dir.as_deref())?;
+    Ok(check(&RealDisk, &paths)?.format(arguments.json))
+}
+
+/// Checks database, log and raft snapshots, first separately and then against each other.
+pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, CommandError> {
+    let exists = |path| disk.exists(path).map_err(StorageError::io("look for", path));
+    if !exists(&paths.db)? {
+        let wal = &paths.wal;
+        return Err(if exists(wal)? && storage::wal::Log::exists(disk, wal)? {
+            CommandError::data(format!("{} is missing; {ADVICE}", paths.db.display()))
+        } else {
+            CommandError::environment(format!(
+                "{} contains no member data; set --data-dir to a member's data directory",
+                paths.data.display()
+            ))
+        });
+    }
+    // Hold the database lock until the check ends, so that no server can start meanwhile.
+    let (committed, _lock) = open_read_only(disk, &paths.db)?;
+    storage::check_meta_and_free_list(&committed).map_err(advise_if_damaged)?;
+    let contents = check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(ADVICE))?;
+    let log = log::check_log(disk, paths, &committed, contents.applied)?;
+    let data_dir = paths.data.display().to_string();
+    Ok(Report {
+        text: format!("{data_dir} is sound\n{contents}{log}"),
+        json: json!({ "data_dir": data_dir, "database": contents.json(), "log": log.json() }),
+    })
+}
+
+/// Appends [`ADVICE`] to errors that report damage; other errors already include advice.
+fn advise_if_damaged(fault: StorageError) -> CommandError {
+    let damaged = matches!(fault, StorageError::Damaged { .. });
+    let failure = CommandError::from(fault);
+    if damaged { failure.with_advice(ADVICE) } else { failure }
+}

@@ -1,0 +1,326 @@
+//! Client connections of the tools, configured with etcdctl's flags and variables.
+
+use std::fs::File;
+use std::future::Future;
+use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use holdfast_server::config::{DiscoveryTls, duration};
+use holdfast_server::for_tools::{ClientTimeouts, DialTarget, error_chain};
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
+use proto::etcdserverpb::AuthenticateRequest;
+use proto::etcdserverpb::auth_client::AuthClient;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+use super::CommandError;
+use super::host::{self, HostDefaults};
+
+/// The idle time before a keepalive ping while a call is in flight, and the timeout of that ping.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
+/// Endpoints, credentials and timeouts.
+#[derive(clap::Args)]
+pub(super) struct ClientArguments {
+    /// URLs of members, separated by commas; can be repeated. The default is the member of a host that provision
+    /// manages, with the host's certificates, and otherwise 127.0.0.1:2379.
+    #[arg(long, env = "ETCDCTL_ENDPOINTS", value_name = "URL")]
+    endpoints: Vec<String>,
+    /// CA certificates that verify the member.
+    #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// Client certificate, if the member requires one.
+    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
+    cert: Option<PathBuf>,
+    /// Key of the client certificate.
+    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// User name. Without a password here or in --password, the password is prompted for on a terminal.
+    #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
+    user: Option<String>,
+    /// Password of the user.
+    #[arg(
+        long,
+        env = "ETCDCTL_PASSWORD",
+        hide_env_values = true,
+        value_name = "PASSWORD",
+        requires = "user"
+    )]
+    password: Option<String>,
+    /// Time to wait for a member to respond, such as 500ms or 1m.
+    #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
+    pub(super) command_timeout: Duration,
+    /// Time to wait for a connection to one endpoint; --command-timeout also applies.
+    #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "10s", value_parser = parse_timeout)]
+    dial_timeout: Duration,
+    /// The password that was typed at the prompt.
+    #[arg(skip)]
+    typed_password: OnceLock<Option<String>>,
+}
+
+/// A connection to one member.
+pub(super) struct Connection {
+    /// The endpoint as the user wrote it.
+    pub(super) endpoint: String,
+    pub(super) channel: Channel,
+    pub(super) is_tls: bool,
+    token: Option<AsciiMetadataValue>,
+}
+
+impl ClientArguments {
+    /// The lists of endpoints as the user wrote them, or else the default.
+    fn endpoint_lists(&self) -> Vec<&str> {
+        if !self.endpoints.is_empty() {
+            return self.endpoints.iter().map(String::as_str).collect();
+        }
+        // If the host's file cannot be used, `target` reports that before anything connects.
+        let own = host::defaults().ok().and_then(HostDefaults::endpoint);
+        vec![own.unwrap_or(DEFAULT_ENDPOINT)]
+    }
+
+    /// All configured endpoints.
+    pub(super) fn endpoints(&self) -> Vec<&str> {
+        self.endpoint_lists()
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            .map(str::trim)
+            .filter(|endpoint| !endpoint.is_empty())
+            .collect()
+    }
+
+    /// Returns the single endpoint, for tools that accept only one. `reason` tells the user why several endpoints are
+    /// rejected.
+    pub(super) fn endpoint(&self, reason: &str) -> Result<&str, CommandError> {
+        match self.endpoint_lists()[..] {
+            [endpoint] if !endpoint.contains(',') => Ok(endpoint),
+            ref all => Err(CommandError::usage(format!(
+                "--endpoints or ETCDCTL_ENDPOINTS lists several URLs ({}): {reason}",
+                all.join(",")
+            ))),
+        }
+    }
+
+    /// Checks all endpoints and their certificate files, and prompts for the password if it is missing.
+    pub(super) fn prepare(&self) -> Result<(), CommandError> {
+        if self.endpoints().is_empty() {
+            return Err(CommandError::usage("--endpoints is empty"));
+        }
+        for endpoint in self.endpoints() {
+            self.target(endpoint)?;
+        }
+        self.user().map(drop)
+    }
+
+    pub(super) fn has_user(&self) -> bool {
+        self.user.is_some()
+    }
+
+    /// Connects to `endpoint` and authenticates if a user is set.
+    pub(super) async fn connect(&self, endpoint: &str) -> Result<Connection, CommandError> {
+        let mut connection = self.dial(endpoint).await?;
+        let logged_in = self.log_in(&mut connection).await;
+        logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
+        Ok(connection)
+    }
+
+    /// Connects to `endpoint` without authenticating.
+    pub(super) async fn dial(&self, endpoint: &str) -> Result<Connection, CommandError> {
+        let target = self.target(endpoint)?;
+        self.user()?;
+        let is_tls = target.is_tls();
+        let timeouts = ClientTimeouts {
+            connect: self.dial_timeout,
+            keepalive: KEEPALIVE,
+            keepalive_timeout: KEEPALIVE_TIMEOUT,
+        };
+        let channel = target.connect(timeouts).await.map_err(|error| {
+            let advice = if error.contains("certificate") {
+                "check --cacert, and the names in the member's certificate"
+            } else if error.contains("DNS lookup") {
+                "check the name and the nameservers; slow ones need a longer --dial-timeout and --command-timeout"
+            } else if host::defaults().is_ok_and(|host| host.is_own(endpoint)) {
+                "this is the member of this host; check it with `systemctl status holdfast`"
+            } else {
+                "set --endpoints to a running one"
+            };
+            CommandError::environment(format!("cannot connect to a member at {endpoint}: {error}; {advice}"))
+        })?;
+        Ok(Connection {
+            endpoint: endpoint.to_owned(),
+            channel,
+            is_tls,
+            token: None,
+        })
+    }
+
+    /// Gets a new token if a user is set. As in etcdctl, the user is ignored while authentication is disabled.
+    pub(super) async fn log_in(&self, connection: &mut Connection) -> Result<(), Status> {
+        let user = self
+            .user()
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some((name, password)) = user {
+            connection.token = match authenticate(connection.channel.clone(), name, password).await {
+                Err(status) if status.message().ends_with("authentication is not enabled") => None,
+                token => Some(token?),
+            };
+        }
+        Ok(())
+    }
+
+    /// The names and values of the flags that reproduce this connection, for printing a command.
+    pub(super) fn flags_without_password(&self) -> Vec<(&'static str, String)> {
+        let mut flags = vec![("endpoints", self.endpoint_lists().join(","))];
+        for (name, path) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
+            flags.extend(path.as_ref().map(|path| (name, path.display().to_string())));
+        }
+        // Passing `--user` would override `ETCDCTL_USER`, including any password in that variable.
+        let variable = std::env::var("ETCDCTL_USER").ok();
+        if let Some(user) = self.user.as_ref().filter(|_| self.user != variable) {
+            let name = match (user.split_once(':'), &self.password) {
+                (Some((name, _)), None) => name,
+                _ => user,
+            };
+            flags.push(("user", name.to_owned()));
+        }
+        flags
+    }
+
+    fn user(&self) -> Result<Option<(&str, &str)>, CommandError> {
+        match (&self.user, &self.password) {
+            (None, _) => Ok(None),
+            (Some(name), Some(password)) => Ok(Some((name, password))),
+            (Some(user), None) => match user.split_once(':') {
+                Some(user) => Ok(Some(user)),
+                None => match self.typed_password.get_or_init(|| prompt_password(user)) {
+                    Some(password) => Ok(Some((user, password))),
+                    None => Err(CommandError::usage(format!(
+                        "--user={user}: missing password; set ETCDCTL_PASSWORD, use --password, or run this on a terminal"
+                    ))),
+                },
+            },
+        }
+    }
+
+    /// The host's certificates, if they are meant for `endpoint`: it is the host's member, or another member that the
+    /// host's member has listed. They are never used for other endpoints that the user names.
+    fn host_tls(&self, endpoint: &str) -> Result<DiscoveryTls, CommandError> {
+        let host = match host::defaults() {
+            Ok(host) => host,
+            Err(error) if self.endpoints.is_empty() => return Err(error),
+            Err(_) => return Ok(DiscoveryTls::default()),
+        };
+        let is_meant = host.is_own(endpoint) || self.endpoints().iter().all(|named| host.is_own(named));
+        Ok(if is_meant { host.tls() } else { DiscoveryTls::default() })
+    }
+
+    fn target(&self, text: &str) -> Result<DialTarget, CommandError> {
+        let host = self.host_tls(text)?;
+        let tls = DiscoveryTls {
+            ca_file: self.cacert.clone().or(host.ca_file),
+            key_pair: self.cert.clone().zip(self.key.clone()).or(host.key_pair),
+            skip_verify: false,
+        };
+        if !text.starts_with("http://") {
+            tls.key_pair
+                .iter()
+                .flat_map(|(cert, key)| [key, cert])
+                .chain(&tls.ca_file)
+                .try_for_each(|path| host::require_access(path))?;
+        }
+        let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default());
+        DialTarget::new(text, tls).map_err(|reason| CommandError::usage(format!("--endpoints={text}: {reason}")))
+    }
+}
+
+impl Connection {
+    /// Builds a request that carries the user's token.
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
+    }
+
+    /// The error for a call that failed.
+    pub(super) fn call_error(&self, action: &str, status: &Status) -> CommandError {
+        let endpoint = &self.endpoint;
+        CommandError::environment(match std::error::Error::source(status) {
+            Some(cause) if error_chain(cause).contains("timed out") => format!(
+                "{endpoint} failed to {action}: it stopped responding, and the connection timed out; it may be paused, \
+                 overloaded or unreachable"
+            ),
+            // The connection failed before the member responded.
+            Some(cause) if self.is_tls => format!(
+                "{endpoint} failed to {action}: the connection was lost; if it requires a client certificate, set \
+                 --cert and --key ({})",
+                error_chain(cause)
+            ),
+            Some(cause) => format!(
+                "{endpoint} failed to {action}: the connection, which does not use TLS, was lost; if it serves https, \
+                 use https://HOST:PORT with --cacert, --cert and --key, or their ETCDCTL_ variables ({})",
+                error_chain(cause)
+            ),
+            None if status.message().is_empty() => {
+                format!("{endpoint} failed to {action}: gRPC status {:?}", status.code())
+            }
+            None => format!("{endpoint} failed to {action}: {}", status.message()),
+        })
+    }
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = duration::parse(text)?;
+    if timeout.is_zero() {
+        return Err("expected more than zero, such as 5s".to_owned());
+    }
+    Ok(timeout)
+}
+
+/// Reads a password from the terminal without echo; `None` if nobody would see the prompt.
+fn prompt_password(user: &str) -> Option<String> {
+    let terminal = if io::stdin().is_terminal() {
+        File::from(io::stdin().as_fd().try_clone_to_owned().ok()?)
+    } else if io::stderr().is_terminal() {
+        // Standard input may carry a value.
+        File::open("/dev/tty").ok()?
+    } else {
+        return None;
+    };
+    let original = tcgetattr(&terminal).ok()?;
+    let mut silent = original.clone();
+    silent.local_flags.remove(LocalFlags::ECHO);
+    silent.local_flags.insert(LocalFlags::ECHONL);
+    tcsetattr(&terminal, SetArg::TCSANOW, &silent).ok()?;
+    // Ignore a write error, because the password can be typed even if the prompt cannot be shown.
+    let _ = write!(io::stderr(), "Password of {user}: ");
+    let line = BufReader::new(&terminal).lines().next();
+    tcsetattr(&terminal, SetArg::TCSANOW, &original).ok()?;
+    line?.ok()
+}
+
+/// Runs a tool's client calls to completion.
+pub(super) fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| CommandError::environment(format!("cannot start the client: {error}")))?;
+    runtime.block_on(work)
+}
+
+async fn authenticate(channel: Channel, name: &str, password: &str) -> Result<AsciiMetadataValue, Status> {
+    let request = AuthenticateRequest {
+        name: name.to_owned(),
+        password: password.to_owned(),
+    };
+    let response = AuthClient::new(channel).authenticate(request).await?;
+    let token = response.into_inner().token.parse();
+    token.map_err(|_| Status::internal("the token is not ASCII text"))
+}

@@ -1,0 +1,165 @@
+//! `holdfast health`: whether members can serve, as `etcdctl endpoint health` reports it.
+
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Parser, ValueEnum};
+use futures_util::future::join_all;
+use holdfast_server::for_tools::clock;
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
+use proto::etcdserverpb::AlarmRequest;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use tokio::time::timeout_at;
+
+use super::output::{JsonObject, json_array, print_line};
+use super::parse;
+use super::status::selected_endpoints;
+use crate::client::{ClientArguments, block_on};
+use crate::output_format::table;
+use crate::{CommandError, ToolExit};
+
+/// `/readyz` has one line for each check.
+const RESPONSE_BYTES_MAX: u64 = 64 << 10;
+
+/// Check that each endpoint serves a linearizable read and has no alarm, as `etcdctl endpoint health` does. The exit
+/// code is 1 if one does not.
+#[derive(Parser)]
+#[command(name = "holdfast health", disable_version_flag = true)]
+struct Arguments {
+    /// Instead, request /readyz from the server that was started with this path in HOLDFAST_HEALTH_SOCKET. This needs no
+    /// certificate and no password.
+    #[arg(long, value_name = "PATH")]
+    socket: Option<PathBuf>,
+    /// All members of the cluster, at the URLs that they advertise.
+    #[arg(long = "cluster", conflicts_with = "socket")]
+    all_members: bool,
+    #[command(flatten)]
+    client: ClientArguments,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Format::Simple, value_name = "FORM")]
+    write_out: Format,
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Format {
+    /// One line for each endpoint.
+    Simple,
+    /// A JSON array.
+    Json,
+    /// A table.
+    Table,
+}
+
+pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
+    let Arguments {
+        socket,
+        all_members,
+        client,
+        write_out,
+    } = parse("health", arguments)?;
+    let results = if let Some(path) = socket {
+        vec![(path.display().to_string(), check_socket(&path, client.command_timeout))]
+    } else {
+        block_on(check_all(&client, all_members))?
+    };
+    if write_out == Format::Json {
+        print_line(&json_array(results.iter().map(|(endpoint, result)| {
+            let object = JsonObject::default()
+                .text("endpoint", endpoint)
+                .always("health", result.is_ok());
+            match result {
+                Ok(took) => object.text("took", &format!("{took:?}")),
+                Err(error) => object.text("error", &error.to_string()),
+            }
+        })))?;
+    }
+    if write_out == Format::Table {
+        let rows = results.iter().map(|(endpoint, result)| {
+            let (took, error) = match result {
+                Ok(took) => (format!("{took:?}"), String::new()),
+                Err(error) => (String::new(), error.to_string()),
+            };
+            vec![endpoint.clone(), result.is_ok().to_string(), took, error]
+        });
+        let titles = ["endpoint", "health", "took", "error"];
+        print_line(&table(&titles, &rows.collect::<Vec<_>>()).trim_end())?;
+    }
+    let mut failures = Vec::new();
+    for (endpoint, result) in results {
+        match result {
+            Ok(_) if write_out != Format::Simple => {}
+            Ok(took) => print_line(&format!(
+                "{endpoint} is healthy: successfully committed proposal: took = {took:?}"
+            ))?,
+            Err(error) => failures.push(format!("{endpoint} is unhealthy: {error}")),
+        }
+    }
+    if failures.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::environment(failures.join("\n  ")).into())
+}
+
+type Verdict = (String, Result<Duration, CommandError>);
+
+async fn check_all(client: &ClientArguments, all_members: bool) -> Result<Vec<Verdict>, CommandError> {
+    client.prepare()?;
+    let (endpoints, requires_tls) = selected_endpoints(client, all_members).await?;
+    let checks = endpoints.into_iter().map(async |endpoint| {
+        let result = if requires_tls && !["https:", "unixs:"].iter().any(|it| endpoint.starts_with(it)) {
+            Err(CommandError::environment(
+                "it does not use TLS, so the password was not sent to it",
+            ))
+        } else {
+            check(client, &endpoint).await
+        };
+        (endpoint, result)
+    });
+    Ok(join_all(checks).await)
+}
+
+async fn check(client: &ClientArguments, endpoint: &str) -> Result<Duration, CommandError> {
+    let (started, deadline) = (clock::monotonic(), client.deadline()?);
+    let connection = client.connect_with_quorum(&[endpoint]).await?;
+    let took = clock::monotonic() - started;
+    let mut maintenance = MaintenanceClient::new(connection.channel.clone());
+    let list = maintenance.alarm(connection.request(AlarmRequest::default()));
+    let list = timeout_at(deadline, list)
+        .await
+        .map_err(|_| CommandError::environment(client.timed_out(endpoint)))?
+        .map_err(|status| connection.call_error("list the alarms", &status))?;
+    match list.get_ref().alarms.first() {
+        None => Ok(took),
+        Some(active) => Err(CommandError::environment(format!(
+            "Active Alarm(s): {}",
+            active.alarm().as_str_name()
+        ))),
+    }
+}
+
+fn check_socket(path: &Path, timeout: Duration) -> Result<Duration, CommandError> {
+    let request = || -> io::Result<String> {
+        let mut socket = UnixStream::connect(path)?;
+        // The containers of a pod share `/dev/shm`. A process in another PID namespace has the pid 0.
+        if getsockopt(&socket, PeerCredentials)?.pid() == 0 {
+            let text = "the socket belongs to the server of another container";
+            return Err(io::Error::other(text));
+        }
+        socket.set_read_timeout(Some(timeout))?;
+        socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
+        let mut response = String::new();
+        socket.take(RESPONSE_BYTES_MAX).read_to_string(&mut response)?;
+        Ok(response)
+    };
+    let started = clock::monotonic();
+    let response = request().map_err(|error| CommandError::environment(error.to_string()))?;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+    if head.split(' ').nth(1) == Some("200") {
+        return Ok(clock::monotonic() - started);
+    }
+    Err(CommandError::environment(body.trim()))
+}

@@ -1,0 +1,197 @@
+//! `holdfast status`: the status of members, as `etcdctl endpoint status` prints it.
+
+use std::ffi::OsString;
+
+use clap::{Parser, ValueEnum};
+use futures_util::future::join_all;
+use proto::etcdserverpb::cluster_client::ClusterClient;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
+use serde_json::Value;
+use tokio::time::timeout_at;
+
+use super::output::{JsonObject, json_array, print_line, print_lines};
+use super::parse;
+use crate::client::{ClientArguments, block_on};
+use crate::failover::{ANY_KEY, Consistency};
+use crate::output_format::{decimal_size, table};
+use crate::{CommandError, ToolExit};
+
+const TITLES: [&str; 16] = [
+    "endpoint",
+    "id",
+    "version",
+    "storage version",
+    "db size",
+    "in use",
+    "percentage not in use",
+    "quota",
+    "is leader",
+    "is learner",
+    "raft term",
+    "raft index",
+    "raft applied index",
+    "errors",
+    "downgrade target version",
+    "downgrade enabled",
+];
+
+/// Show the status of each endpoint, as `etcdctl endpoint status` does; `-w table` names the columns. The exit code is 1
+/// if an endpoint does not respond.
+#[derive(Parser)]
+#[command(name = "holdfast status", disable_version_flag = true)]
+struct Arguments {
+    /// All members of the cluster, at the URLs that they advertise.
+    #[arg(long = "cluster")]
+    all_members: bool,
+    #[command(flatten)]
+    client: ClientArguments,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Format::Simple, value_name = "FORM")]
+    write_out: Format,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Format {
+    /// One line of comma-separated values for each endpoint.
+    Simple,
+    /// A JSON array.
+    Json,
+    /// A table.
+    Table,
+}
+
+pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
+    let arguments: Arguments = parse("status", arguments)?;
+    let (mut statuses, mut failures) = (Vec::new(), Vec::new());
+    for (endpoint, result) in block_on(query_all(&arguments))? {
+        match result {
+            Ok(status) => statuses.push((endpoint, status)),
+            Err(failure) => failures.push(failure.to_string()),
+        }
+    }
+    let rows: Vec<_> = statuses
+        .iter()
+        .map(|(endpoint, status)| row(endpoint, status))
+        .collect();
+    let printed = match arguments.write_out {
+        Format::Simple => {
+            let lines: Vec<_> = rows.iter().map(|row| row.join(", ")).collect();
+            print_lines(lines.iter().map(String::as_bytes))
+        }
+        Format::Table => print_line(&table(&TITLES, &rows).trim_end()),
+        Format::Json => print_line(&json_array(statuses.iter().map(|(endpoint, status)| {
+            JsonObject::default()
+                .text("Endpoint", endpoint)
+                .always("Status", json(status))
+        }))),
+    };
+    if failures.is_empty() {
+        printed
+    } else {
+        Err(CommandError::environment(failures.join("\n  ")).into())
+    }
+}
+
+type EndpointStatus = (String, Result<StatusResponse, CommandError>);
+
+async fn query_all(arguments: &Arguments) -> Result<Vec<EndpointStatus>, CommandError> {
+    let client = &arguments.client;
+    let (endpoints, requires_tls) = selected_endpoints(client, arguments.all_members).await?;
+    let deadline = client.deadline()?;
+    let queries = endpoints.into_iter().map(async |endpoint| {
+        let result = timeout_at(deadline, query(client, &endpoint, requires_tls)).await;
+        let timed_out = |_| Err(CommandError::environment(client.timed_out(&endpoint)));
+        let result = result.unwrap_or_else(timed_out);
+        (endpoint, result)
+    });
+    Ok(join_all(queries).await)
+}
+
+/// The given endpoints or the client URLs of all members, and whether the password may only be sent over TLS.
+pub(super) async fn selected_endpoints(
+    client: &ClientArguments,
+    all_members: bool,
+) -> Result<(Vec<String>, bool), CommandError> {
+    if !all_members {
+        return Ok((client.endpoints().into_iter().map(str::to_owned).collect(), false));
+    }
+    let list = client.read(
+        "list the members",
+        &ANY_KEY,
+        Consistency::Serializable,
+        async |connection| {
+            let request = connection.request(MemberListRequest::default());
+            let response = ClusterClient::new(connection.channel.clone())
+                .member_list(request)
+                .await?;
+            Ok(response.map(|list| (list.members, connection.is_tls)))
+        },
+    );
+    let (members, is_tls) = list.await?;
+    let urls = members.into_iter().flat_map(|member| member.client_urls);
+    Ok((urls.collect(), is_tls && client.has_user()))
+}
+
+async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> Result<StatusResponse, CommandError> {
+    let mut connection = client.dial(endpoint).await?;
+    if requires_tls && !connection.is_tls {
+        return Err(CommandError::environment(format!(
+            "{endpoint} does not use TLS, so the password was not sent to it; to do so, name it in --endpoints"
+        )));
+    }
+    let logged_in = client.log_in(&mut connection).await;
+    logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
+    let mut maintenance = MaintenanceClient::new(connection.channel.clone());
+    let response = maintenance
+        .status(connection.request(StatusRequest {}))
+        .await
+        .map_err(|status| connection.call_error("report its status", &status))?;
+    Ok(response.into_inner())
+}
+
+fn row(endpoint: &str, status: &StatusResponse) -> Vec<String> {
+    let id = status.header.map_or(0, |header| header.member_id);
+    let size = |bytes: i64| decimal_size(bytes.try_into().unwrap_or_default());
+    let in_use = status.db_size_in_use.saturating_mul(100).checked_div(status.db_size);
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
+    vec![
+        endpoint.to_owned(),
+        format!("{id:x}"),
+        status.version.clone(),
+        status.storage_version.clone(),
+        size(status.db_size),
+        size(status.db_size_in_use),
+        format!("{}%", in_use.map_or(0, |percent| 100 - percent)),
+        size(status.db_size_quota),
+        (status.leader == id).to_string(),
+        status.is_learner.to_string(),
+        status.raft_term.to_string(),
+        status.raft_index.to_string(),
+        status.raft_applied_index.to_string(),
+        status.errors.join(", "),
+        downgrade.target_version,
+        downgrade.enabled.to_string(),
+    ]
+}
+
+fn json(status: &StatusResponse) -> JsonObject {
+    let downgrade = status.downgrade_info.as_ref().map(|info| {
+        JsonObject::default()
+            .scalar("enabled", info.enabled)
+            .text("targetVersion", &info.target_version)
+    });
+    JsonObject::response(status.header.as_ref())
+        .text("version", &status.version)
+        .scalar("dbSize", status.db_size)
+        .scalar("leader", status.leader)
+        .scalar("raftIndex", status.raft_index)
+        .scalar("raftTerm", status.raft_term)
+        .scalar("raftAppliedIndex", status.raft_applied_index)
+        .list("errors", status.errors.iter().map(|error| Value::from(error.as_str())))
+        .scalar("dbSizeInUse", status.db_size_in_use)
+        .scalar("isLearner", status.is_learner)
+        .text("storageVersion", &status.storage_version)
+        .scalar("dbSizeQuota", status.db_size_quota)
+        .optional("downgradeInfo", downgrade)
+}

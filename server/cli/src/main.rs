@@ -1,0 +1,103 @@
+//! The `holdfast` binary: the server and its tools.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::thread;
+use std::time::Duration;
+
+use holdfast::tools::{self, Tool};
+use holdfast_server::config::{Config, ConfigError, Invocation};
+use holdfast_server::console::{print, print_error};
+use holdfast_server::serve::{self, Signals};
+
+/// mimalloc replaces glibc's allocator, which stalls for up to 0.2 s after a compaction frees a large part of the key
+/// index, and makes puts take twice as long. Measured with mvcc's example `costs`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Interval between purges: half of the time for which mimalloc keeps free memory.
+const PURGE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Makes mimalloc return free memory to the kernel. mimalloc purges only during allocations or when a thread exits, so
+/// a member that is idle after a burst would keep hundreds of megabytes. This function therefore starts a short-lived
+/// thread periodically; calling `mi_collect` would need unsafe code.
+fn purge_free_memory() {
+    loop {
+        thread::sleep(PURGE_INTERVAL);
+        let allocate = || drop(std::hint::black_box(Box::new(0_u8)));
+        // If no thread can be started, the next round tries again.
+        let _ = thread::Builder::new().spawn(allocate).map(thread::JoinHandle::join);
+    }
+}
+
+/// Runs everything on a thread whose stack is large enough for deeply nested transactions in the log.
+fn main() -> ExitCode {
+    Signals::block();
+    let main = thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
+    match main.spawn(run).map(thread::JoinHandle::join) {
+        Ok(Ok(code)) => code,
+        // The panic message has already been printed, so only the exit code is left to set.
+        Ok(Err(_)) => ExitCode::from(101),
+        Err(error) => cannot_start_thread(&error),
+    }
+}
+
+fn cannot_start_thread(error: &std::io::Error) -> ExitCode {
+    print_error(&format!("holdfast: cannot start a thread: {error}"));
+    ExitCode::FAILURE
+}
+
+/// The container image has links with these names. They must never start a server.
+fn is_called_as_client() -> bool {
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    program.ends_with("etcdctl") || program.ends_with("etcdutl")
+}
+
+fn run() -> ExitCode {
+    let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    // `help undo` is `undo --help`, and `version` is `--version`.
+    if arguments.first().is_some_and(|word| word == "help") {
+        arguments.remove(0);
+        arguments.push("--help".into());
+    } else if arguments == ["version"] {
+        arguments[0] = "--version".into();
+    }
+    if let Some((word, rest)) = tools::split_command(&arguments) {
+        if let Some(tool) = Tool::from_name(word) {
+            Signals::unblock();
+            return holdfast::run(tool, &rest);
+        }
+        if let Some(advice) = tools::advice_for(word).filter(|_| !is_called_as_client()) {
+            print_error(&format!("holdfast: {advice}"));
+            return ExitCode::from(ConfigError::EXIT_CODE);
+        }
+    }
+    if is_called_as_client() && !arguments.iter().any(|word| word == "--version") {
+        print_error(
+            "holdfast: under this name only some of the tools of etcdctl and etcdutl are available; see holdfast --help, or use the real ones",
+        );
+        return ExitCode::from(ConfigError::EXIT_CODE);
+    }
+    if arguments.first().is_some_and(|word| word == "serve") {
+        arguments.remove(0);
+    }
+    let signals = match Signals::handle() {
+        Ok(signals) => signals,
+        Err(error) => return cannot_start_thread(&error),
+    };
+    let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
+    match Config::from_process(&arguments, &environment) {
+        Ok(Invocation::Serve(config)) => {
+            // A failure to start this thread is ignored: the member then only keeps free memory for longer.
+            let _ = thread::Builder::new().name("purge".to_owned()).spawn(purge_free_memory);
+            serve::run(*config, &signals)
+        }
+        Ok(Invocation::Help(flags)) => print(&format!("{}\n{flags}\n", tools::usage())),
+        Ok(Invocation::Print(text)) => print(&format!("{text}\n")),
+        Err(refusal) => {
+            print_error(&format!("holdfast: {refusal}"));
+            ExitCode::from(ConfigError::EXIT_CODE)
+        }
+    }
+}

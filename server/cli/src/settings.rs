@@ -1,0 +1,45 @@
+//! `holdfast settings`: shows a server's effective settings from flags, variables and a configuration file, without
+//! starting the server.
+
+use std::ffi::OsString;
+
+use clap::Parser;
+use holdfast_server::config::EffectiveSettings;
+use serde_json::{Map, json};
+
+use super::{ToolExit, parse};
+
+/// Show the settings of a server with these flags and the current ETCD_ variables. Each setting has the name of its
+/// flag, whether it comes from a flag, a variable or a configuration file. No server is started, and values are not
+/// validated.
+#[derive(Parser)]
+#[command(name = "holdfast settings", disable_version_flag = true)]
+struct Arguments {
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
+    /// Flags of the server, after `--`.
+    #[arg(last = true, value_name = "FLAG")]
+    flags: Vec<OsString>,
+}
+
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
+    let arguments: Arguments = parse("holdfast settings", arguments)?;
+    let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
+    let effective = EffectiveSettings::from_process(&arguments.flags, &environment)?;
+    if arguments.json {
+        let settings: Map<_, _> = effective
+            .settings
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value.into()))
+            .collect();
+        let output = json!({ "settings": settings, "ignored": effective.ignored });
+        return Ok(format!("{output}\n"));
+    }
+    let settings = effective
+        .settings
+        .iter()
+        .map(|(name, value)| format!("--{name}={value}\n"));
+    let ignored = effective.ignored.iter().map(|name| format!("# no effect: {name}\n"));
+    Ok(settings.chain(ignored).collect())
+}

@@ -1,0 +1,221 @@
+//! `holdfast undo`: returns keys to their state at a past revision or in a snapshot.
+//!
+//! A plan is the difference between that target and the keys at the *plan revision*. Both states are immutable, so the
+//! same target and plan revision always give the same plan. Each key is written only if it is unchanged since the plan
+//! revision.
+
+mod arguments;
+mod execute;
+mod plan;
+mod quota;
+mod report;
+mod session;
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::process::ExitCode;
+
+use holdfast_server::console::{print, print_error};
+use proto::etcdserverpb::LeaseTimeToLiveRequest;
+use proto::etcdserverpb::lease_client::LeaseClient;
+use proto::mvccpb::KeyValue;
+
+use super::client::block_on;
+use super::keys::{self, KeySelector, changes, display};
+use super::output_format::{TextOrJson, pluralize};
+use super::snapshot::SnapshotKeys;
+use super::{CommandError, ToolExit, parse};
+use arguments::Arguments;
+use plan::{Plan, State};
+use report::Report;
+use session::Session;
+
+/// The state to go back to.
+struct Target {
+    revision: i64,
+    /// The target's Unix time, if the user gave a time.
+    second: Option<i64>,
+    /// The snapshot to restore from; `None` if the target is a past revision of the cluster.
+    snapshot: Option<SnapshotKeys>,
+}
+
+impl Target {
+    async fn resolve(arguments: &Arguments) -> Result<Target, CommandError> {
+        if let Some(path) = &arguments.from_snapshot {
+            let snapshot = SnapshotKeys::open(path.as_ref())?;
+            return Ok(Target {
+                revision: snapshot.revision(),
+                second: arguments.snapshot_time,
+                snapshot: Some(snapshot),
+            });
+        }
+        let (time, revision) = (arguments.to.as_deref(), arguments.to_revision);
+        let (revision, second) = keys::resolve_revision(&arguments.client, "to", time, revision).await?;
+        Ok(Target {
+            revision,
+            second,
+            snapshot: None,
+        })
+    }
+
+    async fn read(&self, session: &mut Session<'_>, keys: &KeySelector) -> Result<Vec<KeyValue>, CommandError> {
+        if let Some(snapshot) = &self.snapshot {
+            return snapshot.read(keys.range());
+        }
+        let read = session.read(keys, self.revision).await;
+        let advice = "with a log archive, use `provision backup undo`; with a backup, use --from-snapshot";
+        read.map(|(pairs, _)| pairs)
+            .map_err(|status| keys::past_read_error(&session.connection, self.revision, &status, advice))
+    }
+}
+
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
+    let arguments: Arguments = parse("holdfast undo", arguments)?;
+    block_on(undo(&arguments))?;
+    Ok(String::new())
+}
+
+async fn undo(arguments: &Arguments) -> Result<(), CommandError> {
+    let target = Target::resolve(arguments).await?;
+    let mut session = Session::connect(&arguments.client).await?;
+    let mut plan = make_plan(&mut session, arguments, &target).await?;
+    let report = Report::new(arguments, &target, plan.revision);
+    let is_text = arguments.write_out == TextOrJson::Simple;
+    if is_text {
+        print_now(&report.plan(&plan))?;
+    }
+    let mut is_executed = false;
+    let result = async {
+        quota::check(&mut session, &plan).await?;
+        if !arguments.yes {
+            if !is_text || plan.count(State::Pending) == 0 || !confirm()? {
+                return Ok(());
+            }
+            // The user may have taken minutes to read the plan, so check the keys and the database quota again.
+            recheck(&mut session, arguments, &mut plan).await?;
+            quota::check(&mut session, &plan).await?;
+        }
+        is_executed = true;
+        let result = execute::run(&mut session, &mut plan).await;
+        result.map_err(|failure| failure.with_advice(&report.resume_hint()))
+    };
+    let result = result.await;
+    if !is_text {
+        print_now(&report.json(&plan, is_executed, result.as_ref().err()))?;
+    } else if is_executed {
+        print_now(&report.result(&plan))?;
+    } else if result.is_ok() && plan.count(State::Pending) > 0 {
+        print_now(&report.execute_hint())?;
+    }
+    result?;
+    match plan.failed().count() {
+        failed @ 1.. if is_executed => Err(CommandError::environment(format!(
+            "{} could not be undone; make a new plan to see what still differs",
+            pluralize(failed, "key")
+        ))),
+        _ => Ok(()),
+    }
+}
+
+async fn make_plan(session: &mut Session<'_>, arguments: &Arguments, target: &Target) -> Result<Plan, CommandError> {
+    let keys = arguments.keys();
+    let pinned = arguments.plan_revision.unwrap_or(0);
+    if target.snapshot.is_none() && (1..target.revision).contains(&pinned) {
+        return Err(CommandError::usage(format!(
+            "--plan-revision {pinned} is before revision {}, to which undo would go back",
+            target.revision
+        )));
+    }
+    let desired = target.read(session, &keys).await?;
+    let (observed, revision) = session.read(&keys, pinned).await.map_err(|status| {
+        let advice = "make a new plan, without --plan-revision";
+        keys::past_read_error(&session.connection, pinned, &status, advice)
+    })?;
+    let is_unknown = desired.is_empty() && observed.is_empty();
+    let mut plan = Plan::new(desired, observed, revision, arguments);
+    if plan.steps.is_empty() && !arguments.prefix {
+        let below = count_under_prefix(session, arguments, target, revision).await;
+        let text = format!(
+            "{} with the prefix {} changed; add --prefix to undo that",
+            pluralize(below, "key"),
+            display::key(arguments.name.as_encoded_bytes())
+        );
+        match below {
+            0 => {}
+            _ if is_unknown => return Err(CommandError::usage(text)),
+            _ => print_error(&format!("note: {text}")),
+        }
+    }
+    for lease in plan.leases() {
+        if !is_lease_alive(session, lease).await? {
+            plan.skip_lease(lease);
+        }
+    }
+    if !plan.steps.is_empty() {
+        let revisions = target.revision + 1..=revision;
+        plan.last_changes = changes::last_changes_in(&session.connection, &keys, revisions).await?;
+    }
+    if pinned != 0 {
+        recheck(session, arguments, &mut plan).await?;
+    }
+    Ok(plan)
+}
+
+/// The number of keys that --prefix would add to the plan; 0 if the user may not read them.
+async fn count_under_prefix(session: &mut Session<'_>, arguments: &Arguments, target: &Target, revision: i64) -> usize {
+    let keys = KeySelector::new(&arguments.name, true);
+    let desired = target.read(session, &keys).await;
+    match (desired, session.read(&keys, revision).await) {
+        (Ok(desired), Ok((observed, _))) => Plan::new(desired, observed, revision, arguments).steps.len(),
+        _ => 0,
+    }
+}
+
+async fn is_lease_alive(session: &mut Session<'_>, id: i64) -> Result<bool, CommandError> {
+    let response = session
+        .call(async |connection| {
+            let request = connection.request(LeaseTimeToLiveRequest { id, keys: false });
+            let mut client = LeaseClient::new(connection.channel.clone());
+            client.lease_time_to_live(request).await
+        })
+        .await
+        .map_err(|status| session.call_failure("look up a lease", &status))?;
+    Ok(response.into_inner().ttl > 0)
+}
+
+/// Finds the keys that were written after the plan revision.
+async fn recheck(session: &mut Session<'_>, arguments: &Arguments, plan: &mut Plan) -> Result<(), CommandError> {
+    let keys = arguments.keys();
+    let read = session.read(&keys, 0).await;
+    let (current, revision) = read.map_err(|status| session.call_failure("read the keys", &status))?;
+    // A key that was created and deleted again is missing from the current keys, so consult the history too.
+    let written: HashSet<_> = changes::last_changes_in(&session.connection, &keys, plan.revision + 1..=revision)
+        .await?
+        .into_keys()
+        .collect();
+    plan.recheck(current, &written, arguments);
+    Ok(())
+}
+
+/// Asks the user to confirm the plan. Returns false if there is no terminal.
+fn confirm() -> Result<bool, CommandError> {
+    if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
+        return Ok(false);
+    }
+    print_now("Execute this plan? [y/N] ")?;
+    let mut line = String::new();
+    let is_read = io::stdin().read_line(&mut line).is_ok();
+    Ok(is_read && matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+/// Prints `text` immediately, because the plan must be visible before it is executed.
+fn print_now(text: &str) -> Result<(), CommandError> {
+    if print(text) == ExitCode::SUCCESS {
+        Ok(())
+    } else {
+        Err(CommandError::environment(
+            "stopped because the output cannot be written",
+        ))
+    }
+}

@@ -1,0 +1,158 @@
+//! The plan of an undo: the target value of each key, and the state of each step. No I/O.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use bytes::Bytes;
+use proto::holdfastpb::PastChange;
+use proto::mvccpb::KeyValue;
+
+use super::arguments::Arguments;
+use crate::keys::join_by_key;
+
+pub(super) struct Plan {
+    /// The revision at which the keys were compared with the target.
+    pub(super) revision: i64,
+    /// The steps, in key order.
+    pub(super) steps: Vec<Step>,
+    /// The number of keys that differ but match --exclude.
+    pub(super) excluded: usize,
+    /// Keys that needed no step, but were written after the plan revision.
+    pub(super) written_later: BTreeSet<Bytes>,
+    /// The last change of each key up to the plan revision, if the server knows it.
+    pub(super) last_changes: HashMap<Bytes, PastChange>,
+}
+
+/// A key that differs from the target.
+pub(super) struct Step {
+    pub(super) key: Bytes,
+    /// The key's `mod_revision` at the plan revision; 0 if the key did not exist.
+    pub(super) observed_revision: i64,
+    /// The key-value pair in the target; `None` if the target does not have the key.
+    pub(super) desired: Option<KeyValue>,
+    pub(super) state: State,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Pending,
+    /// The key matches the target, regardless of which client wrote it.
+    Done,
+    /// Skipped by the plan: the key had or has a lease.
+    Leased,
+    /// Skipped by the plan: the key's lease has ended, and without a lease the key would never expire.
+    LeaseEnded,
+    /// Not undone: the key was written after the plan revision.
+    Conflict,
+    /// Not undone: the lease ended after the plan was made.
+    LeaseLost,
+    /// Not undone: the value exceeds the server's request limit.
+    TooLarge,
+}
+
+impl Step {
+    /// The size of the key and the value that the step writes.
+    pub(super) fn bytes(&self) -> usize {
+        self.key.len() + self.desired.as_ref().map_or(0, |pair| pair.value.len())
+    }
+
+    pub(super) fn lease(&self) -> i64 {
+        self.desired.as_ref().map_or(0, |pair| pair.lease)
+    }
+
+    pub(super) fn is_unchanged(&self, current: Option<&KeyValue>) -> bool {
+        current.map_or(0, |pair| pair.mod_revision) == self.observed_revision
+    }
+
+    /// Returns the state of this step, given that its key was written after the plan revision. That write may have come
+    /// from an earlier attempt of the same undo.
+    pub(super) fn state_after_write(&self, current: Option<&KeyValue>) -> State {
+        if is_same(self.desired.as_ref(), current) {
+            State::Done
+        } else {
+            State::Conflict
+        }
+    }
+}
+
+fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
+    one.map(|pair| (&pair.value, pair.lease)) == other.map(|pair| (&pair.value, pair.lease))
+}
+
+impl Plan {
+    /// Computes the steps from the keys `observed` at `revision` to the `desired` ones.
+    pub(super) fn new(desired: Vec<KeyValue>, observed: Vec<KeyValue>, revision: i64, arguments: &Arguments) -> Plan {
+        let (mut steps, mut excluded) = (Vec::new(), 0);
+        for (key, (desired, seen)) in join_by_key(desired, observed) {
+            if is_same(desired.as_ref(), seen.as_ref()) {
+                continue;
+            }
+            if arguments.excludes(&key) {
+                excluded += 1;
+                continue;
+            }
+            let is_leased = desired.iter().chain(&seen).any(|pair| pair.lease != 0);
+            steps.push(Step {
+                key,
+                observed_revision: seen.map_or(0, |pair| pair.mod_revision),
+                desired,
+                state: if is_leased && !arguments.include_leased {
+                    State::Leased
+                } else {
+                    State::Pending
+                },
+            });
+        }
+        Plan {
+            revision,
+            steps,
+            excluded,
+            written_later: BTreeSet::new(),
+            last_changes: HashMap::new(),
+        }
+    }
+
+    pub(super) fn pending(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(|step| step.state == State::Pending)
+    }
+
+    /// The steps that were planned but could not be executed.
+    pub(super) fn failed(&self) -> impl Iterator<Item = &Step> {
+        let states = [State::Conflict, State::LeaseLost, State::TooLarge];
+        self.steps.iter().filter(move |step| states.contains(&step.state))
+    }
+
+    pub(super) fn count(&self, state: State) -> usize {
+        self.steps.iter().filter(|step| step.state == state).count()
+    }
+
+    /// The leases to which the pending steps attach their keys.
+    pub(super) fn leases(&self) -> BTreeSet<i64> {
+        self.pending().map(Step::lease).filter(|lease| *lease != 0).collect()
+    }
+
+    pub(super) fn skip_lease(&mut self, lease: i64) {
+        for step in self.steps.iter_mut().filter(|step| step.lease() == lease) {
+            step.state = State::LeaseEnded;
+        }
+    }
+
+    /// Resolves the steps whose keys were written after the plan revision, according to the `current` keys or the
+    /// history (`written`).
+    pub(super) fn recheck(&mut self, current: Vec<KeyValue>, written: &HashSet<Bytes>, arguments: &Arguments) {
+        let current: HashMap<Bytes, KeyValue> = current.into_iter().map(|pair| (pair.key.clone(), pair)).collect();
+        let later = current
+            .values()
+            .filter(|pair| pair.mod_revision > self.revision)
+            .map(|pair| &pair.key)
+            .chain(written)
+            .filter(|key| !arguments.excludes(key));
+        self.written_later = later.cloned().collect();
+        for step in &mut self.steps {
+            let current = current.get(&step.key);
+            let is_written = self.written_later.remove(&step.key) || !step.is_unchanged(current);
+            if is_written && step.state == State::Pending {
+                step.state = step.state_after_write(current);
+            }
+        }
+    }
+}
