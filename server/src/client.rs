@@ -1,12 +1,13 @@
 //! Client connections to a server with etcd's API.
 
+use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use dialer::{Attempt, ConnectError};
+use dialer::{Attempt, ConnectError, Stage};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -32,6 +33,33 @@ pub struct ClientTimeouts {
     pub keepalive: Duration,
     /// How long a ping may stay unanswered.
     pub keepalive_timeout: Duration,
+}
+
+/// Why a connection has failed. Each variant has the error with all its causes.
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    #[error("{0}")]
+    Dns(String),
+    /// The TLS handshake was rejected because of a certificate.
+    #[error("{0}")]
+    Certificate(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl DialError {
+    fn new(error: &(dyn Error + 'static)) -> DialError {
+        let text = error_chain(error);
+        let cause = std::iter::successors(Some(error), |&error| error.source())
+            .find_map(|error| error.downcast_ref::<ConnectError>());
+        match cause.map(|cause| (&cause.stage, cause.tls_error())) {
+            Some((Stage::Dns(_), _)) => DialError::Dns(text),
+            Some((_, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented))) => {
+                DialError::Certificate(text)
+            }
+            _ => DialError::Other(text),
+        }
+    }
 }
 
 /// A server and the TLS settings for it.
@@ -74,7 +102,7 @@ impl DialTarget {
         self.tls.is_some()
     }
 
-    pub async fn connect(self, timeouts: ClientTimeouts) -> Result<Channel, String> {
+    pub async fn connect(self, timeouts: ClientTimeouts) -> Result<Channel, DialError> {
         let host = match self.address.target() {
             UrlTarget::Port(host, port) if host.contains(':') => format!("[{host}]:{port}"),
             UrlTarget::Port(host, port) => format!("{host}:{port}"),
@@ -83,9 +111,9 @@ impl DialTarget {
         let url = |scheme| Uri::try_from(format!("{scheme}://{host}"));
         let origin = url(if self.tls.is_some() { "https" } else { "http" });
         // The connector handles TLS, so tonic gets an http URL.
-        let url = url("http").map_err(|error| error.to_string())?;
+        let url = url("http").map_err(|error| DialError::new(&error))?;
         let channel = Endpoint::from(url)
-            .origin(origin.map_err(|error| error.to_string())?)
+            .origin(origin.map_err(|error| DialError::new(&error))?)
             .http2_keep_alive_interval(timeouts.keepalive.max(KEEPALIVE_MIN))
             .keep_alive_timeout(timeouts.keepalive_timeout);
         let connector = TargetConnector {
@@ -93,7 +121,7 @@ impl DialTarget {
             timeout: timeouts.connect,
         };
         let connected = channel.connect_with_connector(connector).await;
-        connected.map_err(|error| error_chain(&error))
+        connected.map_err(|error| DialError::new(&error))
     }
 }
 
@@ -113,7 +141,7 @@ fn normalize_url(url: &str) -> String {
 }
 
 /// The text of an error with all its causes. The causes are included because a connection error alone has few details.
-pub fn error_chain(error: &dyn std::error::Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

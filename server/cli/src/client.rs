@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use holdfast_server::config::{DiscoveryTls, duration};
-use holdfast_server::for_tools::{ClientTimeouts, DialTarget, error_chain};
+use holdfast_server::for_tools::{ClientTimeouts, DialError, DialTarget, error_chain};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use proto::etcdserverpb::AuthenticateRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -141,14 +141,15 @@ impl ClientArguments {
             keepalive_timeout: KEEPALIVE_TIMEOUT,
         };
         let channel = target.connect(timeouts).await.map_err(|error| {
-            let advice = if error.contains("certificate") {
-                "check --cacert, and the names in the member's certificate"
-            } else if error.contains("DNS lookup") {
-                "check the name and the nameservers; slow ones need a longer --dial-timeout and --command-timeout"
-            } else if host::defaults().is_ok_and(|host| host.is_own(endpoint)) {
-                "this is the member of this host; check it with `systemctl status holdfast`"
-            } else {
-                "set --endpoints to a running one"
+            let advice = match error {
+                DialError::Certificate(_) => "check --cacert, and the names in the member's certificate",
+                DialError::Dns(_) => {
+                    "check the name and the nameservers; slow ones need a longer --dial-timeout and --command-timeout"
+                }
+                DialError::Other(_) if host::defaults().is_ok_and(|host| host.is_own(endpoint)) => {
+                    "this is the member of this host; check it with `systemctl status holdfast`"
+                }
+                DialError::Other(_) => "set --endpoints to a running one",
             };
             CommandError::environment(format!("cannot connect to a member at {endpoint}: {error}; {advice}"))
         })?;

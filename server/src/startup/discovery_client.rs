@@ -58,7 +58,7 @@ impl DiscoveryClient<'_> {
             keepalive_timeout: discovery.keepalive_timeout,
         };
         let target = DialTarget::new(endpoint, discovery.tls.as_ref())?;
-        let channel = target.connect(timeout).await?;
+        let channel = target.connect(timeout).await.map_err(|error| error.to_string())?;
         let mut connection = DiscoveryConnection {
             channel,
             token: None,
