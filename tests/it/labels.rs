@@ -1,5 +1,5 @@
-//! Compares the rules in `docs/reference/compatibility.md` with the tests. The page lists each rule on a line with its label. A
-//! test names the rules that it checks in a comment or table, as in `[KV-17]` or `[D18]`.
+//! Compares the rules in `docs/reference/compatibility.md` with the tests. The page lists each rule on a line with its
+//! label. A test names the rules that it checks in a comment or table, as in `[KV-17]` or `[D18]`.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -35,7 +35,8 @@ pub struct Frame {
     pub payload: Vec<u8>,
 }
 
-/// One connection. It ignores the server's windows, so requests must be small. All methods panic if the connection fails.
+/// One connection. It ignores the server's windows, so requests must be small. All methods panic if the connection
+/// fails.
 #[derive(Debug)]
 pub struct RawGrpc {
     socket: BufReader<TcpStream>,

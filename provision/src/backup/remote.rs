@@ -1,5 +1,5 @@
-//! Backups in a bucket: `PREFIX/CLUSTER-INCARNATION/NAME/{snapshot.db, provision.toml, meta.json, SHA256SUMS}`; an encrypted
-//! snapshot is compressed first and named `snapshot.db.gz.age`.
+//! Backups in a bucket: `PREFIX/CLUSTER-INCARNATION/NAME/{snapshot.db, provision.toml, meta.json, SHA256SUMS}`; an
+//! encrypted snapshot is compressed first and named `snapshot.db.gz.age`.
 //!
 //! A backup counts only if it has a `SHA256SUMS`. An upload writes that file last, after all other files were read back
 //! and their hashes matched; a removal deletes that file first. The hosts of a cluster share one directory. A backup

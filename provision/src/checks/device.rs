@@ -111,8 +111,8 @@ pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
     existing.unwrap_or(Path::new("/")).to_owned()
 }
 
-/// The storage of `path`, or of the directory that it will be created in. `proc`, `sys` and `dev` are `/proc`, `/sys` and
-/// `/dev`.
+/// The storage of `path`, or of the directory that it will be created in. `proc`, `sys` and `dev` are `/proc`, `/sys`
+/// and `/dev`.
 ///
 /// # Errors
 /// When the file system cannot be queried.

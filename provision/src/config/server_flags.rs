@@ -1,7 +1,7 @@
 //! Which setting sets which flag of the server.
 //!
-//! The table decides what `[server]` must not contain, where `provision adopt` puts a flag of etcd, and which setting the
-//! warning about a drop-in names. A test compares it with the rendered environment files.
+//! The table decides what `[server]` must not contain, where `provision adopt` puts a flag of etcd, and which setting
+//! the warning about a drop-in names. A test compares it with the rendered environment files.
 
 /// A flag that provision sets.
 #[derive(Clone, Copy, Debug)]

@@ -33,8 +33,8 @@ fn fresh(entry: &HostEntry) -> Observed<'_> {
     }
 }
 
-/// The hosts of `file` in a cluster of `members`, whose first member leads and has the CA. Members in capitals are down.
-/// The hosts in `empty` are fresh.
+/// The hosts of `file` in a cluster of `members`, whose first member leads and has the CA. Members in capitals are
+/// down. The hosts in `empty` are fresh.
 fn cluster<'a>(file: &'a ClusterFile, members: &str, empty: &str) -> Vec<Observed<'a>> {
     let member = |letter: char| {
         let name = letter.to_ascii_lowercase().to_string();

@@ -1,4 +1,5 @@
-//! Runs scripts on a host through the system's `ssh`, so that the operator's configuration, agent and known hosts apply.
+//! Runs scripts on a host through the system's `ssh`, so that the operator's configuration, agent and known hosts
+//! apply.
 //!
 //! A script is a constant. Values are passed to it as quoted arguments, and secrets on its standard input. No terminal
 //! is allocated, so a command that has started runs to its end even if the connection is lost.

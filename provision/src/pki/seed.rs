@@ -22,8 +22,8 @@ use super::{CertDir, IssuedCertificate, PkiError, StoredToken, TokenSecret, Toke
 use crate::client::net::DeadlineSocket;
 use crate::config::{HttpUrl, Spec};
 
-/// A host with a seed offers this ALPN protocol, followed by its name, so that the first host can see who waits before it
-/// has a certificate of its own. The name is not authenticated, and grants nothing.
+/// A host with a seed offers this ALPN protocol, followed by its name, so that the first host can see who waits before
+/// it has a certificate of its own. The name is not authenticated, and grants nothing.
 const ALPN_PREFIX: &str = "holdfast-seed/";
 /// Timeout for a ClientHello, which a host sends as soon as it has connected.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -134,7 +134,8 @@ impl<'a> SeedJoin<'a> {
     }
 }
 
-/// Connects to the signing host with this host's certificate, so that it deletes the token. A renewal has the same effect.
+/// Connects to the signing host with this host's certificate, so that it deletes the token. A renewal has the same
+/// effect.
 ///
 /// # Errors
 /// When the signing host does not respond or rejects the certificate.

@@ -151,7 +151,8 @@ fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(),
     make_state_dir(host, &mut undos)
         .and_then(|()| write_state(host, &state))
         .map_err(|error| {
-            // Only directories have been created so far. An empty directory does no harm, so a failed rollback is ignored.
+            // Only directories have been created so far. An empty directory does no harm, so a failed rollback is
+            // ignored.
             undo_all(host, undos);
             error.into()
         })

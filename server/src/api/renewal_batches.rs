@@ -6,8 +6,8 @@
 //! others. The follower then sends those renewals one by one, in etcd's format. It sends all renewals that way if the
 //! leader does not support batches.
 //!
-//! The query `?follower=ID&term=TERM` is optional. With it, a leader that forms a quorum with this follower needs no round
-//! of heartbeats.
+//! The query `?follower=ID&term=TERM` is optional. With it, a leader that forms a quorum with this follower needs no
+//! round of heartbeats.
 
 use std::sync::Arc;
 

@@ -36,8 +36,8 @@ pub(crate) struct JwtTokens {
     verified: Mutex<VerifiedTokens>,
 }
 
-/// The tokens that were verified in one second. Verifying a signature costs several times as much as a call, and the time
-/// claims are whole seconds, so the result holds for the rest of that second.
+/// The tokens that were verified in one second. Verifying a signature costs several times as much as a call, and the
+/// time claims are whole seconds, so the result holds for the rest of that second.
 #[derive(Default)]
 struct VerifiedTokens {
     /// The second, in Unix time.

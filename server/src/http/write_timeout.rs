@@ -1,4 +1,5 @@
-//! Fails connections whose peer stops reading. Also counts received and sent bytes, and reports the end of input to [`HalfClose`].
+//! Fails connections whose peer stops reading. Also counts received and sent bytes, and reports the end of input to
+//! [`HalfClose`].
 
 use std::future::Future;
 use std::io;

@@ -180,8 +180,8 @@ pub(crate) async fn set_level(member: &LocalMember, target: Version) -> Result<(
     }
 }
 
-/// Lowers the version, but not below [`CURRENT_ENTRY_FORMAT_SINCE`]: an older member would exit on the entry that records
-/// a downgrade.
+/// Lowers the version, but not below [`CURRENT_ENTRY_FORMAT_SINCE`]: an older member would exit on the entry that
+/// records a downgrade.
 async fn lower_version(member: &LocalMember, version: Version, target: Version) {
     let (major, minor) = target;
     if version == (major, minor + 1) && target >= CURRENT_ENTRY_FORMAT_SINCE {

@@ -1,8 +1,8 @@
 //! The log: one line per event, as JSON with etcd's keys or as text, to standard error by default.
 //!
-//! Each line is written in one call, by the thread of `log_queue.rs`. Line breaks inside values are escaped, so that a log line is one journal entry. If
-//! standard error is connected to the journal, lines start with their priority (`<6>`), which the journal removes, and
-//! the text format omits the timestamp.
+//! Each line is written in one call, by the thread of `log_queue.rs`. Line breaks inside values are escaped, so that a
+//! log line is one journal entry. If standard error is connected to the journal, lines start with their priority
+//! (`<6>`), which the journal removes, and the text format omits the timestamp.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};

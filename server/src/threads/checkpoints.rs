@@ -18,7 +18,8 @@ const DATABASE_BYTES_MIN: u64 = 64 << 20;
 /// A checkpoint is due when the records after the last one, which a start reads, are this fraction of the database.
 const TAIL_DIVISOR: u64 = 64;
 const TAIL_BYTES_MIN: u64 = 32 << 20;
-/// The pause after a checkpoint is this many times its duration, so that checkpoints take 2 % of a CPU or a disk at most.
+/// The pause after a checkpoint is this many times its duration, so that checkpoints take 2 % of a CPU or a disk at
+/// most.
 const PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(600);

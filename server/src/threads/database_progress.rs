@@ -1,4 +1,5 @@
-//! Tells consensus whether the database's disk keeps up. `commit_thread` and `apply_thread` cannot, while they wait for it.
+//! Tells consensus whether the database's disk keeps up. `commit_thread` and `apply_thread` cannot, while they wait for
+//! it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,5 @@
-//! How far the log on this member's disk has the committed entries. Entries can be applied before that, but the database
-//! file and readers of the log's files must wait.
+//! How far the log on this member's disk has the committed entries. Entries can be applied before that, but the
+//! database file and readers of the log's files must wait.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 

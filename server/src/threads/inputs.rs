@@ -72,7 +72,8 @@ pub(crate) enum ApplyInput {
     Install(SnapshotReceived),
     /// Send this snapshot message to its recipient, together with this member's database.
     SendSnapshot(Envelope),
-    /// Wakes the thread because `commit_thread` has finished a job, `compaction_thread` a step, or a checkpoint is written.
+    /// Wakes the thread because `commit_thread` has finished a job, `compaction_thread` a step, or a checkpoint is
+    /// written.
     Wake,
     /// Commit everything applied so far, and return the committed state.
     Flush(oneshot::Sender<Committed>),

@@ -1,9 +1,10 @@
 //! The two threads that drive consensus. Consensus never waits for the disk, and a fast disk costs no thread switch.
 //!
-//! `raft` alternates between an event loop and writing the log. The event loop processes inputs, and also reads and writes
-//! the streams between the members, so a raft message costs no thread switch either. Inputs that arrive during a sync
-//! form the next batch, which is the group commit. If a write takes longer than [`FAST_WRITE`], `raft-standby` runs the
-//! event loop meanwhile: heartbeats, reads, proposals and commits continue, and only votes and acknowledgements wait.
+//! `raft` alternates between an event loop and writing the log. The event loop processes inputs, and also reads and
+//! writes the streams between the members, so a raft message costs no thread switch either. Inputs that arrive during a
+//! sync form the next batch, which is the group commit. If a write takes longer than [`FAST_WRITE`], `raft-standby`
+//! runs the event loop meanwhile: heartbeats, reads, proposals and commits continue, and only votes and
+//! acknowledgements wait.
 
 use std::io;
 use std::pin::Pin;

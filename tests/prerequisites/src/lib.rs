@@ -1,11 +1,11 @@
 //! Skips tests whose programs or privileges are missing on this machine. In CI, a skip is a failure.
 //!
-//! A test begins with [`require!`], or leaves out a part with [`has`] or [`available`]. Prerequisites are probed without
-//! the code under test, so a bug cannot cause a skip. Each skip is printed, or appended to the file that `TEST_SKIPS`
-//! names, which the test runner summarises.
+//! A test begins with [`require!`], or leaves out a part with [`has`] or [`available`]. Prerequisites are probed
+//! without the code under test, so a bug cannot cause a skip. Each skip is printed, or appended to the file that
+//! `TEST_SKIPS` names, which the test runner summarises.
 //!
-//! `make test` sets `TEST_QUICK`. Then every prerequisite counts as missing, so that the same tests run on every machine;
-//! `make test-all` runs the others.
+//! `make test` sets `TEST_QUICK`. Then every prerequisite counts as missing, so that the same tests run on every
+//! machine; `make test-all` runs the others.
 
 use std::env;
 use std::fs::File;

@@ -1,5 +1,6 @@
 //! Adapts the number of parallel jobs to the machine's load: more while CPUs are idle, and fewer while threads queue
-//! for them. Estimates alone are not enough, because a test's wall time depends on the load under which it was measured.
+//! for them. Estimates alone are not enough, because a test's wall time depends on the load under which it was
+//! measured.
 
 use std::fs;
 use std::time::{Duration, Instant};

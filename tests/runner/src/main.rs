@@ -1,5 +1,5 @@
-//! Runs the Rust tests and the jobs of `tests/jobs.toml` from one queue, each in its own process, and records their wall
-//! and CPU time. The Makefile calls it in the root of the checkout.
+//! Runs the Rust tests and the jobs of `tests/jobs.toml` from one queue, each in its own process, and records their
+//! wall and CPU time. The Makefile calls it in the root of the checkout.
 //!
 //! cargo-nextest schedules only Rust tests, records no CPU time, and would have to be compiled or downloaded before the
 //! first `make test`.

@@ -1,5 +1,5 @@
-//! Decides which job starts next, without I/O: the one at the head of the longest remaining chain, while the running jobs
-//! leave CPU time unused.
+//! Decides which job starts next, without I/O: the one at the head of the longest remaining chain, while the running
+//! jobs leave CPU time unused.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! The results of each tier: a file with the fingerprint of the sources, followed by a line of JSON for each finished job.
+//! The results of each tier: a file with the fingerprint of the sources, followed by a line of JSON for each finished
+//! job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

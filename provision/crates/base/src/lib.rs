@@ -1,5 +1,5 @@
-//! Code shared by the provisioner and the image builder: the clock, exit codes, output and progress, subprocesses, sizes,
-//! file paths, the builder's command line and image checks.
+//! Code shared by the provisioner and the image builder: the clock, exit codes, output and progress, subprocesses,
+//! sizes, file paths, the builder's command line and image checks.
 
 pub mod builder;
 pub mod checks;

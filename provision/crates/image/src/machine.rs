@@ -26,7 +26,8 @@ const GUEST_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The value of `CLK_TCK` on all Linux systems that we know.
 const CLOCK_TICKS_DEFAULT: u32 = 100;
 
-/// The credential that lets a guest for tests and trials start on any disk: its speed is that of a busy or emulating host.
+/// The credential that lets a guest for tests and trials start on any disk: its speed is that of a busy or emulating
+/// host.
 pub(super) fn skip_speed_checks() -> (&'static str, String) {
     let skips = ["disk.fsync_p99", "disk.fsync_iops", "disk.commit_p99"]
         .map(|name| format!("{{ name = \"{name}\", reason = \"a local VM\" }}"));

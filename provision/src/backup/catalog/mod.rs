@@ -1,9 +1,9 @@
 //! Determines what can be restored, for `backup list`, `restore`, retention, `status`, the drill and the archiver.
 //!
-//! Backups and the log archive are stored per incarnation, under the *storage prefix* `CLUSTER-INCARNATION`, or `CLUSTER`
-//! if the member had no incarnation. A host's *lineage* is its current incarnation and that incarnation's predecessors.
-//! Other incarnations in the same bucket are never selected automatically, unless the host has no data and there is
-//! only one incarnation to choose from.
+//! Backups and the log archive are stored per incarnation, under the *storage prefix* `CLUSTER-INCARNATION`, or
+//! `CLUSTER` if the member had no incarnation. A host's *lineage* is its current incarnation and that incarnation's
+//! predecessors. Other incarnations in the same bucket are never selected automatically, unless the host has no data
+//! and there is only one incarnation to choose from.
 
 mod host;
 mod incarnation;

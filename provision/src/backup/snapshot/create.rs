@@ -51,8 +51,8 @@ pub(crate) struct CreatedBackup {
 /// Saves a snapshot of the member.
 ///
 /// # Errors
-/// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the directory
-/// contains only the old backups.
+/// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the
+/// directory contains only the old backups.
 pub(crate) fn create(client: &mut MemberClient, options: &BackupOptions<'_>) -> Result<CreatedBackup, BackupError> {
     let started = clock::now();
     let dir = options.dir;

@@ -39,7 +39,8 @@ impl MemberClient {
         Ok(members.into_iter().map(convert).collect())
     }
 
-    /// The header of a linearizable read, and whether authentication is enabled. Unlike `Status`, the call needs no user.
+    /// The header of a linearizable read, and whether authentication is enabled. Unlike `Status`, the call needs no
+    /// user.
     pub(crate) fn auth_status(&mut self) -> Result<(ResponseHeader, bool), MemberError> {
         let mut auth = AuthClient::new(self.channel.clone());
         let call = auth.auth_status(AuthStatusRequest {});

@@ -108,8 +108,8 @@ fn check_quorum(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
     }
 }
 
-/// Adds a blocker if, without the member `offline`, every write would wait for a disk that is behind. A member whose own
-/// disk is slow may go offline, for example for its repair.
+/// Adds a blocker if, without the member `offline`, every write would wait for a disk that is behind. A member whose
+/// own disk is slow may go offline, for example for its repair.
 fn check_disks(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
     if view.member(offline).is_none_or(|it| it.slow_disk.is_some()) {
         return;

@@ -15,8 +15,8 @@ pub(crate) struct DesiredState {
     pub(crate) folders: Vec<DesiredDir>,
     pub(crate) files: Vec<DesiredFile>,
     pub(crate) units: Vec<DesiredUnit>,
-    /// Configuration files that other tools write, and their directory. Only their owner and mode are managed, because the
-    /// timers' commands read all of them as the service user.
+    /// Configuration files that other tools write, and their directory. Only their owner and mode are managed, because
+    /// the timers' commands read all of them as the service user.
     pub(crate) drop_ins: Vec<DesiredDir>,
 }
 

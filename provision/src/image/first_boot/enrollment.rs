@@ -1,7 +1,7 @@
 //! Gets the certificates of a host that boots from a seed of `provision seeds`.
 //!
-//! A rebuilt host boots from its old seed too, and `provision deploy` must be able to take it over. So the waits here do
-//! not lock the host, and end when another command installs a CA.
+//! A rebuilt host boots from its old seed too, and `provision deploy` must be able to take it over. So the waits here
+//! do not lock the host, and end when another command installs a CA.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;

@@ -10,10 +10,11 @@
 //! 3. `local-hostname` in the seed's metadata, or the host name in its user data;
 //! 4. `provision.name=` on the kernel command line, which every user of the host can read.
 //!
-//! cloud-init has applied the rest of the seed before: the network, users and files. The host gets its certificates with
-//! `provision.token`, which is either a credential or a file on the seed disk.
+//! cloud-init has applied the rest of the seed before: the network, users and files. The host gets its certificates
+//! with `provision.token`, which is either a credential or a file on the seed disk.
 //!
-//! User data from `provision seeds` has all of this in one text, and its own way to certificates; see [`crate::image::seed`].
+//! User data from `provision seeds` has all of this in one text, and its own way to certificates; see
+//! [`crate::image::seed`].
 
 mod certificates;
 mod cloud_config;

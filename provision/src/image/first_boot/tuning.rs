@@ -52,7 +52,8 @@ pub(super) fn forget_quota() -> Result<(), HostError> {
     remove_if_present(Path::new(&quota_path())).map(drop)
 }
 
-/// Whether this host may choose its quota. A member of a cluster may not: the smallest quota stops writes on all members.
+/// Whether this host may choose its quota. A member of a cluster may not: the smallest quota stops writes on all
+/// members.
 fn is_quota_open(configuration: &Configuration) -> bool {
     configuration.spec.cluster == Cluster::Single && !configuration.origins.contains_key("storage.quota")
 }

@@ -30,8 +30,8 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 #[derive(Parser)]
 #[command(name = "holdfast health", disable_version_flag = true)]
 struct Arguments {
-    /// Instead, request /readyz from the server that was started with this path in HOLDFAST_HEALTH_SOCKET. This needs no
-    /// certificate and no password.
+    /// Instead, request /readyz from the server that was started with this path in HOLDFAST_HEALTH_SOCKET. This needs
+    /// no certificate and no password.
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
     /// All members of the cluster, at the URLs that they advertise.

@@ -1,4 +1,5 @@
-//! The client: `get`, `put`, `del`, `watch`, `status` and `health`, with etcdctl's flags and output for the common cases.
+//! The client: `get`, `put`, `del`, `watch`, `status` and `health`, with etcdctl's flags and output for the common
+//! cases.
 
 pub(super) mod del;
 pub(super) mod get;

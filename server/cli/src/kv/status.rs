@@ -36,8 +36,8 @@ const TITLES: [&str; 16] = [
     "downgrade enabled",
 ];
 
-/// Show the status of each endpoint, as `etcdctl endpoint status` does; `-w table` names the columns. The exit code is 1
-/// if an endpoint does not respond.
+/// Show the status of each endpoint, as `etcdctl endpoint status` does; `-w table` names the columns. The exit code is
+/// 1 if an endpoint does not respond.
 #[derive(Parser)]
 #[command(name = "holdfast status", disable_version_flag = true)]
 struct Arguments {

@@ -1,8 +1,8 @@
 //! The file `member/index-checkpoint`: an [`mvcc::Checkpoint`], followed by its SHA-256.
 //!
-//! The file is only a cache. It is used only if the database's meta page names its hash, which commits of other programs
-//! do not pass on; see [`storage::CheckpointId`]. A new checkpoint takes effect in three steps, and a start after any of
-//! them finds either the old one or the new one:
+//! The file is only a cache. It is used only if the database's meta page names its hash, which commits of other
+//! programs do not pass on; see [`storage::CheckpointId`]. A new checkpoint takes effect in three steps, and a start
+//! after any of them finds either the old one or the new one:
 //!
 //! 1. it is written to `index-checkpoint.new` and synced;
 //! 2. a commit that includes its revision names it;

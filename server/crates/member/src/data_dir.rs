@@ -8,8 +8,8 @@
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
 //!
-//! All checks run before the directory is modified, apart from the cache, with one exception. A database received from a leader replaces the
-//! old database before the checks, because the member cannot start without the received database.
+//! All checks run before the directory is modified, apart from the cache, with one exception. A database received from
+//! a leader replaces the old database before the checks, because the member cannot start without the received database.
 
 use std::io;
 use std::path::{Path, PathBuf};

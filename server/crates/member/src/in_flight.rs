@@ -3,8 +3,8 @@
 //! Every proposal that a leader received and replicated is in the log before the next leader's first entry. A proposal
 //! that is still not applied when that entry is applied was most probably lost, so it fails immediately; etcd lets it
 //! wait for its timeout. The proposal may still succeed if it was in transit to the old leader, which forwards it. The
-//! error therefore reports an unknown outcome. After a leadership transfer that is the usual case, so proposals then get
-//! some time to arrive.
+//! error therefore reports an unknown outcome. After a leadership transfer that is the usual case, so proposals then
+//! get some time to arrive.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -7,7 +7,8 @@
 //!
 //! 1. pass all waiting inputs to the loop;
 //! 2. call [`RaftLoop::process`] and execute its effects;
-//! 3. pass the batch of [`RaftLoop::start_write`] to [`Journal::write`], [`Journal::sync`] and [`Journal::save_snapshot`];
+//! 3. pass the batch of [`RaftLoop::start_write`] to [`Journal::write`], [`Journal::sync`] and
+//!    [`Journal::save_snapshot`];
 //! 4. call [`RaftLoop::finish_write`], and start again at 2, until there is no more batch.
 //!
 //! Steps 1 and 2 can be repeated while step 3 is in progress, so consensus never has to wait for the disk.

@@ -1,7 +1,7 @@
 //! A checkpoint of the key index, so that a store opens without reading all its records.
 //!
-//! It holds the index and the keys' leases as of one revision. Later changes are read from their records. All numbers are
-//! varints:
+//! It holds the index and the keys' leases as of one revision. Later changes are read from their records. All numbers
+//! are varints:
 //!
 //! ```text
 //! checkpoint  "holdfast index 1\n", revision, keys, 0, attached keys, 0

@@ -154,8 +154,8 @@ impl Store {
         }
     }
 
-    /// The size of all changes since the checkpoint that the store was opened from, or else since it was opened. It only
-    /// grows.
+    /// The size of all changes since the checkpoint that the store was opened from, or else since it was opened. It
+    /// only grows.
     pub fn written_bytes(&self) -> u64 {
         self.taken_bytes + self.batch.bytes() as u64
     }

@@ -1,7 +1,7 @@
 //! The replicated state machine: applies committed commands, with the same result on every member.
 //!
-//! The effect of an entry depends only on the log: not on clocks, random numbers or settings, except [`StateMachineSettings`],
-//! which must be equal on all members of a cluster.
+//! The effect of an entry depends only on the log: not on clocks, random numbers or settings, except
+//! [`StateMachineSettings`], which must be equal on all members of a cluster.
 
 mod alarm;
 mod apply;

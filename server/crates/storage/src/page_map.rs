@@ -1,8 +1,8 @@
 //! A durable record of the pages in use, so that a large file opens without a walk of its trees.
 //!
-//! The record is a chain of pages that bbolt considers free. Each lists page numbers at which "in use" flips, so the order
-//! does not matter, and a number that occurs twice cancels out. The oldest pages describe a whole state, and each commit
-//! adds the runs that it has allocated or released. The chain's own pages count as unused.
+//! The record is a chain of pages that bbolt considers free. Each lists page numbers at which "in use" flips, so the
+//! order does not matter, and a number that occurs twice cancels out. The oldest pages describe a whole state, and each
+//! commit adds the runs that it has allocated or released. The chain's own pages count as unused.
 //!
 //! ```text
 //! page of the chain   0               8              12      16
@@ -12,15 +12,16 @@
 //!                     | newest page | its CRC-32C | slack | checkpoint id | CRC-32C of bytes 0..132
 //! ```
 //!
-//! The chain is written and synced with the other pages of a commit, and the trailer is in the meta page's first sector. So
-//! both survive any crash. Any other writer, such as etcd, leaves zeros in place of the trailer, which invalidates both.
+//! The chain is written and synced with the other pages of a commit, and the trailer is in the meta page's first
+//! sector. So both survive any crash. Any other writer, such as etcd, leaves zeros in place of the trailer, which
+//! invalidates both.
 
 use crate::page::{META_SIZE, Meta, PageNumber, u32_at, u64_at};
 use crate::reader::FileState;
 use crate::recover::ReachablePages;
 
-/// Identifies data that is derived from the file, such as a checkpoint of an index. Commits pass it on, so it also proves
-/// that no other program has written the file since it was set.
+/// Identifies data that is derived from the file, such as a checkpoint of an index. Commits pass it on, so it also
+/// proves that no other program has written the file since it was set.
 pub type CheckpointId = [u8; 32];
 
 const HEADER_BYTES: usize = 16;

@@ -146,7 +146,8 @@ impl Store {
         Store::open_existing(disk, path, false)
     }
 
-    /// Like [`Store::open`]. But if the last commit had a checkpoint id, the store keeps it, and reads only a few pages.
+    /// Like [`Store::open`]. But if the last commit had a checkpoint id, the store keeps it, and reads only a few
+    /// pages.
     pub fn resume(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, StorageError> {
         Store::open_existing(disk, path, true)
     }

@@ -381,8 +381,8 @@ mod tests {
                EventBatch { header, encoded: &encoded, fragment_bytes_max }.send(watch_id, &mut frames);
     let sent: Vec<u8> = frames.chunks.concat().into_iter().chain(frames.buffer.to_vec()).collect();
 
-               // The expected fragments are built independently. Only the number of events in each fragment is taken from
-               // the actual output.
+               // The expected fragments are built independently. Only the number of events in each fragment is taken
+               // from the actual output.
                let (mut expected, mut rest) = (Vec::new(), &events[..]);
                for fragment in read(&mut frames) {
                    let part = rest.split_off(..fragment.events.len()).expect("no more events");

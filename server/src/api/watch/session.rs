@@ -1,7 +1,7 @@
 //! One watch stream: handles its client's requests and sends the responses.
 //!
-//! [`watchers::WatcherStream`] decides which events each watcher gets. A session never blocks: the owner of the connection
-//! polls it (see [`super`]).
+//! [`watchers::WatcherStream`] decides which events each watcher gets. A session never blocks: the owner of the
+//! connection polls it (see [`super`]).
 
 use std::pin::Pin;
 use std::sync::Arc;

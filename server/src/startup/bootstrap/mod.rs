@@ -29,7 +29,8 @@ const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for queries to a running cluster, whose response this member needs; etcd's value.
 const RUNNING_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Queries to other members, DNS and the discovery service. [`crate::startup::peer_query::NetworkQuerier`] is the real implementation.
+/// Queries to other members, DNS and the discovery service. [`crate::startup::peer_query::NetworkQuerier`] is the real
+/// implementation.
 pub(crate) trait ClusterQuerier {
     /// The cluster's members according to the member at `url`.
     fn members(&self, url: &str, timeout: Duration) -> Result<RemoteMembers, QueryError>;

@@ -102,8 +102,8 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
     Ok(artifacts)
 }
 
-/// Moves the files into `out`. The checksums are last, and the old ones are removed first, so that they never describe a
-/// mixture of two builds.
+/// Moves the files into `out`. The checksums are last, and the old ones are removed first, so that they never describe
+/// a mixture of two builds.
 fn publish(mut artifacts: Vec<Artifact>, out: &Path) -> Result<Vec<Artifact>, ImageError> {
     if artifacts.iter().any(|it| it.path.ends_with(release::SUMS)) {
         remove(&out.join(release::SUMS))?;

@@ -1,7 +1,8 @@
 //! A raft node.
 //!
 //! This module wraps the raft crate. It validates the initial state, derives election timeouts from a seed, delivers
-//! committed entries before they are durable on this member, and refuses or delays calls on which the crate would panic.
+//! committed entries before they are durable on this member, and refuses or delays calls on which the crate would
+//! panic.
 
 mod deferred;
 mod followers;
@@ -495,7 +496,8 @@ impl Node {
     }
 
     /// Transfers leadership as soon as `to` has the whole log. Until then, for at most an election timeout,
-    /// local proposals are refused, and those of other members wait. Has no effect unless this member is the leader and `to` is another voter.
+    /// local proposals are refused, and those of other members wait. Has no effect unless this member is the leader and
+    /// `to` is another voter.
     pub fn transfer_leader(&mut self, to: NodeId) {
         if to.is_valid() {
             self.raw.transfer_leader(to.0);

@@ -125,7 +125,8 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
     let again = ReadContext(0xA);
     let is_from_3 = |envelope: &Envelope| envelope.from() == NodeId(3);
 
-    // 1. The leader requests a read. Member 2's heartbeat response confirms the read, while member 3's response is still
+    // 1. The leader requests a read. Member 2's heartbeat response confirms the read, while member 3's response is
+    //    still
     // in flight.
     members[0].read_index(again);
     let mut late = Vec::new();
@@ -155,7 +156,8 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
     members[1].propose("x=2");
     deliver(&mut members, without_1);
 
-    // 3. The old leader requests another read. Then it receives a request with the first context, followed by member 3's
+    // 3. The old leader requests another read. Then it receives a request with the first context, followed by member
+    //    3's
     // late response.
     members[0].read_index(ReadContext(0xB));
     let repeated = Envelope::decode(read_index_request(2, 1, again)).expect("a message");

@@ -68,8 +68,8 @@ fn compare(store: &Store, pairs: &BTreeMap<Bytes, Bytes>) {
     assert!(found == *pairs, "the pairs differ from those written");
 }
 
-/// Moves every page except the two meta pages up by [`SHIFT_PAGES`] pages and adjusts all references. The space below becomes
-/// a hole.
+/// Moves every page except the two meta pages up by [`SHIFT_PAGES`] pages and adjusts all references. The space below
+/// becomes a hole.
 fn shift_pages(path: &Path) {
     let bytes = std::fs::read(path).expect("read");
     let pages: Vec<&[u8]> = bytes.chunks(PAGE_SIZE as usize).collect();

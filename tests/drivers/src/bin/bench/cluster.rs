@@ -1,5 +1,5 @@
-//! Clusters of three: the traffic between members for each put; the write outage after a leader is killed; the time a new
-//! member needs to catch up.
+//! Clusters of three: the traffic between members for each put; the write outage after a leader is killed; the time a
+//! new member needs to catch up.
 
 use std::time::{Duration, Instant};
 

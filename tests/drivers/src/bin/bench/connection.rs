@@ -140,8 +140,8 @@ pub(crate) fn listen(
     }
 }
 
-/// Spreads the callers over connections to these addresses, each with a thread of its own, and lets them call until `end`.
-/// Returns how long each operation took.
+/// Spreads the callers over connections to these addresses, each with a thread of its own, and lets them call until
+/// `end`. Returns how long each operation took.
 ///
 /// # Panics
 /// If a call fails.

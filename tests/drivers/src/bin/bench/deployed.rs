@@ -1,4 +1,5 @@
-//! Loads on what `provision deploy` sets up: three members with mutual TLS, first without authentication and then with it.
+//! Loads on what `provision deploy` sets up: three members with mutual TLS, first without authentication and then with
+//! it.
 
 use std::time::Duration;
 

@@ -116,7 +116,8 @@ struct Options {
     /// Size of the values of those keys
     #[arg(long, value_name = "BYTES", default_value_t = 100)]
     value_bytes: usize,
-    /// Fill, back up, restart, extend and compact a cluster with a database of this many MiB; needs three times that on disk
+    /// Fill, back up, restart, extend and compact a cluster with a database of this many MiB; needs three times that on
+    /// disk
     #[arg(long, value_name = "MIB", value_delimiter = ',')]
     large: Vec<u64>,
     /// Draw the CPU time saved on three members to this SVG file

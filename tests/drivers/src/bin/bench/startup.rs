@@ -1,5 +1,5 @@
-//! The time from the start of a member with many keys to its first linearizable read, and its heap after that read. Both
-//! products open the same data directory.
+//! The time from the start of a member with many keys to its first linearizable read, and its heap after that read.
+//! Both products open the same data directory.
 
 use std::fs::File;
 use std::path::Path;

@@ -65,7 +65,8 @@ impl Certificates {
         }
     }
 
-    /// The flags that require certificates of this CA, from clients if `side` is empty, or from members if it is `peer-`.
+    /// The flags that require certificates of this CA, from clients if `side` is empty, or from members if it is
+    /// `peer-`.
     pub(crate) fn flags(&self, side: &str) -> [String; 4] {
         let dir = self.dir.path().display();
         [
@@ -76,8 +77,8 @@ impl Certificates {
         ]
     }
 
-    /// Restarts a member with an additional TLS listener, without waiting for it. The plain listener remains, for preparing
-    /// and checking the loads.
+    /// Restarts a member with an additional TLS listener, without waiting for it. The plain listener remains, for
+    /// preparing and checking the loads.
     pub(crate) fn add_listener(&self, member: &mut Member) -> ServerAddress {
         let endpoint = format!("{HOST}:{}", free_port());
         member.add_flags(&self.flags("").each_ref().map(String::as_str));
