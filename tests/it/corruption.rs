@@ -114,12 +114,11 @@ async fn compaction_hash_check_finds_corrupt_member() {
 /// [D20] If another cluster now listens at a member's address, its different data is not corruption.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_cluster_at_peer_url_raises_no_alarm() {
-    let other = PRODUCTION
+    let other_cluster = PRODUCTION
         .single_member("only its peer URL is used")
         .cluster(&[OURS], &[])
-        .await
-        .members[0]
-        .client();
+        .await;
+    let other = other_cluster.members[0].client();
     for number in 0..200 {
         other.put(format!("{number}"), "x").await.expect("a put");
     }
