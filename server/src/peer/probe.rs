@@ -33,7 +33,7 @@ pub(super) async fn probe(shared: Arc<TransportState>, peer: Arc<Peer>) {
         };
         let result = tokio::time::timeout(POST_TIMEOUT, probe_one(&shared, &url)).await;
         let Ok(Some(probe_result)) = result else {
-            shared.set_clock_offset(&peer, 0);
+            // The last offset stays. Otherwise a leader would return to a clock that it knows to be wrong.
             continue;
         };
         // The error of the measurement grows with the round-trip time, so the offset from a slow probe is not used.

@@ -14,7 +14,8 @@
 //!
 //! A time maps to a log position if exactly one period contains it. A time during an election or a restart maps to the
 //! position between the two adjacent periods. If another period overlaps that gap, one of the clocks was wrong, and the
-//! time has no position. A time that a clock skipped or repeated has no position either.
+//! time has no position. A time that a clock skipped or repeated has no position either, nor has a time that it
+//! showed between a jump forwards and the step that took the jump back, such as 3800 above.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -200,9 +201,10 @@ impl Timeline {
     fn intervals(&self, complete_until: u64) -> Vec<TimeInterval> {
         let mut intervals = Vec::new();
         let mut previous = None;
-        for period in &self.periods {
+        for (period, was_ahead) in self.periods.iter().zip(self.periods_ahead()) {
+            let trust = if was_ahead { Err(LocateError::ClockStep) } else { Ok(()) };
             if let Some(after) = previous {
-                let position = self.check_gap(after, period.first, period.separation);
+                let position = self.check_gap(after, period.first, period.separation).and(trust);
                 intervals.push(TimeInterval {
                     after,
                     until: period.first,
@@ -213,7 +215,7 @@ impl Timeline {
             intervals.push(TimeInterval {
                 after: period.first,
                 until: period.last.second,
-                position: Ok(period.readings.clone()),
+                position: trust.map(|()| period.readings.clone()),
                 is_exclusive: true,
             });
             previous = Some(period.last.second);
@@ -230,6 +232,32 @@ impl Timeline {
         }
         intervals.retain(|interval| interval.after < interval.until);
         intervals
+    }
+
+    /// Whether each period lies between a jump forwards and a step back that undoes it.
+    fn periods_ahead(&self) -> Vec<bool> {
+        let periods = &self.periods;
+        let mut ahead = vec![false; periods.len()];
+        for back in 1..periods.len() {
+            let resumed = periods[back].first;
+            let step = periods[back - 1].last.second.saturating_sub(resumed);
+            if step <= SKEW {
+                continue;
+            }
+            let is_undone = |&jump: &usize| {
+                let (before, after) = (periods[jump - 1].last.second, periods[jump].first);
+                let returns_into_gap = before <= resumed + SKEW && resumed + SKEW < after;
+                // Each reading is rounded down, so the sizes of two equal steps may differ.
+                let has_equal_size = periods[jump].separation == Some(LocateError::ClockStep)
+                    && after > before + SKEW
+                    && (after - before).abs_diff(step) <= 2 * SKEW;
+                returns_into_gap || has_equal_size
+            };
+            if let Some(jump) = (1..back).rfind(is_undone) {
+                ahead[jump..back].fill(true);
+            }
+        }
+        ahead
     }
 
     /// Checks that the gap `(after, until]` after a period maps to a single log position: no entries are missing, the
@@ -331,7 +359,7 @@ mod tests {
         let before = [(2, 0, 500), (2, 0, 600)];
         let with = |more: &[(u64, u32, u64)]| [&before, more].concat();
         let ahead_and_back = with(&[(2, 1, 1_100), (2, 1, 1_110), (2, 2, 610), (2, 2, 620)]);
-        check(&ahead_and_back, 630, &[(501, 600), (611, 630), (1_101, 1_110)]);
+        check(&ahead_and_back, 630, &[(501, 600), (611, 630)]);
         let behind_and_back = with(&[(2, 1, 100), (2, 1, 110), (2, 2, 610)]);
         check(&behind_and_back, 630, &[(101, 110), (501, 600), (611, 630)]);
         check(&with(&[(2, 1, 595), (2, 1, 620)]), 630, &[(501, 595), (601, 630)]);
@@ -343,7 +371,7 @@ mod tests {
         let before = [(2, 0, 500), (2, 0, 600)];
         let with = |more: &[(u64, u32, u64)]| [&before, more].concat();
         let ahead = with(&[(3, 0, 1_100), (3, 0, 1_110), (4, 0, 620)]);
-        check(&ahead, 630, &[(501, 600), (621, 630), (1_101, 1_110)]);
+        check(&ahead, 630, &[(501, 600), (621, 630)]);
         let behind = with(&[(3, 0, 100), (3, 0, 110), (4, 0, 620)]);
         check(&behind, 630, &[(101, 110), (501, 600), (621, 630)]);
     }
@@ -360,5 +388,20 @@ mod tests {
     fn one_second_skew_between_leaders_makes_at_most_one_second_ambiguous() {
         let readings = [(2, 0, 90), (2, 0, 100), (3, 0, 99), (4, 0, 150)];
         check(&readings, 160, &[(91, 99), (101, 160)]);
+    }
+
+    #[test]
+    fn times_of_a_jump_that_was_taken_back_have_no_log_position() {
+        let six_seconds_ahead = [
+            (2, 0, 500),
+            (2, 0, 600),
+            (2, 1, 606),
+            (2, 1, 650),
+            (3, 0, 652),
+            (3, 0, 700),
+        ];
+        check(&six_seconds_ahead, 0, &[(501, 600), (607, 700)]);
+        let corrected = [&six_seconds_ahead[..], &[(3, 1, 694), (3, 1, 720)]].concat();
+        check(&corrected, 0, &[(501, 600), (701, 720)]);
     }
 }
