@@ -21,6 +21,7 @@ pub(super) struct LogSummary {
     /// The index of the last log entry.
     last: u64,
     commit: u64,
+    term: u64,
     snapshots: usize,
     newest_snapshot: u64,
     applied: u64,
@@ -35,6 +36,7 @@ impl LogSummary {
             "segments": self.segments,
             "last_index": self.last,
             "commit_index": self.commit,
+            "term": self.term,
             "torn_write": self.torn,
             "snapshots": self.snapshots,
             "snapshot_index": self.newest_snapshot,
@@ -86,6 +88,7 @@ pub(super) fn check_log(
             term: snapshot.term,
         });
     let recovered = wal::read(disk, &paths.wal, start).map_err(advise_if_damaged)?;
+    summary.term = recovered.hard_state.term.0;
     summary.commit = recovered.hard_state.commit.0;
     let last = recovered.entries.last();
     summary.last = last.map_or(start.index, |entry| entry.index).0;

@@ -43,8 +43,13 @@ pub(super) struct ReplayEnd {
 
 impl LogArchive {
     /// Scans all segments in `directory`. `backup` is the position of the backup's last entry, and `backup_time` is the
-    /// Unix time at which the backup was completed.
-    pub(super) fn scan(directory: &Path, backup: LogPosition, backup_time: u64) -> Result<LogArchive, CommandError> {
+    /// Unix time at which the backup was completed. `incarnation` is that of the backup, if it is known.
+    pub(super) fn scan(
+        directory: &Path,
+        backup: LogPosition,
+        backup_time: u64,
+        mut incarnation: Option<u64>,
+    ) -> Result<LogArchive, CommandError> {
         let listed = fs::read_dir(directory).map_err(StorageError::io("list", directory))?;
         let files: Result<Vec<PathBuf>, _> = listed.map(|entry| Ok(entry?.path())).collect();
         let mut files = files.map_err(StorageError::io("list", directory))?;
@@ -58,7 +63,6 @@ impl LogArchive {
             complete_until: 0,
             after_gap: None,
         };
-        let mut incarnation = None;
         let backup_reading = ClockReading {
             clock: ClockId::LOCAL,
             second: backup_time,
@@ -66,7 +70,7 @@ impl LogArchive {
         for_each_message(&files, |path, message| {
             if *incarnation.get_or_insert(message.incarnation) != message.incarnation {
                 return Err(CommandError::data(format!(
-                    "{} is from another incarnation of the cluster than the segments before it",
+                    "{} is from another incarnation of the cluster than the backup or the segments before it",
                     path.display()
                 )));
             }

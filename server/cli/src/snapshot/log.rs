@@ -44,6 +44,16 @@ impl ReplaySources {
         Ok(fs::canonicalize(&self.log).map_err(StorageError::io("list", &self.log))?)
     }
 
+    /// The incarnation in the `meta.json` that `provision` stores beside its `snapshot.db`. The database has none.
+    fn incarnation(&self) -> Option<u64> {
+        if !self.file.ends_with("snapshot.db") {
+            return None;
+        }
+        let meta = fs::read(self.file.with_file_name("meta.json")).ok()?;
+        let meta: serde_json::Value = serde_json::from_slice(&meta).ok()?;
+        u64::from_str_radix(meta["incarnation"].as_str()?, 16).ok()
+    }
+
     fn backup_time(&self) -> Result<u64, CommandError> {
         if let Some(time) = &self.backup_time {
             // A backup's timestamp comes from the cluster's clock, which may be ahead of this host's, so `@SECONDS` may
@@ -104,7 +114,7 @@ impl Replay {
         copy_database(&**disk, &snapshot, &scratch.0)?;
         let replay = Replay::start(disk, &scratch.0)?;
         let backup = replay.apply_loop.applied();
-        let archive = LogArchive::scan(&sources.log, backup, sources.backup_time()?)?;
+        let archive = LogArchive::scan(&sources.log, backup, sources.backup_time()?, sources.incarnation())?;
         Ok((replay, archive))
     }
 

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use mvcc::Revision;
-use state_machine::schema;
+use state_machine::{StateMachine, schema};
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 use storage::{Committed, open_read_only};
 
 use super::file::{ADVICE, SnapshotFile};
-use crate::CommandError;
 use crate::output_format::{Column, ColumnValue, OutputFormat, format_columns};
+use crate::{CommandError, READ_ONLY_SETTINGS};
 
 /// Show the hash, revision, number of keys and size of a backup or database file. As in etcdutl 3.5, all buckets are
 /// hashed and counted, including past versions; etcdutl 3.7 counts only current keys. The storage version is shown too
@@ -20,13 +20,16 @@ pub(super) struct Arguments {
     /// Backup or database file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Count only the keys that exist, as etcdutl 3.7 does.
+    #[arg(long)]
+    current_keys: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
     write_out: OutputFormat,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
-    let status = SnapshotStatus::from_file(&RealDisk, &arguments.file)?;
+    let status = SnapshotStatus::from_file(&RealDisk, &arguments.file, arguments.current_keys)?;
     Ok(format_columns(arguments.write_out, &status.columns()))
 }
 
@@ -40,7 +43,7 @@ struct SnapshotStatus {
 }
 
 impl SnapshotStatus {
-    fn from_file(disk: &dyn Disk, path: &Path) -> Result<SnapshotStatus, CommandError> {
+    fn from_file(disk: &dyn Disk, path: &Path, current_keys: bool) -> Result<SnapshotStatus, CommandError> {
         let file = SnapshotFile::open(disk, path)?;
         if file.has_hash() {
             file.check_hash()?;
@@ -48,7 +51,14 @@ impl SnapshotStatus {
         let unusable = |error| CommandError::from(error).with_advice(ADVICE);
         let (committed, _lock) = open_read_only(disk, path).map_err(unusable)?;
         storage::check(&committed).map_err(unusable)?;
-        SnapshotStatus::read(&committed)
+        let mut status = SnapshotStatus::read(&committed)?;
+        if current_keys {
+            status.keys = StateMachine::open(committed, READ_ONLY_SETTINGS)?
+                .view()
+                .live_keys()
+                .cast_signed();
+        }
+        Ok(status)
     }
 
     fn read(committed: &Committed) -> Result<SnapshotStatus, CommandError> {

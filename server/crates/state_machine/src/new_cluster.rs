@@ -35,7 +35,7 @@ impl NewCluster {
     }
 
     /// The changes that turn the backup `committed` into the state at [`NewCluster::position`]. They replace the
-    /// members and delete the list of members removed from the old cluster.
+    /// members, and delete the alarms of the old members and the list of removed ones.
     ///
     /// # Errors
     /// When the backup cannot be read.
@@ -44,7 +44,7 @@ impl NewCluster {
         for name in schema::ALL_BUCKETS {
             batch.create_bucket(name);
         }
-        for name in [schema::MEMBERS, schema::MEMBERS_REMOVED] {
+        for name in [schema::MEMBERS, schema::MEMBERS_REMOVED, schema::ALARM] {
             if let Some(bucket) = committed.bucket(name)? {
                 for pair in bucket.range(&[])? {
                     batch.delete(name, pair?.0);
