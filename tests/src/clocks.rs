@@ -46,7 +46,7 @@ impl FakeClocks {
     }
 
     /// The environment variables with which a member uses its clock.
-    pub(crate) fn environment(&self, member: usize) -> [(&'static str, String); 5] {
+    pub fn environment(&self, member: usize) -> [(&'static str, String); 5] {
         let text = |path: &Path| path.to_string_lossy().into_owned();
         [
             ("LD_PRELOAD", text(&self.library)),

@@ -119,6 +119,7 @@ pub(crate) fn drill(
     let data_dir = scratch.path().join("data");
     let peer = "http://127.0.0.1:1";
     let rebuild = RestoreOptions {
+        has_hash: true,
         snapshot,
         data_dir: &data_dir,
         wal_dir: None,

@@ -35,6 +35,8 @@ pub(crate) enum BackupError {
     Remote(#[from] StoreError),
     #[error("{0}")]
     Encryption(#[from] EncryptionError),
+    #[error("the segment {key} is damaged, or needs another key: {cause}")]
+    Segment { key: String, cause: EncryptionError },
     #[error("{what} timed out; raise {key}, or find out why it is slow")]
     TimedOut { what: String, key: &'static str },
     #[error("no verified backup in {0}; create one: provision backup create")]
@@ -52,6 +54,7 @@ impl Failure for BackupError {
             | BackupError::NoBackup(_)
             | BackupError::Remote(_)
             | BackupError::Encryption(_)
+            | BackupError::Segment { .. }
             | BackupError::TimedOut { .. }
             | BackupError::Host(_)
             | BackupError::InsufficientSpace { .. } => Exit::Failed,

@@ -1,16 +1,18 @@
 //! The member of this host, for commands that replace its data: its directories, its service, its addresses.
 
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 
-use crate::backup::{self, BackupError};
+use crate::backup::{self, BackupError, MemberDirs, NewMember};
+use crate::client::contact::own_peer;
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
 use crate::command::CommandError;
-use crate::config::{AdvertisedUrl, NodeName, Spec};
+use crate::config::{AdvertisedUrl, Cluster, ClusterRecord, NodeName, RecordedMember, Spec, Stage};
 use crate::host::arguments::GlobalArguments;
-use crate::host::facts::recorded_state;
+use crate::host::facts::{recorded_state, write_state};
 use crate::host::prepare::lock_host;
 use crate::host::{self, Host, RealHost, ServerTool, UnitAction};
 use crate::paths::SERVER_UNIT;
@@ -19,8 +21,6 @@ use crate::paths::SERVER_UNIT;
 const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for inspecting the database, which reads only a few pages.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The path of the database, relative to the data directory.
-const DATABASE: &str = "member/snap/db";
 
 #[derive(Debug, Args)]
 pub(crate) struct ServiceArguments {
@@ -88,6 +88,33 @@ impl<'a> LocalMember<'a> {
         }
     }
 
+    pub(crate) fn dirs(&self) -> MemberDirs<'_> {
+        MemberDirs {
+            data: self.data_dir(),
+            wal: self.wal_dir(),
+        }
+    }
+
+    /// Mounts the data disk of a host that has never run its server. The disk gets the owner of the mount point.
+    pub(crate) fn attach_disk(&self) -> Result<(), CommandError> {
+        if self.has_service() && host::is_data_disk_unmounted(self.spec) {
+            let dir = self.data_dir();
+            let owner = std::fs::metadata(dir).map_err(host::file_error("examine", dir.display()))?;
+            host::attach_data_disk(self.spec)?;
+            chown(dir, Some(owner.uid()), Some(owner.gid()))
+                .map_err(host::file_error("change the owner of", dir.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the server from starting at boot, until [`LocalMember::start`].
+    pub(crate) fn disable(&self) -> Result<(), CommandError> {
+        if self.has_service() {
+            RealHost::open(None)?.act_on_unit(SERVER_UNIT, UnitAction::Disable)?;
+        }
+        Ok(())
+    }
+
     /// Whether the unit is active or starting.
     pub(crate) fn is_active(&self) -> bool {
         self.active
@@ -118,7 +145,9 @@ impl<'a> LocalMember<'a> {
         let listed_members = MemberClient::connect(&MemberAddress::local(self.spec)).and_then(|mut own| own.members());
         match listed_members {
             Ok(members) => peers.extend(members.into_iter().flat_map(|member| member.peer_urls)),
-            Err(_) if !self.data_dir().join(DATABASE).exists() => {}
+            // A server that waits for a quorum locks its data, but lists the members at its peer URL.
+            Err(_) if self.is_active() => peers.extend(own_peer(self.spec)),
+            Err(_) if !self.dirs().database().exists() => {}
             Err(_) => {
                 let known = tool.peers(self.data_dir(), INSPECT_TIMEOUT);
                 peers.extend(known.map_err(BackupError::Tool)?);
@@ -157,6 +186,32 @@ impl<'a> LocalMember<'a> {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Records the IDs of the new cluster. Otherwise `bootstrap` would take the data for that of a foreign cluster, because
+    /// the other configured members have not joined yet.
+    pub(crate) fn record(&self, new: &NewMember<'_>) -> Result<(), CommandError> {
+        if !self.has_service() || self.spec.cluster == Cluster::Single {
+            return Ok(());
+        }
+        let mut host = RealHost::open(None)?;
+        let mut state = recorded_state(&host)?;
+        let initial = new
+            .initial_cluster
+            .split(',')
+            .filter_map(|member| member.split_once('='))
+            .map(|(name, peer)| RecordedMember {
+                name: name.to_owned(),
+                peer: peer.to_owned(),
+            });
+        state.cluster = Some(ClusterRecord {
+            stage: Stage::Member,
+            cluster_id: Some(format!("{:x}", new.cluster_id())),
+            member_id: Some(format!("{:x}", new.member_id())),
+            // The former members stay on record, so that another restore finds them if they run.
+            members: state.cluster.map_or_else(|| initial.collect(), |record| record.members),
+        });
+        Ok(write_state(&mut host, &state)?)
     }
 
     /// Starts the server. If `alone` is set, the server needs no other member, so this also waits until it is healthy.

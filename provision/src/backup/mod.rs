@@ -11,6 +11,7 @@ mod name;
 mod recovery;
 mod remote;
 mod retention;
+mod revision;
 pub(crate) mod scratch_member;
 mod snapshot;
 pub(crate) mod source;
@@ -19,9 +20,10 @@ mod store;
 
 pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::BackupError;
+pub(crate) use name::BackupName;
 pub(crate) use recovery::{MemberDirs, NewMember, copy_aside, force_new_cluster, restore_from_backup};
 pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 pub(crate) use snapshot::{
-    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, cluster_of_newest, create, list, prune, verify,
+    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, cluster_of_newest, create, hash_file, list, prune, verify,
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};

@@ -12,7 +12,7 @@ use super::name::format_compact;
 use super::snapshot::{check_free_space, remove_tree};
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
 use crate::clock::{self, Deadline};
-use crate::config::ByteSize;
+use crate::config::{ByteSize, cluster_id_from_flags, member_id};
 use crate::host::{
     CheckSummary, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent, tree_bytes,
 };
@@ -39,6 +39,12 @@ pub(crate) struct MemberDirs<'a> {
     pub(crate) wal: Option<&'a Path>,
 }
 
+impl MemberDirs<'_> {
+    pub(crate) fn database(&self) -> PathBuf {
+        self.data.join(MEMBER).join("snap/db")
+    }
+}
+
 /// The member to create from a backup.
 #[derive(Clone, Debug)]
 pub(crate) struct NewMember<'a> {
@@ -47,6 +53,16 @@ pub(crate) struct NewMember<'a> {
     pub(crate) advertised: &'a str,
     pub(crate) token: &'a str,
     pub(crate) bump: Option<u64>,
+}
+
+impl NewMember<'_> {
+    pub(crate) fn member_id(&self) -> u64 {
+        member_id(&self.advertised.split(',').collect(), self.token)
+    }
+
+    pub(crate) fn cluster_id(&self) -> u64 {
+        cluster_id_from_flags(self.initial_cluster, self.token)
+    }
 }
 
 /// The result of a restore.
@@ -59,7 +75,7 @@ pub(crate) struct RestoreOutcome {
 }
 
 /// Restores the backup next to the data of the stopped member, checks the restored data, and exchanges the old and the
-/// restored data in one step. An interrupted restore can be run again.
+/// restored data in one step. An interrupted restore can be run again. `snapshot` may be the member's own database.
 ///
 /// # Errors
 /// When a step fails. Until the last step, the member's data is unchanged.
@@ -85,6 +101,7 @@ pub(crate) fn restore_from_backup(
     tool.rebuild(
         &RestoreOptions {
             snapshot,
+            has_hash: snapshot != dirs.database(),
             data_dir: &restored,
             wal_dir: restored_wal.as_deref(),
             name: new.name,

@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 
 use super::BackupError;
 use super::name::BackupName;
-use super::retention::to_prune;
+use super::retention::obsolete;
 use super::snapshot::{
     BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, hash_file, new_file, sums_text, verify_snapshot,
 };
@@ -28,13 +28,15 @@ use crate::backup::store::{Object, Store, StoreError};
 use crate::clock::{self, Deadline};
 use crate::config::{KeySource, Remote, Retention};
 use crate::host::state::Sha256Hex;
-use crate::host::{ServerTool, file_error, read_secret};
+use crate::host::{ServerTool, file_error, read_secret, remove_if_present};
 use crate::progress::ProgressLine;
 
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 /// The suffix of a compressed and encrypted snapshot. Earlier versions did not compress encrypted snapshots.
 const ENCRYPTED_SUFFIX: &str = ".gz.age";
+/// The extension of a download that has not been decrypted yet.
+const ENCRYPTED_EXTENSION: &str = "sealed";
 
 /// The backups in a bucket.
 #[derive(Debug)]
@@ -58,6 +60,9 @@ pub(crate) struct RemoteBackupInfo {
     pub(crate) size: u64,
     /// Whether the backup was read back after the upload, and still has the same size.
     pub(crate) verified: bool,
+    /// Whether the upload has ended.
+    #[serde(skip)]
+    pub(crate) is_complete: bool,
     pub(crate) meta: Option<BackupMeta>,
 }
 
@@ -258,6 +263,7 @@ impl<'a> RemoteBackups<'a> {
             time: timespec::format_utc(name.unix_seconds),
             size: size.unwrap_or(0),
             verified,
+            is_complete: files.contains_key(SUMS),
             meta,
         })
     }
@@ -272,6 +278,19 @@ impl<'a> RemoteBackups<'a> {
         to: &Path,
         deadline: Deadline,
     ) -> Result<BackupMeta, BackupError> {
+        match self.fetch_once(backup, to, deadline) {
+            // The damage may have occurred on the way.
+            Err(BackupError::Damaged { .. }) => {
+                for path in [to, &to.with_extension(ENCRYPTED_EXTENSION)] {
+                    remove_if_present(path)?;
+                }
+                self.fetch_once(backup, to, deadline)
+            }
+            result => result,
+        }
+    }
+
+    fn fetch_once(&self, backup: &RemoteBackupInfo, to: &Path, deadline: Deadline) -> Result<BackupMeta, BackupError> {
         let damaged = |damage: String| BackupError::Damaged {
             backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),
             damage,
@@ -292,7 +311,7 @@ impl<'a> RemoteBackups<'a> {
             return Err(damaged(format!("{SUMS} and {META} do not match")));
         }
         let encrypted_path = match identity {
-            Some(_) => to.with_extension("sealed"),
+            Some(_) => to.with_extension(ENCRYPTED_EXTENSION),
             None => to.to_owned(),
         };
         let found = self.download(&key(&stored.file), stored.size, &encrypted_path, deadline)?;
@@ -346,7 +365,7 @@ impl<'a> RemoteBackups<'a> {
     }
 
     /// Downloads a backup to the new file `to`, and opens it as a restore would. A damaged backup is marked and no
-    /// longer counts as verified.
+    /// longer counts as verified, until a later check succeeds.
     ///
     /// # Errors
     /// When the backup is damaged, or could not be examined.
@@ -364,9 +383,11 @@ impl<'a> RemoteBackups<'a> {
             })
         });
         self.bar.clear();
-        if let Err(BackupError::Damaged { damage, .. }) = &result {
-            let key = self.key(&backup.directory, &backup.name, DAMAGED);
-            self.store.put(&key, Bytes::from(format!("{damage}\n")))?;
+        let mark = self.key(&backup.directory, &backup.name, DAMAGED);
+        match &result {
+            Err(BackupError::Damaged { damage, .. }) => self.store.put(&mark, Bytes::from(format!("{damage}\n")))?,
+            Ok(_) if !backup.verified => self.store.remove(&mark)?,
+            _ => {}
         }
         result
     }
@@ -381,13 +402,18 @@ impl<'a> RemoteBackups<'a> {
         needed: &BTreeSet<String>,
         dry_run: bool,
     ) -> Result<Vec<String>, BackupError> {
-        let backups: BTreeMap<BackupName, bool> = self
-            .list(Some(cluster))?
+        let existing = self.list(Some(cluster))?;
+        let backups = existing
             .iter()
-            .filter_map(|backup| Some((BackupName::parse(&backup.name)?, backup.verified)))
+            .filter_map(|backup| {
+                Some((
+                    BackupName::parse(&backup.name)?,
+                    backup.meta.as_ref().filter(|_| backup.verified),
+                ))
+            })
             .collect();
         let mut removed = Vec::new();
-        for name in to_prune(&backups, retention, clock::unix_seconds()) {
+        for name in obsolete(&backups, retention, clock::unix_seconds()) {
             if needed.contains(&name.to_string()) {
                 continue;
             }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::name::BackupName;
+use crate::backup::BackupMeta;
 use crate::config::Retention;
 
 const HOUR: u64 = 3600;
@@ -10,6 +11,38 @@ const DAY: u64 = 24 * HOUR;
 const WEEK: u64 = 7 * DAY;
 /// The offset that makes weeks start on a Monday, given that 1970 started on a Thursday.
 const MONDAY_SHIFT: u64 = 3 * DAY;
+
+/// The backups to remove, oldest first. Each has its metadata if it is valid.
+///
+/// The schedule goes by time, but a later backup need not be a better one: its member may have been cut off, or have
+/// started empty, or a clock was wrong. So a backup made without a quorum competes only with its like, and no backup is
+/// removed unless the next one that stays has reached its revision.
+pub(super) fn obsolete(
+    backups: &BTreeMap<BackupName, Option<&BackupMeta>>,
+    retention: Retention,
+    now: u64,
+) -> BTreeSet<BackupName> {
+    let with_quorum = backups
+        .iter()
+        .map(|(name, meta)| (*name, meta.is_some_and(|meta| !meta.lacks_quorum())))
+        .collect();
+    let without_quorum = backups
+        .iter()
+        .filter(|(_, meta)| meta.is_some_and(BackupMeta::lacks_quorum))
+        .map(|(name, _)| (*name, true))
+        .collect();
+    let mut obsolete = &to_prune(&with_quorum, retention, now) | &to_prune(&without_quorum, retention, now);
+    let mut next: Option<&BackupMeta> = None;
+    for (name, meta) in backups.iter().rev().filter_map(|(name, meta)| Some((name, (*meta)?))) {
+        if next.is_none_or(|next| next.revision < meta.revision) {
+            obsolete.remove(name);
+        }
+        if !obsolete.contains(name) {
+            next = Some(meta);
+        }
+    }
+    obsolete
+}
 
 /// The backups that `retention` does not keep, oldest first. The map's value says whether a backup is valid: verified,
 /// and not found damaged since.
@@ -20,7 +53,7 @@ const MONDAY_SHIFT: u64 = 3 * DAY;
 ///
 /// Backups dated after `now` are ignored: the clock has been changed, and it is unknown which of the two times is
 /// correct. Such backups are kept and use no slot; otherwise the backup just made would be removed as the oldest.
-pub(super) fn to_prune(backups: &BTreeMap<BackupName, bool>, retention: Retention, now: u64) -> BTreeSet<BackupName> {
+fn to_prune(backups: &BTreeMap<BackupName, bool>, retention: Retention, now: u64) -> BTreeSet<BackupName> {
     let mut backups = backups.clone();
     backups.retain(|name, _| name.unix_seconds <= now);
     let valid: BTreeSet<BackupName> = backups
@@ -169,5 +202,36 @@ mod tests {
             prop_assert!(left.values().filter(|is_valid| **is_valid).count() <= bound);
             prop_assert_eq!(to_prune(&left, retention, NOW), BTreeSet::new());
         }
+    }
+
+    #[test]
+    fn backup_is_removed_only_for_one_that_is_further_ahead() {
+        /// The backups are `(revision, has a quorum)`, one a second. The retention keeps one backup.
+        #[track_caller]
+        fn check(backups: &[(u64, bool)], removed: &[u64]) {
+            let metas: Vec<BackupMeta> = backups
+                .iter()
+                .map(|&(revision, has_quorum)| BackupMeta {
+                    revision,
+                    has_quorum: Some(has_quorum),
+                    ..crate::backup::snapshot::tests::meta("c", "")
+                })
+                .collect();
+            let backups = (0..).map(at).zip(metas.iter().map(Some)).collect();
+            let retention = Retention {
+                hourly: 1,
+                daily: 0,
+                weekly: 0,
+            };
+            assert_eq!(
+                obsolete(&backups, retention, NOW),
+                removed.iter().copied().map(at).collect()
+            );
+        }
+        check(&[(5, true), (5, true), (9, true)], &[0, 1]);
+        check(&[(40, true), (52, true), (2, true)], &[0]);
+        check(&[(52, true), (60, false)], &[]);
+        check(&[(52, true), (2, false), (2, false)], &[1]);
+        check(&[(2, false), (52, true)], &[0]);
     }
 }

@@ -69,12 +69,15 @@ pub(crate) fn choose_source(spec: &Spec, endpoint: &MemberAddress) -> Result<Sna
     if members.len() == 1 {
         return here(client, "the only member");
     }
+    let incarnation = client.position()?.incarnation;
     for member in members {
         if member.id == first.member_id || member.is_learner {
             continue;
         }
-        if let Ok(other) = reach_member(spec, &member, CONNECT_TIMEOUT)
+        // The snapshot of an etcd member would be filed without the incarnation, apart from the other backups.
+        if let Ok(mut other) = reach_member(spec, &member, CONNECT_TIMEOUT)
             && is_suitable(&other.status, &first)
+            && other.client.position().is_ok_and(|it| it.incarnation == incarnation)
         {
             return Ok(SnapshotSource {
                 client: other.client,

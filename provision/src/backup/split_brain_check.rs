@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::backup::BackupError;
+use crate::client::contact::own_peer;
 use crate::client::{MemberAddress, MemberClient, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, MEMBERS_MAX, Spec};
@@ -59,7 +60,10 @@ pub(crate) fn refuse_if_cluster_is_running(
         let results = parallel_map(&pending, |peer| (peer.clone(), probe(spec, peer)));
         queried.append(&mut pending);
         for (peer, (state, members)) in results {
-            if let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
+            // The caller has asked this host's member. That rejects a peer connection from loopback, to which Debian maps the
+            // host's own name, and serves no client while it waits for a quorum.
+            let is_own = matches!(state, PeerState::Unknown(_)) && own_peer(spec).as_ref() == Some(&peer);
+            if !is_own && let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
                 return Err(BackupError::Refused(why).into());
             }
             let known = members.into_iter().flat_map(|member| member.peer_urls);

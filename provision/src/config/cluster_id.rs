@@ -20,14 +20,21 @@ pub(crate) fn cluster_id_from_flags(initial_cluster: &str, token: &str) -> u64 {
         let (name, peer) = member.split_once('=').unwrap_or((member, ""));
         members.entry(name).or_default().insert(peer);
     }
-    let id = |peers: &BTreeSet<&str>| {
-        let parts = peers.iter().chain([&token]).map(|part| part.as_bytes());
-        sha1_prefix(&parts.collect::<Vec<_>>())
-    };
-    let mut ids: Vec<u64> = members.values().map(id).collect();
+    let mut ids: Vec<u64> = members.values().map(|peers| member_id(peers, token)).collect();
     ids.sort_unstable();
     let bytes: Vec<[u8; 8]> = ids.iter().map(|id| id.to_be_bytes()).collect();
     sha1_prefix(&bytes.iter().map(<[u8; 8]>::as_slice).collect::<Vec<_>>())
+}
+
+/// The id of the initial member with these peer URLs.
+pub(crate) fn member_id(peers: &BTreeSet<&str>, token: &str) -> u64 {
+    sha1_prefix(
+        &peers
+            .iter()
+            .chain([&token])
+            .map(|part| part.as_bytes())
+            .collect::<Vec<_>>(),
+    )
 }
 
 fn sha1_prefix(parts: &[&[u8]]) -> u64 {

@@ -26,10 +26,11 @@ mod tls;
 mod url;
 mod validated;
 
+pub(crate) use archive::Archive;
 pub(crate) use calendar::Calendar;
 pub(crate) use check_id::{CheckId, Checks};
 pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, size_warning};
-pub(crate) use cluster_id::{cluster_id_from_flags, initial_cluster_id};
+pub(crate) use cluster_id::{cluster_id_from_flags, initial_cluster_id, member_id};
 pub(crate) use cluster_record::{ClusterRecord, RecordedMember, Stage};
 pub(crate) use day::Day;
 pub(crate) use layers::{Layer, Origin, parse_layers};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::Failure;
 use crate::config::Stage;
-use crate::host::render::DesiredState;
+use crate::host::render::{Access, DesiredState};
 use crate::host::state::{State, StateError};
 use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts};
 use crate::paths;
@@ -158,4 +158,11 @@ pub(crate) fn recorded_state(host: &dyn Host) -> Result<State, FactsError> {
         Entry::File { content, .. } => Ok(State::from_bytes(paths::STATE_FILE, &content)?),
         _ => Ok(State::default()),
     }
+}
+
+/// Only root can read the state file.
+const STATE_ACCESS: Access = Access::root(0o640);
+
+pub(crate) fn write_state(host: &mut dyn Host, state: &State) -> Result<(), HostError> {
+    host.replace_file(paths::STATE_FILE, &state.to_bytes(), STATE_ACCESS)
 }

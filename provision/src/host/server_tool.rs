@@ -70,10 +70,21 @@ pub(crate) struct CheckSummary {
     pub(crate) revision: u64,
 }
 
+/// Part of the output of `holdfast check --json`.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(crate) struct LogState {
+    /// 0 from an earlier release.
+    #[serde(default)]
+    pub(crate) term: u64,
+    pub(crate) commit_index: u64,
+}
+
 /// The inputs for a new data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct RestoreOptions<'a> {
     pub(crate) snapshot: &'a Path,
+    /// False for the database file of a member.
+    pub(crate) has_hash: bool,
     pub(crate) data_dir: &'a Path,
     pub(crate) wal_dir: Option<&'a Path>,
     pub(crate) name: &'a str,
@@ -198,11 +209,7 @@ impl ServerTool {
         wal_dir: Option<&Path>,
         timeout: Duration,
     ) -> Result<CheckSummary, ToolError> {
-        let mut child = self.child(timeout).args(["check", "--data-dir"]).arg(data_dir);
-        if let Some(wal_dir) = wal_dir {
-            child = child.arg("--wal-dir").arg(wal_dir);
-        }
-        let printed = child.run()?.stdout_text();
+        let printed = self.check_command(data_dir, wal_dir, timeout).run()?.stdout_text();
         parse_check(&printed).ok_or_else(|| ToolError::UnexpectedOutput {
             command: "holdfast check".to_owned(),
             printed,
@@ -310,6 +317,40 @@ impl ServerTool {
         })
     }
 
+    /// The number of keys that exist in a backup.
+    pub(crate) fn count_keys(&self, file: &Path, timeout: Duration) -> Result<u64, ToolError> {
+        let status: SnapshotStatus =
+            self.json(&["snapshot", "status", "--current-keys", "-w", "json"], file, timeout)?;
+        Ok(status.pairs)
+    }
+
+    /// The state of the log of a stopped member.
+    pub(crate) fn log_state(
+        &self,
+        data_dir: &Path,
+        wal_dir: Option<&Path>,
+        timeout: Duration,
+    ) -> Result<LogState, ToolError> {
+        #[derive(Deserialize)]
+        struct CheckOutput {
+            log: LogState,
+        }
+        let printed = self
+            .check_command(data_dir, wal_dir, timeout)
+            .arg("--json")
+            .run()?
+            .stdout_text();
+        Ok(parse_json::<CheckOutput>("holdfast check", printed)?.log)
+    }
+
+    fn check_command(&self, data_dir: &Path, wal_dir: Option<&Path>, timeout: Duration) -> Subprocess {
+        let command = self.child(timeout).args(["check", "--data-dir"]).arg(data_dir);
+        match wal_dir {
+            Some(wal_dir) => command.arg("--wal-dir").arg(wal_dir),
+            None => command,
+        }
+    }
+
     /// Creates a data directory from a backup. The directory is created either completely or not at all.
     ///
     /// # Errors
@@ -324,7 +365,8 @@ impl ServerTool {
             .args(["--name", rebuild.name])
             .args(["--initial-cluster", rebuild.initial_cluster])
             .args(["--initial-advertise-peer-urls", rebuild.advertised])
-            .args(["--initial-cluster-token", rebuild.token]);
+            .args(["--initial-cluster-token", rebuild.token])
+            .args((!rebuild.has_hash).then_some("--skip-hash-check"));
         if let Some(wal_dir) = rebuild.wal_dir {
             child = child.arg("--wal-dir").arg(wal_dir);
         }

@@ -5,15 +5,12 @@ use std::time::Duration;
 use crate::command::Failure;
 use crate::config::ClusterRecord;
 use crate::exit_code::Exit;
-use crate::host::facts::{FactsError, recorded_state};
+use crate::host::facts::{FactsError, recorded_state, write_state};
 use crate::host::render::{Access, DesiredState};
 use crate::host::state::{Sha256Hex, State, UnfinishedRun};
 use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
 use crate::setup::plan::{Phase, Plan, Step, WriteReason};
 use crate::{clock, paths};
-
-/// Only root can read the state file.
-const STATE_ACCESS: Access = Access::root(0o640);
 
 /// The outcome of one step.
 #[derive(Debug)]
@@ -211,10 +208,6 @@ fn finish(
         write_state(host, &after)?;
     }
     Ok(())
-}
-
-fn write_state(host: &mut dyn Host, state: &State) -> Result<(), HostError> {
-    host.replace_file(paths::STATE_FILE, &state.to_bytes(), STATE_ACCESS)
 }
 
 fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Result<(), HostError> {

@@ -6,9 +6,13 @@ use std::process::Command;
 
 use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::holdfast;
+use nix::sys::signal::Signal;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{AlarmRequest, AlarmType};
 
 use crate::host::{CommandOutput, Host, flip_bit, run_command, wait_for};
-use crate::member::{Member, cluster, follower, single_member, start};
+use crate::member::{Member, call, cluster, follower, single_member, start};
 
 /// The default cluster token.
 const CLUSTER_TOKEN: &str = "holdfast-cluster";
@@ -159,7 +163,7 @@ fn three_members_restore_with_separate_wal_dirs() {
         host.copy_backups_of(&source);
         let wal_flag = format!("--wal-dir={}", wal.display());
         let cluster_flag = format!("--initial-cluster={}", list.join(","));
-        run_restore(&host, &data, &[&wal_flag, &cluster_flag]).expect(0);
+        run_restore(&host, &data, &[&wal_flag, &cluster_flag, &host.names()[0]]).expect(0);
         assert_eq!(removed(&wal).len(), 1, "the old log is kept");
         members.push(start(&data, name, port, &flags));
     }
@@ -220,7 +224,8 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     check(Path::new(copy));
     let alone = start(&data, "n1", port, &[]);
     assert_eq!(alone.leader(), alone.id());
-    assert_eq!(alone.revision(), revision);
+    assert!(alone.revision() >= revision + BUMP && alone.is_compacted_at(revision));
+    assert_eq!(recovered.result()["member"], format!("{:x}", alone.id()));
     assert!(alone.get("key-9").is_some());
     alone.fill(1, 1);
 }
@@ -232,5 +237,36 @@ fn quorum_is_recovered_on_a_stopped_single_member() {
     let (host, revision) = (Host::for_member(&member, ""), member.revision());
     member.stop(nix::sys::signal::Signal::SIGTERM);
     let recovered = run(&host, "recover-quorum", &member.data, &CONFIRM).expect(0);
-    assert_eq!(recovered.result()["revision"], revision);
+    recovered.expect_text(&format!("3 keys of revision {revision},"));
+}
+
+#[test]
+fn restore_drops_the_alarms_of_the_old_members() {
+    let (_dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, "");
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: member.id(),
+        alarm: AlarmType::Nospace.into(),
+    };
+    wait_for("the alarm", || {
+        call(&member.url, async |it| MaintenanceClient::new(it).alarm(alarm).await).ok()
+    });
+    host.backup("create", &[]).expect(0);
+    member.stop(Signal::SIGKILL);
+    run_restore(&host, &member.data, &[]).expect(0);
+    member.restart();
+    member.leader();
+    assert_eq!(member.status().expect("a status").errors, [""; 0]);
+}
+
+#[test]
+fn several_members_are_not_restored_from_their_own_newest_backups() {
+    let host = Host::at("https://127.0.0.1:1", "n1", "");
+    let members = "--initial-cluster=n1=https://127.0.0.1:2,n2=https://127.0.0.1:3";
+    for arguments in [&[members][..], &[members, "--at=latest"]] {
+        run_restore(&host, &host.path("data"), arguments)
+            .expect(3)
+            .expect_text("the same name of a backup");
+    }
 }

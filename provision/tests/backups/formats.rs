@@ -4,6 +4,9 @@
 //! commit 202616c on 2026-12-26 (UTC). First the key `base` was written. The backup was made at 01:33:57. `key` was set
 //! to 1, 2 and 3 at 01:34:08, 01:34:10 and 01:34:11. At 01:34:13, authentication was enabled for `root:root` and the
 //! key `signed` was written; these last changes were not archived.
+//!
+//! `formats/version-3.tar.gz` contains the backup and the log archive that commit 6259e767 wrote on 2026-12-27. The
+//! backup has the key `base`. `key` was set to 1, 2 and 3 at 15:32:43, 15:32:45 and 15:32:47.
 
 use std::process::Command;
 
@@ -58,5 +61,34 @@ fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
         member.leader();
         assert_eq!(member.get("base"), Some(b"0".to_vec()));
         assert_eq!(member.get("key").as_deref(), value.map(str::as_bytes), "{at}");
+    }
+}
+
+#[test]
+fn format_v3_backup_and_archive_restore() {
+    let port = free_port();
+    let host = Host::at(
+        &format!("https://127.0.0.1:{port}"),
+        "n1",
+        "[backup]\narchive = { enabled = true }",
+    );
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/version-3.tar.gz");
+    let unpacked = Command::new("tar")
+        .args(["--no-same-owner", "-xzf", archive, "-C"])
+        .arg(host.path(""))
+        .status();
+    assert!(unpacked.expect("tar runs").success());
+    let data = host.path("data");
+    std::fs::create_dir(&data).expect("a directory");
+    for (argument, value) in [
+        (None, None),
+        (Some("--at=2026-12-27T15:32:47Z"), Some("2")),
+        (Some("--at=latest"), Some("3")),
+    ] {
+        run_restore(&host, &data, argument.as_slice()).expect(0);
+        let member = start(&data, "n1", port, &[]);
+        member.leader();
+        assert!(member.get("base").is_some());
+        assert_eq!(member.get("key"), value.map(Vec::from), "{argument:?}");
     }
 }

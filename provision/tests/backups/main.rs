@@ -6,6 +6,7 @@ mod cluster_status;
 mod disaster;
 mod formats;
 mod host;
+mod lineage_model;
 mod local;
 mod member;
 mod recovery_model;

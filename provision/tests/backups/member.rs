@@ -33,11 +33,16 @@ pub(crate) struct Member {
 
 /// Starts the members `n1`, `n2` and `n3`, with their data below `dir`.
 pub(crate) fn cluster(dir: &Path, flags: &[&str]) -> Vec<Member> {
+    cluster_of([Product::Holdfast; 3], dir, flags)
+}
+
+/// Like [`cluster`], with a product for each member.
+pub(crate) fn cluster_of(products: [Product; 3], dir: &Path, flags: &[&str]) -> Vec<Member> {
     let options = ClusterOptions {
         data: &["n1", "n2", "n3"].map(|name| dir.join(name)),
         ..ClusterOptions::default()
     };
-    let cluster = block_on(PRODUCTION.cluster_in(&[Product::Holdfast; 3], flags, options));
+    let cluster = block_on(PRODUCTION.cluster_in(&products, flags, options));
     cluster.members.into_iter().map(Member::new).collect()
 }
 
@@ -164,6 +169,10 @@ impl Member {
                 client.put(format!("key-{number}"), value).await.expect("a put");
             }
         });
+    }
+
+    pub(crate) fn put(&self, key: &str, value: &str) {
+        self.with_client(async |client| retry(async || client.put(key.to_owned(), value.to_owned()).await).await);
     }
 
     pub(crate) fn port(&self) -> u16 {

@@ -276,7 +276,7 @@ impl Fixture {
     }
 }
 
-fn number_from(variable: &str, default: u64) -> u64 {
+pub(crate) fn number_from(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |it| it.parse().expect("a number"))
 }
 
@@ -284,8 +284,10 @@ fn number_from(variable: &str, default: u64) -> u64 {
 /// restorable.
 fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) -> u64 {
     wait_for("the archive", || fixture.nodes[0].host.spans(&["--remote"]).pop());
-    let first = next_second();
+    // An empty store is not restored unless it is named.
     let urls: Vec<String> = fixture.nodes.iter().map(|it| it.member.url.clone()).collect();
+    model.write(&urls, &mut Rng::with_seed(0));
+    let first = next_second();
     let mut own = rng.fork();
     let has_ended = AtomicBool::new(false);
     // Each of the seven fault kinds occurs once per seven faults, in random order.

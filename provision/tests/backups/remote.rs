@@ -264,3 +264,17 @@ fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
     reader.backup("drill", &[]).expect(1);
     assert_eq!(reader.drill_verdict()["passed"], false);
 }
+
+#[test]
+fn backup_that_was_damaged_only_in_transit_counts_again_once_it_is_verified() {
+    let (dir, member) = follower(3, 10);
+    let store = S3Server::plain();
+    let host = Host::for_member(&member, &store.section(&credentials(dir.path(), SECRET), ""));
+    host.backup("create", &[]).expect(0);
+    let snapshot = &store.objects("snapshot.db")[0];
+    for (exit, marks) in [(9, 1), (0, 0)] {
+        flip_bit(snapshot);
+        host.backup("verify", &["--remote"]).expect(exit);
+        assert_eq!(store.objects("DAMAGED").len(), marks);
+    }
+}

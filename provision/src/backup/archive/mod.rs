@@ -7,11 +7,13 @@
 //! enough for that.
 
 mod chain;
+mod download;
 mod segment;
 mod storage;
 mod writer;
 
 pub(crate) use chain::SegmentChain;
+pub(crate) use download::download;
 pub(crate) use segment::Segment;
 pub(crate) use storage::{ArchiveStore, open};
 pub(crate) use writer::SegmentWriter;

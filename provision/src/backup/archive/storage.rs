@@ -10,7 +10,7 @@ use super::super::BackupError;
 use super::super::remote::open_store;
 use super::Segment;
 use crate::backup::encryption::{self, EncryptionError};
-use crate::backup::store::{Object, Store};
+use crate::backup::store::{Object, Store, StoreError};
 use crate::config::{Backup, Remote};
 use crate::host::{Ownership, chown_like, file_error, parent_dir, read_secret, replace_file, sync_parent};
 
@@ -126,6 +126,14 @@ impl ArchiveStore<'_> {
 
     /// Reads the compressed content of a segment and verifies its checksum.
     pub(crate) fn read(&self, segment: Segment) -> Result<Vec<u8>, BackupError> {
+        match self.read_once(segment) {
+            // The damage may have occurred on the way.
+            Err(BackupError::Refused(_) | BackupError::Segment { .. }) => self.read_once(segment),
+            result => result,
+        }
+    }
+
+    fn read_once(&self, segment: Segment) -> Result<Vec<u8>, BackupError> {
         let content = match &self.location {
             ArchiveLocation::Directory(path) => {
                 let path = path.join(segment.to_string());
@@ -215,22 +223,29 @@ impl Bucket<'_> {
     }
 
     fn read(&self, segment: Segment) -> Result<Option<Vec<u8>>, BackupError> {
-        let Some((key, is_encrypted)) = self.find(segment)? else {
-            return Ok(None);
-        };
-        let mut content = Vec::new();
-        self.store.read(&key, |part| {
-            content.extend_from_slice(part);
-            Ok(())
-        })?;
-        if !is_encrypted {
-            return Ok(Some(content));
+        for is_encrypted in [self.encrypts(), !self.encrypts()] {
+            let key = self.key(segment, is_encrypted);
+            let mut content = Vec::new();
+            match self.store.read(&key, |part| content.write_all(part)) {
+                Ok(_) if is_encrypted => return self.decrypt(key, &content).map(Some),
+                Ok(_) => return Ok(Some(content)),
+                Err(StoreError::Refused { status: 404, .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
-        let identity = self.remote.identity.as_ref();
-        let identity = read_secret(identity.ok_or(EncryptionError::IdentityMissing)?)?;
+        Ok(None)
+    }
+
+    fn decrypt(&self, key: String, content: &[u8]) -> Result<Vec<u8>, BackupError> {
+        let identity = read_secret(self.remote.identity.as_ref().ok_or(EncryptionError::IdentityMissing)?)?;
         let mut plain = Vec::new();
-        let read = encryption::decrypt(&content[..], &identity)?.read_to_end(&mut plain);
-        read.map_err(|error| EncryptionError::DecryptFailed(error.to_string()))?;
-        Ok(Some(plain))
+        encryption::decrypt(content, &identity)
+            .and_then(|mut reader| {
+                reader
+                    .read_to_end(&mut plain)
+                    .map_err(|error| EncryptionError::DecryptFailed(error.to_string()))
+            })
+            .map_err(|cause| BackupError::Segment { key, cause })?;
+        Ok(plain)
     }
 }

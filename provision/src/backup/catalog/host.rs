@@ -1,13 +1,18 @@
 //! Which incarnations a host belongs to.
 
 use std::path::Path;
+use std::time::Duration;
 
 use super::super::BackupError;
-use crate::client::LogPosition;
+use crate::client::{LogPosition, MemberAddress, MemberClient};
+use crate::config::Spec;
 use crate::host::maintenance::runs::{read_history, write_state_file};
 
 /// The file that lists this host's incarnations, in the maintenance state directory.
 const INCARNATIONS_FILE: &str = "incarnations.json";
+/// A member that does not respond in this time counts as stopped.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Maximum number of recorded incarnations. Older incarnations are still found through the backups of their successors.
 const RECORDED_MAX: usize = 16;
 
@@ -23,6 +28,21 @@ pub(crate) struct HostIdentity {
 }
 
 impl HostIdentity {
+    /// Asks this host's member, or else reads its data directory.
+    pub(crate) fn query(spec: &Spec, data: &Path, state: &Path) -> HostIdentity {
+        let position = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT)
+            .and_then(|mut member| member.position());
+        HostIdentity::new(position.ok().as_ref(), data, state)
+    }
+
+    /// Whether the member's data belongs to the incarnation with the storage prefix `id`.
+    pub(crate) fn is_member_of(&self, id: &str) -> bool {
+        self.running.as_deref() == Some(id)
+            || self
+                .incarnation
+                .is_some_and(|own| id.ends_with(&format!("-{own:016x}")))
+    }
+
     /// `position` is the member's log position, or `None` if the member does not respond.
     pub(crate) fn new(position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
         // The server's `member/incarnation` file starts with the incarnation in hexadecimal.

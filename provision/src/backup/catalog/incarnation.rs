@@ -7,11 +7,14 @@ use std::ops::RangeInclusive;
 use super::super::archive::{Segment, SegmentChain};
 use super::super::{BackupMeta, RemoteBackupInfo};
 use super::OVERLAP_MAX;
+use crate::config::Archive;
 
 /// How many seconds a member may have lagged behind the cluster when an earlier release saved its snapshot.
 const LEGACY_LAG: u64 = 5;
 /// A timestamp more than this many seconds ahead of this host's clock is assumed to come from a wrong clock.
 const AHEAD_MAX: u64 = 5;
+/// How many seconds a running archiver may let pass between two segments, in addition to its interval.
+const SEGMENT_DELAY_MAX: u64 = 90;
 
 /// A verified backup.
 #[derive(Clone, Debug)]
@@ -90,20 +93,54 @@ impl Incarnation {
         self.bases.iter().flat_map(|base| &base.meta.predecessors)
     }
 
-    /// Whether no backup or segment is dated more than [`OVERLAP_MAX`] after the Unix time `second`. Future-dated files
-    /// are ignored.
-    pub(crate) fn has_ended_by(&self, second: u64) -> bool {
+    /// The last Unix time at which the cluster is known to have run. A member without a quorum proves nothing, nor does a
+    /// future-dated file.
+    pub(super) fn last_seen(&self) -> u64 {
         self.bases
             .iter()
+            .filter(|base| !base.meta.lacks_quorum())
             .map(|base| base.meta.unix_seconds())
             .chain(self.chains.iter().map(|chain| chain.head().end()))
-            .all(|time| time <= second.saturating_add(OVERLAP_MAX) || time > self.horizon)
+            .filter(|time| *time <= self.horizon)
+            .max()
+            .unwrap_or(0)
     }
 
+    /// Whether the cluster was not seen more than [`OVERLAP_MAX`] after the Unix time `second`.
+    pub(super) fn has_ended_by(&self, second: u64) -> bool {
+        self.last_seen() <= second.saturating_add(OVERLAP_MAX)
+    }
+
+    /// The Unix time from which on the archive must stay restorable. Only time that the archive covers counts towards `keep`,
+    /// so neither a clock that jumps ahead nor a long outage expires anything.
+    pub(crate) fn retained_since(&self, settings: &Archive, now: u64) -> u64 {
+        let keep = settings.keep.as_duration().as_secs();
+        let step_max = settings.interval.as_duration().as_secs() + SEGMENT_DELAY_MAX;
+        let (mut since, mut covered, mut later) = (now.saturating_sub(keep), 0, now);
+        for end in self
+            .chains
+            .iter()
+            .flat_map(SegmentChain::segments)
+            .rev()
+            .map(Segment::end)
+        {
+            covered += later.saturating_sub(end).min(step_max);
+            if covered >= keep {
+                return since.min(end + (covered - keep));
+            }
+            (since, later) = (since.min(end), end);
+        }
+        since
+    }
+
+    /// The backup that is furthest ahead in the log, whatever its time.
     pub(super) fn newest_backup(&self) -> Option<&BaseBackup> {
         let until = self.replaced_at.unwrap_or(u64::MAX);
         let is_own = |base: &&BaseBackup| self.has_ended_by(until) || base.meta.unix_seconds() <= until;
-        self.bases.iter().rfind(is_own)
+        self.bases
+            .iter()
+            .filter(is_own)
+            .max_by_key(|base| (base.meta.revision, base.meta.log_index))
     }
 
     /// The backups onto which `chain` can be replayed, each with the position in the chain of the first segment to
@@ -157,7 +194,7 @@ impl Incarnation {
 
     /// The plan that restores the newest data. Returns `None` if there is no backup, and an error if the newest
     /// archived changes cannot be restored safely.
-    pub(super) fn plan_to_end(&self) -> Option<Result<RestorePlan<'_>, &'static str>> {
+    pub(crate) fn plan_to_end(&self) -> Option<Result<RestorePlan<'_>, &'static str>> {
         let backup = self.newest_backup()?;
         if self.replaced_at.is_some_and(|at| !self.has_ended_by(at)) {
             return Some(Err(
@@ -175,7 +212,12 @@ impl Incarnation {
         };
         let (head, base) = (chain.head(), self.bases_of(chain).pop());
         let has_backup = base.is_some_and(|(base, _)| base.meta.name == backup.meta.name);
-        let is_older = head.end() < backup.meta.unix_seconds() && backup.meta.usable_from() <= self.horizon;
+        let is_older = if backup.meta.lacks_quorum() || backup.meta.usable_from() > self.horizon {
+            // The backup's time says nothing about its data.
+            backup.meta.log_index > Some(head.last)
+        } else {
+            head.end() < backup.meta.unix_seconds()
+        };
         Some(match base {
             _ if is_older && !has_backup => Ok(backup_alone),
             _ if chain.diverged_at().is_some() => Err("two copies of a data directory have written to the archive"),

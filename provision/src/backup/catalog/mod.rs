@@ -2,9 +2,9 @@
 //!
 //! Backups and the log archive are stored per incarnation, under the *storage prefix* `CLUSTER-INCARNATION`, or
 //! `CLUSTER` if the member had no incarnation. A host's *lineage* is its current incarnation and that incarnation's
-//! predecessors. Other incarnations in the same bucket are never selected automatically, unless the host has no data
-//! and there is only one incarnation to choose from.
+//! predecessors. [`choice`] has the rules by which a restore selects an incarnation without being told.
 
+mod choice;
 mod host;
 mod incarnation;
 #[cfg(test)]
@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+pub(crate) use choice::{candidates, describe, rivals};
 pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
 pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan};
 
@@ -27,7 +28,7 @@ const OVERLAP_MAX: u64 = 60;
 
 /// Where backups and log are stored: a directory, and optionally a bucket.
 pub(crate) struct BackupRepository<'a> {
-    settings: &'a Backup,
+    pub(crate) settings: &'a Backup,
     pub(crate) directory: &'a Path,
     pub(crate) remote: Option<RemoteBackups<'a>>,
     local: Vec<BackupInfo>,
@@ -153,32 +154,17 @@ impl<'a> BackupRepository<'a> {
         Ok(found)
     }
 
-    /// The newest incarnation of each other cluster that has backups in this repository.
-    pub(crate) fn others(&self, own: &Lineage) -> Result<Vec<Incarnation>, BackupError> {
-        let all: Vec<Incarnation> = self
+    /// All incarnations that have a verified backup, oldest first.
+    pub(crate) fn incarnations(&self) -> Result<Vec<Incarnation>, BackupError> {
+        let mut all: Vec<Incarnation> = self
             .ids()?
-            .into_iter()
-            .filter(|id| own.get(id).is_none())
-            .map(|id| self.incarnation(&id))
+            .iter()
+            .map(|id| self.incarnation(id))
             .collect::<Result<_, _>>()?;
-        Ok(not_replaced(all))
+        all.retain(|it| !it.bases.is_empty());
+        all.sort_by_key(Incarnation::start);
+        Ok(all)
     }
-}
-
-/// Keeps the incarnations that have backups and were not replaced by a successor. A cluster that kept running after it
-/// was copied to another cluster does not count as replaced.
-fn not_replaced(mut all: Vec<Incarnation>) -> Vec<Incarnation> {
-    let is_replaced = |old: &Incarnation| {
-        let replaces = |new: &Incarnation| new.predecessors().any(|id| *id == old.id) && old.has_ended_by(new.start());
-        all.iter().any(replaces)
-    };
-    let replaced: Vec<String> = all
-        .iter()
-        .filter(|it| is_replaced(it))
-        .map(|it| it.id.clone())
-        .collect();
-    all.retain(|it| !it.bases.is_empty() && !replaced.contains(&it.id));
-    all
 }
 
 impl Lineage {
@@ -210,7 +196,7 @@ impl Lineage {
         self.incarnations
             .iter()
             .flat_map(|it| &it.bases)
-            .any(|base| base.meta.revision > 1)
+            .any(|base| !base.meta.is_empty())
     }
 
     /// The restorable ranges of Unix time, in ascending order.

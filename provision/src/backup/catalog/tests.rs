@@ -2,6 +2,7 @@ use timespec::timeline::ClockId;
 
 use super::super::archive::Segment;
 use super::super::name::BackupName;
+use super::super::revision::BUMP_MIN;
 use super::super::snapshot::tests::meta;
 use super::*;
 
@@ -12,6 +13,7 @@ fn base(index: u64, second: u64, predecessors: &[&str]) -> BaseBackup {
         revision: index,
     };
     let mut meta = meta("c", &name.to_string());
+    meta.revision = index;
     meta.log_index = Some(index);
     meta.completed = Some(second);
     meta.predecessors = predecessors.iter().map(|id| (*id).to_owned()).collect();
@@ -94,14 +96,15 @@ fn archived_log_is_not_replayed_onto_backup_taken_before_a_rollback() {
 fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
     let both = |original_ends| {
         let original = [1005, original_ends].map(|at| base(at, at, &[])).to_vec();
-        let copy = vec![base(5, 1105, &[&id(800)])];
+        let mut copy = vec![base(5, 1105, &[&id(800)])];
+        copy[0].meta.revision = BUMP_MIN;
         vec![
             incarnation(800, original, &segments(1010..=original_ends)),
             incarnation(1100, copy, &[]),
         ]
     };
-    assert_eq!(not_replaced(both(1090)).len(), 1);
-    assert_eq!(not_replaced(both(1500)).len(), 2);
+    assert_eq!(candidates(&both(1090), "prod").len(), 1);
+    assert_eq!(candidates(&both(1500), "prod").len(), 2);
     let lineage = Lineage::new(both(1500), Some(&id(1100)), None);
     assert_eq!(lineage.spans(), [1006..=1100]);
     assert_eq!(lineage.newest_backup().map(|it| it.meta.log_index), Some(Some(5)));
@@ -131,10 +134,39 @@ fn restore_to_latest_fails_if_segments_are_missing() {
 }
 
 #[test]
-fn future_dated_backup_is_not_selected_as_newest() {
-    let bases = vec![base(1005, 1005, &[]), base(1020, 9000, &[])];
+fn newest_backup_is_the_furthest_in_the_log_whatever_its_time() {
+    let bases = vec![base(1005, 1005, &[]), base(1020, 9000, &[]), base(2, 2000, &[])];
     let own = incarnation(800, bases, &segments(1010..=1100));
     let route = own.plan_to_end().expect("a backup").expect("no gap");
     assert_eq!(route.segments.last().map(|it| it.last), Some(1100));
-    assert_eq!(own.newest_backup().map(|it| it.meta.log_index), Some(Some(1005)));
+    assert_eq!(own.newest_backup().map(|it| it.meta.log_index), Some(Some(1020)));
+}
+
+#[test]
+fn only_a_cluster_that_may_have_newer_data_is_a_rival() {
+    /// This host's cluster ran from 800 to 1500. The other one has one backup.
+    #[track_caller]
+    fn check(name: &str, start: u64, mut backup: BaseBackup, is_rival: bool) {
+        backup.meta.cluster_name = Some(name.to_owned());
+        let own = || incarnation(800, vec![base(50, 1500, &[])], &[]);
+        let all = [own(), incarnation(start, vec![backup], &[])];
+        let lineage = Lineage::new(vec![own()], None, None);
+        assert_eq!(rivals(&all, "prod", &lineage, &all[0]).len(), usize::from(is_rival));
+    }
+    let copy = |second| base(BUMP_MIN + 50, second, &[&id(800)]);
+    check("prod", 1600, copy(1700), true);
+    check("staging", 1600, copy(1700), false);
+    check("prod", 1000, copy(1700), false);
+    check("prod", 100, base(9, 700, &[]), true);
+    check("prod", 100, base(1, 700, &[]), false);
+    check("prod", 100, base(9, 900, &[]), false);
+    check("prod", 1600, base(9, 1700, &[]), true);
+}
+
+#[test]
+fn clock_that_jumps_ahead_expires_no_segment() {
+    let own = incarnation(800, vec![base(1005, 1005, &[])], &segments(1010..=2000));
+    let spec = crate::config::parse("[backup]\narchive = { enabled = true, keep = \"10m\" }", None).expect("valid");
+    assert_eq!(own.retained_since(&spec.backup.archive, 2000), 1400);
+    assert_eq!(own.retained_since(&spec.backup.archive, 9_000_000), 1500);
 }

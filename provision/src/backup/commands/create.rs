@@ -1,17 +1,19 @@
 //! `provision backup create`, and the backups that other commands make.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::common::{PHASE, SCRATCH};
-use super::prune::remove_old;
+use super::prune::{prune_remote, remove_old};
 use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::store::StoreError;
 use crate::backup::{
     self, BackupError, BackupMeta, BackupOptions, CreatedBackup, RemoteBackups, ScratchDir, SnapshotSource, catalog,
 };
-use crate::client::MemberAddress;
+use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::command::CommandError;
 use crate::config::{ByteSize, HttpUrl, Remote, Spec};
@@ -34,9 +36,23 @@ pub(crate) struct CreateArguments {
     endpoint: Option<HttpUrl>,
     /// Keep the backup on this host only, even if backup.remote is set
     #[arg(long)]
-    local: bool,
+    pub(crate) local: bool,
+    /// Make the backup over ssh, on a host of this file; see provision deploy
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["endpoint", "dir"])]
+    pub(crate) cluster: Option<PathBuf>,
+    /// With --cluster: also fetch the snapshot into this new file
+    #[arg(long, value_name = "FILE", requires = "cluster")]
+    pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
     test_paths: TestPaths,
+}
+
+/// The result of the command, which `--cluster` reads.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SavedBackup {
+    pub(crate) path: PathBuf,
+    pub(crate) backup: BackupMeta,
+    remote: Option<String>,
 }
 
 pub(super) fn run(
@@ -56,7 +72,7 @@ fn create(configuration: &Configuration, arguments: &CreateArguments, output: &O
     };
     let endpoint = MemberAddress::local(&configuration.spec);
     let result = save(configuration, arguments, &endpoint, output)?;
-    output.result(result);
+    output.result(json!(result));
     Ok(Exit::Done)
 }
 
@@ -81,6 +97,8 @@ pub(crate) fn before_change(
         backup_dir: BackupDirArguments { dir: None },
         endpoint: None,
         local: true,
+        cluster: None,
+        out: None,
         test_paths: TestPaths {
             state_dir: paths::MAINTENANCE_DIR.into(),
             server: server.to_owned(),
@@ -104,6 +122,8 @@ pub(super) fn base_for_archive(
         // Back up the local member: a follower may not yet have the entry after which the archive begins.
         endpoint: Some(configuration.spec.local_client()),
         local: false,
+        cluster: None,
+        out: None,
         test_paths: test_paths.clone(),
     };
     let spec = &configuration.spec;
@@ -130,14 +150,14 @@ pub(crate) fn fix_ownership(spec: &Spec) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Saves a backup and returns the JSON result. Without `--endpoint`, saves from the member at `endpoint` or from one of
+/// Saves a backup. Without `--endpoint`, saves from the member at `endpoint` or from one of
 /// its followers.
 fn save(
     configuration: &Configuration,
     arguments: &CreateArguments,
     endpoint: &MemberAddress,
     output: &Output,
-) -> Result<serde_json::Value, CommandError> {
+) -> Result<SavedBackup, CommandError> {
     let spec = &configuration.spec;
     let SnapshotSource {
         mut client,
@@ -155,11 +175,18 @@ fn save(
         None => backup::choose_source(spec, endpoint)?,
     };
     let bar = output.bar(PHASE);
+    let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
+    let mut incarnations = catalog::recorded_incarnations(&arguments.test_paths.state_dir);
+    if let Some(remote) = remote {
+        // If the bucket fails, the upload reports it.
+        incarnations.extend(predecessors_in(remote, &mut client, output).unwrap_or_default());
+    }
     let backup_job = BackupOptions {
         dir: arguments.backup_dir.dir(spec),
         tool: &arguments.test_paths.tool(),
         config: &configuration.text,
-        incarnations: &catalog::recorded_incarnations(&arguments.test_paths.state_dir),
+        cluster_name: spec.token.as_str(),
+        incarnations: &incarnations,
         deadline: Deadline::within(spec.backup.timeout.as_duration()),
         bar: &bar,
     };
@@ -186,15 +213,47 @@ fn save(
     );
     let facts = json!({ "path": path, "size": meta.size, "from": address.to_string() });
     output.log(StepStatus::Changed, PHASE, &text, facts);
-    let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
+    if meta.lacks_quorum() {
+        let text = "the member has no quorum, so the cluster may have newer data; this backup replaces no other";
+        output.log(StepStatus::Warning, PHASE, text, json!({}));
+    }
     let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));
-    if let Some(Err(_)) = &uploaded {
+    if let Some(Err(error)) = &uploaded {
+        // A full bucket refuses every upload until something is removed. The upload's error is the one to report.
+        if matches!(
+            error.downcast_ref(),
+            Some(BackupError::Remote(StoreError::Refused { .. }))
+        ) {
+            for name in prune_remote(spec, backup_job.dir, &meta.storage_key(), false, output).unwrap_or_default() {
+                output.log(
+                    StepStatus::Changed,
+                    PHASE,
+                    &format!("removed {name} from the remote"),
+                    json!({ "name": name }),
+                );
+            }
+        }
         // The local backup is valid even though the upload failed. Prune, so that local backups do not fill the disk
         // while the remote is unavailable.
         remove_old(backup_job.dir, spec, output)?;
     }
     let uploaded = uploaded.transpose()?;
-    Ok(json!({ "path": path, "backup": meta, "remote": uploaded }))
+    Ok(SavedBackup {
+        path,
+        backup: meta,
+        remote: uploaded,
+    })
+}
+
+/// The predecessors that other backups of the member's incarnation name. Only the host that has restored the cluster
+/// knows them by itself, and its backups may be pruned.
+fn predecessors_in(remote: &Remote, client: &mut MemberClient, output: &Output) -> Result<Vec<String>, BackupError> {
+    let backups = RemoteBackups::open(remote, output.bar(PHASE))?.list(Some(&client.position()?.storage_key()))?;
+    Ok(backups
+        .into_iter()
+        .filter_map(|backup| backup.meta)
+        .flat_map(|meta| meta.predecessors)
+        .collect())
 }
 
 fn upload(

@@ -183,6 +183,9 @@ fn test_point_in_time_restore(
     )?;
     let id = meta.storage_key();
     let incarnation = recovery.repository.incarnation(&id)?;
+    if let Some(Err(why)) = incarnation.plan_to_end() {
+        return Ok(Err(format!("the newest data cannot be restored: {why}")));
+    }
     let spans = incarnation.spans();
     let is_overdue = clock::unix_seconds()
         > meta.unix_seconds() + ARCHIVE_DELAY_MAX + spec.backup.archive.interval.as_duration().as_secs();
@@ -196,13 +199,21 @@ fn test_point_in_time_restore(
         return Ok(Ok(None));
     };
     let restored = match recovery.replay(&plan, RestoreTarget::Second(second), deadline) {
-        Err(error @ (BackupError::Tool(_) | BackupError::Refused(_))) => {
+        Err(error @ (BackupError::Tool(_) | BackupError::Refused(_) | BackupError::Segment { .. })) => {
             return Ok(Err(error.to_string()));
         }
         other => other?,
     };
+    let not_compared = |why: &str| {
+        let text = format!(
+            "the state at {} was restored, but not compared with the member: {why}",
+            timespec::format_utc(second)
+        );
+        output.log(StepStatus::Warning, PHASE, &text, json!({ "compared": false }));
+        Ok(Some(second))
+    };
     if recovery.host.running != Some(id) {
-        return Ok(Ok(Some(second)));
+        return Ok(not_compared("it does not run in that incarnation"));
     }
     let tool = arguments.test_paths.tool();
     let found = tool.key_hash(&restored.snapshot, None, deadline.remaining())?;
@@ -213,9 +224,9 @@ fn test_point_in_time_restore(
             "the hash at revision {revision} is {}, but the member has {hash}",
             found.hash
         )),
-        // If the member has compacted since, the hashes cannot be compared, so the successful restore alone counts as a
-        // pass.
-        _ => Ok(Some(second)),
+        Ok((_, compacted)) if compacted == found.compact_revision => Ok(Some(second)),
+        Ok(_) => not_compared("it has compacted its history since"),
+        Err(error) => not_compared(&error.to_string()),
     })
 }
 

@@ -5,6 +5,7 @@ use clap::Args;
 
 use super::point_in_time::{BackupSelection, Recovery, parse_time};
 use crate::backup::BackupError;
+use crate::backup::archive::Segment;
 use crate::backup::catalog::{Lineage, RestorePlan};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::clock::Deadline;
@@ -66,6 +67,13 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
             "This part of the archive, of cluster {}, begins at {}; --until shows an earlier part, if there is one",
             plan.id,
             timespec::format_utc(first)
+        ));
+    }
+    let last = plan.segments.last().map_or(first, Segment::end);
+    if last < end && lineage.incarnations.iter().any(|it| it.has_log_from(last + 1)) {
+        output.progress(&format!(
+            "The archive has a gap after {}; later changes are not shown",
+            timespec::format_utc(last)
         ));
     }
     let deadline = Deadline::within(spec.backup.timeout.as_duration());

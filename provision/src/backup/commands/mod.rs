@@ -3,7 +3,7 @@
 
 mod archiver;
 mod common;
-mod create;
+pub(crate) mod create;
 mod drill;
 mod history;
 mod list;
@@ -11,6 +11,7 @@ mod point_in_time;
 mod prune;
 pub(crate) mod recover_quorum;
 pub(crate) mod restore;
+mod selection;
 mod undo;
 mod verify;
 

@@ -1,16 +1,14 @@
 //! Point-in-time recovery: selects the cluster, the base backup and the log segments for a target time, and builds a
 //! snapshot of the data at that time.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::common::SCRATCH;
-use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, RestorePlan};
-use crate::backup::{self, BackupError, BackupMeta, ScratchDir};
-use crate::client::{MemberAddress, MemberClient};
+use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage, RestorePlan};
+use crate::backup::{self, BackupError, BackupMeta, ScratchDir, archive, catalog};
 use crate::clock::{self, Deadline};
 use crate::command::CommandError;
 use crate::config::{ByteSize, Spec};
@@ -20,8 +18,6 @@ use crate::output::{Output, StepStatus};
 
 /// The phase label of the progress bars.
 const PHASE: &str = "backup";
-/// A member that does not respond in this time counts as stopped.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for reading all keys of a large database.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -58,10 +54,19 @@ pub(crate) struct BackupSelection<'a> {
     pub(crate) is_remote_only: bool,
 }
 
+impl BackupSelection<'_> {
+    /// Whether the operator has said what to restore.
+    pub(crate) fn is_named(&self) -> bool {
+        self.cluster.or(self.backup).is_some()
+    }
+}
+
 /// Access to the backups and the log archives that this host can reach.
 pub(crate) struct Recovery<'a> {
     pub(crate) repository: BackupRepository<'a>,
     pub(crate) host: HostIdentity,
+    /// The cluster's name in this host's configuration.
+    name: &'a str,
     data: &'a Path,
     tool: ServerTool,
     output: &'a Output,
@@ -94,11 +99,10 @@ impl<'a> Recovery<'a> {
         test_paths: &TestPaths,
         output: &'a Output,
     ) -> Result<Recovery<'a>, BackupError> {
-        let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT);
-        let position = member.and_then(|mut member| member.position()).ok();
         Ok(Recovery {
             repository: BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?,
-            host: HostIdentity::new(position.as_ref(), data, &test_paths.state_dir),
+            host: HostIdentity::query(spec, data, &test_paths.state_dir),
+            name: spec.token.as_str(),
             data,
             tool: test_paths.tool(),
             output,
@@ -117,7 +121,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// Selects the lineage to restore from: the one that the operator named, or else this host's own. If this host has
-    /// no data and its own lineage fails `suffices`, another lineage is used, provided there is exactly one.
+    /// no data and its own lineage fails `suffices`, the only cluster of the same name is used.
     pub(crate) fn lineage(
         &self,
         selection: BackupSelection<'_>,
@@ -128,15 +132,14 @@ impl<'a> Recovery<'a> {
             (None, None) => repository.lineage(&self.host)?,
             _ => self.named_lineage(selection)?,
         };
-        let is_named = selection.cluster.or(selection.backup).is_some();
-        if !is_named && !suffices(&lineage) && !self.has_data(&lineage) {
-            match &repository.others(&lineage)?[..] {
+        if !selection.is_named() && !suffices(&lineage) && !self.has_data(&lineage) {
+            match &catalog::candidates(&repository.incarnations()?, self.name)[..] {
                 [] => {}
                 [only] => lineage = repository.lineage_of(&only.id)?,
                 several => {
                     return Err(CommandError::Usage(format!(
                         "the remote has backups of several clusters; name the backup, or the cluster with --cluster.{}",
-                        newest_of_each(several)
+                        catalog::describe(several.iter().copied())
                     )));
                 }
             }
@@ -184,12 +187,53 @@ impl<'a> Recovery<'a> {
 
     /// The error for a lineage without a suitable backup. It lists the other clusters that have backups.
     pub(crate) fn no_backup_error(&self, mut text: String, lineage: &Lineage) -> CommandError {
-        let others = self.repository.others(lineage).unwrap_or_default();
+        let mut others = self.repository.incarnations().unwrap_or_default();
+        others.retain(|it| lineage.get(&it.id).is_none());
         if !others.is_empty() {
             text.push_str(". Other clusters are restored only with --cluster or the name of a backup.");
-            text.push_str(&newest_of_each(&others));
+            text.push_str(&catalog::describe(&others));
         }
         BackupError::Refused(text).into()
+    }
+
+    /// The error for a choice that only the operator can make. It lists all that can be restored.
+    pub(crate) fn ambiguous(&self, why: &str) -> CommandError {
+        let all = catalog::describe(&self.repository.incarnations().unwrap_or_default());
+        BackupError::Refused(format!(
+            "{why}, so nothing was restored. Name a backup, or a cluster with --cluster:{all}"
+        ))
+        .into()
+    }
+
+    /// Refuses a backup of a cluster with another name, unless this host's member belongs to that cluster.
+    fn check_name(&self, base: &BackupMeta) -> Result<(), CommandError> {
+        match &base.cluster_name {
+            Some(name) if name != self.name && !self.host.is_member_of(&base.storage_key()) => {
+                Err(self.ambiguous(&format!("{} is a backup of {name}, not of {}", base.name, self.name)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses unless the newest data certainly begins with `base`. `has_log` says whether the archive continues it.
+    pub(crate) fn check_newest(&self, lineage: &Lineage, base: &BackupMeta, has_log: bool) -> Result<(), CommandError> {
+        self.check_name(base)?;
+        let all = self.repository.incarnations()?;
+        let Some(chosen) = all.iter().find(|it| it.id == base.storage_key()) else {
+            return Err(self.ambiguous(&format!("{} was removed meanwhile", base.name)));
+        };
+        if let Some(rival) = catalog::rivals(&all, self.name, lineage, chosen).last() {
+            return Err(self.ambiguous(&format!(
+                "both {} and {} may have the data of {}",
+                chosen.id, rival.id, self.name
+            )));
+        }
+        match chosen.better_than(base) {
+            Some(other) if !has_log => {
+                Err(self.ambiguous(&format!("{} may have newer data than {}", other.describe(), base.name)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Builds a snapshot of the data at a past point in time.
@@ -213,6 +257,11 @@ impl<'a> Recovery<'a> {
             }),
         };
         let plan = plan.map_err(|why| self.no_backup_error(why, &lineage))?;
+        match target {
+            _ if selection.is_named() => {}
+            RestoreTarget::Second(_) => self.check_name(&plan.base.meta)?,
+            RestoreTarget::Latest => self.check_newest(&lineage, &plan.base.meta, !plan.segments.is_empty())?,
+        }
         if plan.segments.iter().any(|it| it.legacy_term.is_some()) {
             let text = "an earlier release wrote this part of the archive: its times are those at which one member applied the changes, which is too late if that member was down";
             self.output.log(StepStatus::Warning, PHASE, text, json!({}));
@@ -271,7 +320,6 @@ impl<'a> Recovery<'a> {
         let (scratch, backup) = self.fetch_backup(plan.base, 2, deadline)?;
         let log = scratch.path().join("log");
         std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
-        let storage = self.repository.storage(plan.id)?;
         let bar = self.output.bar(PHASE);
         // Skip empty segments, except at the end of the plan: only there does an empty segment extend the covered
         // time.
@@ -279,12 +327,8 @@ impl<'a> Recovery<'a> {
         segments.retain(|it| it.first <= it.last || Some(it) == plan.segments.last());
         segments.extend(&plan.duplicates);
         segments.sort_by_key(|it| (it.first, it.last));
-        for (number, segment) in segments.iter().enumerate() {
-            bar.message(&format!("reading the log archive: {number} of {}", segments.len()));
-            let path = log.join(format!("{number:08}.log.gz"));
-            let written = std::fs::write(&path, storage.read(*segment)?);
-            written.map_err(file_error("write", path.display()))?;
-        }
+        let (settings, directory) = (self.repository.settings, self.repository.directory);
+        archive::download(|| archive::open(settings, directory, plan.id), &segments, &log, &bar)?;
         bar.clear();
         let sources = LogSources {
             backup,
@@ -318,13 +362,4 @@ fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
     let nearest = timespec::timeline::describe_nearest(&spans, second);
     let time = timespec::format_utc(second);
     format!("{time} cannot be restored: {cause}; {nearest}; see: provision backup list{advice}")
-}
-
-fn newest_of_each(incarnations: &[Incarnation]) -> String {
-    let mut text = " The newest of each:".to_owned();
-    for (id, base) in incarnations.iter().filter_map(|it| Some((&it.id, it.bases.last()?))) {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "\n  {}  of cluster {id}, {}", base.meta.name, base.meta.time);
-    }
-    text
 }

@@ -8,10 +8,11 @@ use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::common::PHASE;
-use crate::backup::catalog::BackupRepository;
+use crate::backup::BackupMeta;
+use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, RemoteBackups};
+use crate::backup::{self, BackupError, BackupInfo, RemoteBackups};
 use crate::command::CommandError;
 use crate::config::Spec;
 use crate::exit_code::Exit;
@@ -41,29 +42,19 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     if matches!(held, LockAttempt::Busy) {
         return Ok(deferred(PHASE, output));
     }
-    refuse_if_last_backup_failed(&arguments.test_paths)?;
+    let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
+    // A bucket that responds may refuse backups because it is full.
+    let responds = |remote| RemoteBackups::open(remote, output.bar(PHASE)).is_ok_and(|it| it.clusters().is_ok());
+    if let Err(refusal) = refuse_if_last_backup_failed(&arguments.test_paths)
+        && !remote.is_some_and(responds)
+    {
+        return Err(refusal);
+    }
     let dir = arguments.backup_dir.dir(spec);
     let needed = needed_by_archive(spec, dir, None, output)?;
     let removed = backup::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
-    // In the remote, only the directory of this host's own cluster is pruned.
-    let cluster = backup::cluster_of_newest(dir)?;
-    let removed_remotely = match (&spec.backup.remote, cluster) {
-        (Some(remote), Some(cluster)) if !arguments.local => {
-            let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
-            let needed = needed_by_archive(spec, dir, Some(&cluster), output)?;
-            // List the backups first to verify the credentials, so that a refused delete below cannot be due to invalid
-            // credentials.
-            remote.list(Some(&cluster))?;
-            match remote.prune(&cluster, spec.backup.retention, &needed, arguments.plan) {
-                // A bucket may refuse deletes by design, so a refusal is only a warning.
-                Err(error @ BackupError::Remote(StoreError::Refused { status: 400..500, .. })) => {
-                    let text = format!("old backups stay in the remote: {error}");
-                    output.log(StepStatus::Warning, PHASE, &text, json!({}));
-                    Vec::new()
-                }
-                removed => removed?,
-            }
-        }
+    let removed_remotely = match own_incarnation(spec, dir, &arguments.test_paths)? {
+        Some(id) if remote.is_some() => prune_remote(spec, dir, &id, arguments.plan, output)?,
         _ => Vec::new(),
     };
     let (status, word) = if arguments.plan {
@@ -84,6 +75,50 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     output.log(StepStatus::Ok, PHASE, &text, facts);
     output.result(json!({ "removed": removed, "removed_from_remote": removed_remotely, "kept": kept }));
     Ok(Exit::Done)
+}
+
+/// The incarnation of this host's newest backup, unless the host has left it: a cloned machine has the backups of its
+/// source.
+fn own_incarnation(spec: &Spec, dir: &Path, test_paths: &TestPaths) -> Result<Option<String>, BackupError> {
+    let host = HostIdentity::query(spec, spec.data_dir.as_path(), &test_paths.state_dir);
+    let backups = backup::list(dir)?;
+    Ok(backups
+        .iter()
+        .rev()
+        .find_map(BackupInfo::verified_meta)
+        .filter(|meta| {
+            meta.cluster_name
+                .as_ref()
+                .is_none_or(|name| name == spec.token.as_str())
+        })
+        .map(BackupMeta::storage_key)
+        .filter(|id| host.incarnation.is_none() || host.is_member_of(id)))
+}
+
+/// Prunes the backups of the incarnation `id` in the bucket, and returns their names.
+pub(super) fn prune_remote(
+    spec: &Spec,
+    dir: &Path,
+    id: &str,
+    dry_run: bool,
+    output: &Output,
+) -> Result<Vec<String>, BackupError> {
+    let Some(remote) = &spec.backup.remote else {
+        return Ok(Vec::new());
+    };
+    let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
+    let needed = needed_by_archive(spec, dir, Some(id), output)?;
+    // List the backups first, so that a refused delete cannot be due to invalid credentials.
+    remote.list(Some(id))?;
+    match remote.prune(id, spec.backup.retention, &needed, dry_run) {
+        // A bucket may refuse deletes by design, so a refusal is only a warning.
+        Err(error @ BackupError::Remote(StoreError::Refused { status: 400..500, .. })) => {
+            let text = format!("old backups stay in the remote: {error}");
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+            Ok(Vec::new())
+        }
+        removed => removed,
+    }
 }
 
 /// Refuses to prune while backups are failing, because no new backups would replace the removed ones.
@@ -123,7 +158,6 @@ fn needed_by_archive(
     if !spec.backup.archive.enabled || in_remote.is_some() != spec.backup.remote.is_some() {
         return Ok(needed);
     }
-    let keep = spec.backup.archive.keep.as_duration().as_secs();
     let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?;
     let ids = match in_remote {
         Some(id) => BTreeSet::from([id.to_owned()]),
@@ -134,7 +168,8 @@ fn needed_by_archive(
         incarnation
             .bases
             .retain(|base| base.remote.is_some() == in_remote.is_some());
-        needed.extend(incarnation.needed_backups(clock::unix_seconds().saturating_sub(keep)));
+        let since = incarnation.retained_since(&spec.backup.archive, clock::unix_seconds());
+        needed.extend(incarnation.needed_backups(since));
     }
     Ok(needed)
 }

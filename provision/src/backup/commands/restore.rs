@@ -1,21 +1,26 @@
 //! `provision restore`: replaces this member's data with a backup.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use provision_base::text::pluralize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::common::remote_of;
-use super::point_in_time::{BackupSelection, Recovery, RestoreTarget};
+use super::point_in_time::Recovery;
+use super::selection::{SelectedSnapshot, SourceArguments, record_lineage};
+use crate::backup::catalog::Incarnation;
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::local_member::{LocalMember, OwnUrls, ServiceArguments};
-use crate::backup::{self, BackupError, MemberDirs, NewMember, ScratchDir, catalog, split_brain_check};
+use crate::backup::revision::{BUMP_MIN, next_revision};
+use crate::backup::{self, BackupError, NewMember, RemoteBackups, split_brain_check};
+use crate::clock;
 use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::command::confirm::confirm;
-use crate::config::{ByteSize, Spec, cluster_id_from_flags};
+use crate::config::{Spec, cluster_id_from_flags};
 use crate::exit_code::Exit;
+use crate::host::ServerTool;
 use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::prepare::{WhenMissing, configuration};
@@ -23,38 +28,20 @@ use crate::output::{Output, StepStatus};
 
 /// The phase label of this command's log lines.
 const PHASE: &str = "restore";
-/// The default revision bump: a week at 1,500 writes per second, which is more revisions than any client can have seen
-/// since the backup.
-const BUMP_DEFAULT: u64 = 1_000_000_000;
 /// Timeout for the restore. It is long enough to restore and check a database of the largest recommended size on a slow
 /// disk.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
-    /// Name of the backup; defaults to the newest verified one
-    #[arg(value_name = "NAME")]
-    name: Option<String>,
-    /// Restore this snapshot file, whatever its origin, instead of a backup
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["name", "remote"])]
-    file: Option<PathBuf>,
-    /// Restore from backup.remote
-    #[arg(long)]
-    remote: bool,
-    /// Restore the state at the start of this second, using the log archive: "10 minutes ago", 10m, "2026-12-20
-    /// 14:03:10 UTC", or "latest" for the end of the archive
-    #[arg(long, value_name = "TIME", conflicts_with = "file")]
-    at: Option<String>,
-    /// Restore this cluster instead of this host's, as `provision backup list --remote` names it
-    #[arg(long, value_name = "ID", conflicts_with = "file")]
-    cluster: Option<String>,
+    #[command(flatten)]
+    source: SourceArguments,
     /// All members of the new cluster, the same on each of their hosts; defaults to this member alone
     #[arg(long, value_name = "NAME=URL,...")]
     initial_cluster: Option<String>,
-    /// Raise the revision by this number, so that it is above any that a watching client has seen; 0 keeps the
-    /// revision
-    #[arg(long, value_name = "N", default_value_t = BUMP_DEFAULT)]
-    bump_revision: u64,
+    /// Raise the revision by this number; 0 keeps it. By default it rises above any that a client has seen
+    #[arg(long, value_name = "N")]
+    bump_revision: Option<u64>,
     /// Print the plan and change nothing; the cluster may be running
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
@@ -69,17 +56,14 @@ pub(crate) struct RestoreArguments {
     service: ServiceArguments,
 }
 
-/// A verified snapshot.
-struct SelectedSnapshot {
-    snapshot: PathBuf,
-    description: String,
-    /// Part of the new cluster's token: the same on all hosts that restore the same backup.
-    token_suffix: String,
-    revision: u64,
-    /// The incarnation that the backup belongs to; `None` for `--file`.
-    origin: Option<String>,
-    /// The scratch directory that holds the snapshot, if it was fetched.
-    _scratch: Option<ScratchDir>,
+/// The result of `--plan`, which `provision deploy --restore` reads.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RestorePreview {
+    backup: String,
+    /// Has no default on purpose: a host of an earlier release might choose the wrong backup.
+    pub(crate) summary: String,
+    pub(crate) revision: u64,
+    obstacle: Option<String>,
 }
 
 pub(crate) fn run(
@@ -88,8 +72,16 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    if let (Some(at), Some(_)) = (&arguments.at, &arguments.initial_cluster) {
-        refuse_relative(at)?;
+    let own = OwnUrls::from_spec(&spec)?;
+    let initial_cluster = arguments
+        .initial_cluster
+        .clone()
+        .unwrap_or_else(|| own.initial_cluster());
+    let alone = initial_cluster
+        .split(',')
+        .all(|entry| entry.split_once('=').is_some_and(|(name, _)| name == own.name));
+    if !alone {
+        arguments.source.require_same_on_all_hosts()?;
     }
     let member = LocalMember::new(&spec, &arguments.service)?;
     let _host = if arguments.plan { None } else { member.lock(global)? };
@@ -105,18 +97,21 @@ pub(crate) fn run(
     };
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let deadline = Deadline::within(RESTORE_TIMEOUT);
-    let selected = select_snapshot(&spec, arguments, &member, deadline, output)?;
-    let own = OwnUrls::from_spec(&spec)?;
-    let initial_cluster = arguments
-        .initial_cluster
-        .clone()
-        .unwrap_or_else(|| own.initial_cluster());
-    let token = format!("{}-{}", spec.token.as_str(), selected.token_suffix);
-    let alone = initial_cluster
-        .split(',')
-        .all(|entry| entry.split_once('=').is_some_and(|(name, _)| name == own.name));
+    if !arguments.plan {
+        member.attach_disk()?;
+    }
+    let tool = arguments.test_paths.tool();
+    let reachable = without_failing_bucket(&spec, arguments, output);
+    let recovery = Recovery::open(
+        &reachable,
+        arguments.backup_dir.dir(&spec),
+        member.data_dir(),
+        &arguments.test_paths,
+        output,
+    )?;
+    let selected = arguments.source.select(&spec, &recovery, &tool, deadline)?;
     let mut peers = member
-        .known_peers(&arguments.test_paths.tool())
+        .known_peers(&tool)
         // Unreadable data may be the reason for the restore, so on an error fall back to the peers in the
         // configuration.
         .unwrap_or_else(|_| spec.cluster.listed().iter().map(|it| it.peer.to_string()).collect());
@@ -125,7 +120,10 @@ pub(crate) fn run(
     let is_other = |peer: &String| !own.advertised.split(',').any(|own| own == peer);
     let had_others = peers.iter().any(is_other);
     let new = split_brain_check::NewCluster {
-        id: cluster_id_from_flags(&initial_cluster, &token),
+        id: cluster_id_from_flags(
+            &initial_cluster,
+            &new_token(&spec, &selected, arguments.bump_revision.unwrap_or(BUMP_MIN)),
+        ),
         own: &own.advertised,
     };
     let allowed = match running {
@@ -142,7 +140,12 @@ pub(crate) fn run(
             let text = format!("this would be refused now: {obstacle}");
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
-        output.result(json!({ "backup": selected.description, "revision": selected.revision, "obstacle": obstacle }));
+        output.result(json!(RestorePreview {
+            summary: summary(&selected),
+            backup: selected.description,
+            revision: selected.revision,
+            obstacle
+        }));
         return Ok(Exit::ChangesPending);
     }
 
@@ -150,19 +153,27 @@ pub(crate) fn run(
     confirm(spec.token.as_str(), given, "the restore", output)?;
 
     member.stop()?;
-    record_lineage(&spec, arguments, &member, &selected, output);
-    let dirs = MemberDirs {
-        data: member.data_dir(),
-        wal: member.wal_dir(),
+    let bump = match arguments.bump_revision {
+        Some(bump) => bump,
+        None => default_bump(
+            selected.revision,
+            highest_revision(&spec, &recovery, &member, &tool, deadline),
+            alone,
+        )?,
     };
+    let token = new_token(&spec, &selected, bump);
+    if let Err(error) = record_lineage(&spec, &recovery, &selected, &arguments.test_paths.state_dir) {
+        let text = format!("another restore of the previous cluster may need --cluster: {error}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
+    let dirs = member.dirs();
     let new = NewMember {
         name: &own.name,
         initial_cluster: &initial_cluster,
         advertised: &own.advertised,
         token: &token,
-        bump: (arguments.bump_revision > 0).then_some(arguments.bump_revision),
+        bump: (bump > 0).then_some(bump),
     };
-    let tool = arguments.test_paths.tool();
     let bar = output.bar(PHASE);
     bar.message("restoring the backup");
     let replaced = backup::restore_from_backup(dirs, &selected.snapshot, &new, &tool, deadline)?;
@@ -177,6 +188,7 @@ pub(crate) fn run(
         let text = format!("the previous data is kept in {}", kept.display());
         output.log(StepStatus::Ok, PHASE, &text, json!({ "kept": kept }));
     }
+    member.record(&new)?;
     member.start(alone)?;
     let next = match (alone, member.has_service()) {
         (true, true) => "The member is running. Restart the clients that watch; then: provision backup create",
@@ -199,17 +211,77 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-/// Refuses a relative time. Each host would resolve it to a different timestamp, and members restored to different
-/// times do not form one cluster.
-fn refuse_relative(at: &str) -> Result<(), CommandError> {
-    let now = crate::clock::unix_seconds();
-    match (timespec::parse(at, now), timespec::parse(at, now + 1)) {
-        (Ok(second), Ok(later)) if second != later => Err(CommandError::Usage(format!(
-            "--at {at} resolves to a different time on each host; with --initial-cluster, use on all of them: --at {}",
-            timespec::format_utc(second)
-        ))),
-        _ => Ok(()),
+/// The configuration, without its bucket if that fails and the restore can do without it.
+fn without_failing_bucket(spec: &Spec, arguments: &RestoreArguments, output: &Output) -> Spec {
+    let mut spec = spec.clone();
+    if let Some(remote) = &spec.backup.remote
+        && !arguments.source.needs_bucket(arguments.backup_dir.dir(&spec))
+        && let Err(error) = RemoteBackups::open(remote, output.bar(PHASE)).and_then(|remote| remote.clusters())
+    {
+        let text = format!("the bucket may have a newer backup: {error}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+        spec.backup.remote = None;
     }
+    spec
+}
+
+/// The highest revision of this cluster in the backups and in the member's data, as far as they can be read.
+fn highest_revision(
+    spec: &Spec,
+    recovery: &Recovery<'_>,
+    member: &LocalMember<'_>,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> u64 {
+    let present = tool.snapshot_status(&member.dirs().database(), deadline.remaining());
+    recovery
+        .repository
+        .incarnations()
+        .unwrap_or_default()
+        .iter()
+        .filter(|it| it.may_be_named(spec.token.as_str()))
+        .map(Incarnation::revision)
+        .chain(present.map(|status| status.revision))
+        .max()
+        .unwrap_or(0)
+}
+
+/// The step from the revision `restored` to the first one of the new cluster. Several hosts must take the same step, so
+/// theirs cannot depend on the time or on what each of them knows.
+fn default_bump(restored: u64, known: u64, is_alone: bool) -> Result<u64, BackupError> {
+    let bump = next_revision(known.max(restored), clock::unix_time()) - restored;
+    if is_alone {
+        Ok(bump)
+    } else if known <= restored + BUMP_MIN {
+        Ok(BUMP_MIN)
+    } else {
+        Err(BackupError::Refused(format!(
+            "the cluster has already served revision {known}, so clients that watch would miss changes; add on all hosts: --bump-revision {bump}"
+        )))
+    }
+}
+
+/// Members get the same cluster ID only if they have the same data at the same revision.
+fn new_token(spec: &Spec, selected: &SelectedSnapshot, bump: u64) -> String {
+    let token = format!("{}-{}", spec.token.as_str(), selected.token_suffix);
+    if bump == BUMP_MIN {
+        token
+    } else {
+        format!("{token}-{bump:x}")
+    }
+}
+
+/// What an operator needs to recognise a wrong choice.
+fn summary(selected: &SelectedSnapshot) -> String {
+    let mut facts = Vec::new();
+    if let Some(base) = &selected.base {
+        facts.extend(base.cluster_name.clone());
+        facts.push(format!("backup of {}", base.time));
+        facts.extend(base.lacks_quorum().then(|| "made without a quorum".to_owned()));
+    }
+    facts.extend(selected.keys.map(|keys| pluralize(keys as usize, "key")));
+    facts.push(format!("revision {}", selected.revision));
+    format!("{} ({})", selected.description, facts.join(", "))
 }
 
 fn show_plan(
@@ -221,10 +293,7 @@ fn show_plan(
     output: &Output,
 ) {
     let data = member.data_dir().display();
-    let mut steps = vec![format!(
-        "restore {} (revision {}, opened and hashed)",
-        selected.description, selected.revision
-    )];
+    let mut steps = vec![format!("restore {}", summary(selected))];
     if member.is_active() {
         steps.push("stop holdfast.service".to_owned());
     }
@@ -232,8 +301,9 @@ fn show_plan(
         "create a member of a new cluster from it, next to the data in {data}: {initial_cluster}"
     ));
     steps.push(match arguments.bump_revision {
-        0 => "keep the revision: clients that have seen later revisions will miss changes".to_owned(),
-        bump => format!(
+None => "raise the revision and mark all earlier ones as compacted, so that clients start over".to_owned(),
+Some(0) => "keep the revision: clients that have seen later revisions will miss changes".to_owned(),
+Some(bump) => format!(
             "raise the revision by {bump} and mark all earlier ones as compacted, so that clients that have seen later revisions start over"
         ),
     });
@@ -245,195 +315,5 @@ fn show_plan(
     }
     for step in steps {
         output.log(StepStatus::Pending, PHASE, &step, json!({}));
-    }
-}
-
-fn select_snapshot(
-    spec: &Spec,
-    arguments: &RestoreArguments,
-    member: &LocalMember<'_>,
-    deadline: Deadline,
-    output: &Output,
-) -> Result<SelectedSnapshot, CommandError> {
-    let tool = arguments.test_paths.tool();
-    if let Some(file) = &arguments.file {
-        let meta = tool.snapshot_status(file, deadline.remaining());
-        let status = meta.map_err(BackupError::Tool)?;
-        return Ok(SelectedSnapshot {
-            snapshot: file.clone(),
-            description: file.display().to_string(),
-            token_suffix: format!("{:08x}", status.hash),
-            revision: status.revision,
-            origin: None,
-            _scratch: None,
-        });
-    }
-    let dir = arguments.backup_dir.dir(spec);
-    if arguments.remote {
-        remote_of(spec)?;
-    }
-    if arguments.remote || arguments.at.is_some() || arguments.cluster.is_some() {
-        let target = arguments
-            .at
-            .as_ref()
-            .map(|at| RestoreTarget::parse("--at", at))
-            .transpose()?;
-        let recovery = Recovery::open(spec, dir, member.data_dir(), &arguments.test_paths, output)?;
-        let selection = BackupSelection {
-            backup: arguments.name.as_deref(),
-            cluster: arguments.cluster.as_deref(),
-            is_remote_only: arguments.remote,
-        };
-        return match target {
-            Some(target) => at_time(&recovery, target, selection, deadline),
-            None => newest(&recovery, selection, deadline),
-        };
-    }
-    let backups = backup::list(dir)?;
-    let found = backups.iter().rev().find(|backup| match &arguments.name {
-        Some(name) => backup.name == *name,
-        None => backup.verified,
-    });
-    let Some(backup) = found else {
-        return Err(match &arguments.name {
-            Some(name) => CommandError::Usage(format!(
-                "there is no backup {name:?} in {}; see: provision backup list",
-                dir.display()
-            )),
-            None if spec.backup.remote.is_some() => {
-                let location = format!("{} (--remote restores from the bucket)", dir.display());
-                BackupError::NoBackup(location).into()
-            }
-            None => BackupError::NoBackup(dir.display().to_string()).into(),
-        });
-    };
-    let bar = output.bar(PHASE);
-    bar.message(&format!(
-        "verifying {} ({})",
-        backup.name,
-        ByteSize::from_bytes(backup.size).rounded()
-    ));
-    let meta = backup::verify(dir, &backup.name, &tool, deadline)?;
-    let host = catalog::HostIdentity::new(None, member.data_dir(), &arguments.test_paths.state_dir);
-    if host
-        .incarnation
-        .is_some_and(|own| meta.incarnation != Some(format!("{own:016x}")))
-    {
-        let text = format!(
-            "{} belongs to cluster {}, not to the member's present incarnation; see: provision backup list, also with --remote",
-            backup.name,
-            meta.storage_key()
-        );
-        output.log(StepStatus::Warning, PHASE, &text, json!({}));
-    }
-    Ok(SelectedSnapshot {
-        snapshot: dir.join(&backup.name).join("snapshot.db"),
-        description: backup.name.clone(),
-        token_suffix: format!("{:08x}", meta.content_hash),
-        revision: meta.revision,
-        origin: Some(meta.storage_key()),
-        _scratch: None,
-    })
-}
-
-/// Replays the log archive onto the last backup before the target time.
-fn at_time(
-    recovery: &Recovery<'_>,
-    target: RestoreTarget,
-    selection: BackupSelection<'_>,
-    deadline: Deadline,
-) -> Result<SelectedSnapshot, CommandError> {
-    let restored = recovery.restore(target, selection, deadline)?;
-    let (origin, replayed) = (restored.base.storage_key(), restored.replayed);
-    let end = match (target, replayed.last) {
-        (RestoreTarget::Second(second), _) => format!("up to {}", timespec::format_utc(second)),
-        (RestoreTarget::Latest, Some(last)) => {
-            format!("the last from {}", timespec::format_utc(last))
-        }
-        (RestoreTarget::Latest, None) => "which has no later changes".to_owned(),
-    };
-    Ok(SelectedSnapshot {
-        snapshot: restored.snapshot,
-        description: format!(
-            "{} of cluster {origin} and {} of the log, {end}",
-            restored.base.name,
-            if replayed.entries == 1 {
-                "1 entry".to_owned()
-            } else {
-                format!("{} entries", replayed.entries)
-            },
-        ),
-        // The last log index is the same on all hosts, whichever base backups they use.
-        token_suffix: format!("{:x}", replayed.index),
-        revision: replayed.revision,
-        origin: Some(origin),
-        _scratch: Some(restored.scratch),
-    })
-}
-
-/// The newest backup of the chosen cluster.
-fn newest(
-    recovery: &Recovery<'_>,
-    selection: BackupSelection<'_>,
-    deadline: Deadline,
-) -> Result<SelectedSnapshot, CommandError> {
-    let lineage = recovery.lineage(selection, |_| false)?;
-    let repository = &recovery.repository;
-    let remote = repository.remote.as_ref().map(backup::RemoteBackups::display_url);
-    let local = repository.directory.display().to_string();
-    let Some(base) = lineage.newest_backup() else {
-        let location = remote.unwrap_or(local);
-        if repository.others(&lineage)?.is_empty() {
-            return Err(BackupError::NoBackup(location).into());
-        }
-        let text = format!("{location} has no verified backup of this host's cluster");
-        return Err(recovery.no_backup_error(text, &lineage));
-    };
-    let (scratch, snapshot) = recovery.fetch_backup(base, 0, deadline)?;
-    let (meta, origin) = (&base.meta, base.meta.storage_key());
-    let location = remote.filter(|_| base.remote.is_some()).unwrap_or(local);
-    Ok(SelectedSnapshot {
-        snapshot,
-        description: format!("{} of cluster {origin} from {location}", meta.name),
-        token_suffix: format!("{:08x}", meta.content_hash),
-        revision: meta.revision,
-        origin: Some(origin),
-        _scratch: Some(scratch),
-    })
-}
-
-/// Records the predecessor of the new cluster, so that a second restore finds the same backups. The predecessor is this
-/// host's previous cluster or, on a host without data, the cluster that was restored.
-fn record_lineage(
-    spec: &Spec,
-    arguments: &RestoreArguments,
-    member: &LocalMember<'_>,
-    selected: &SelectedSnapshot,
-    output: &Output,
-) {
-    // Restoring a local backup needs no predecessor record, and the bucket may be unreachable.
-    if !(arguments.remote || arguments.at.is_some() || arguments.cluster.is_some()) {
-        return;
-    }
-    let record = || {
-        let recovery = Recovery::open(
-            spec,
-            arguments.backup_dir.dir(spec),
-            member.data_dir(),
-            &arguments.test_paths,
-            output,
-        )?;
-        let own = recovery.repository.lineage(&recovery.host)?;
-        let ids = if own.has_data() || own.get(selected.origin.as_deref().unwrap_or_default()).is_some() {
-            own.incarnations.into_iter().map(|it| it.id).collect()
-        } else {
-            Vec::from_iter(selected.origin.clone())
-        };
-        ids.iter()
-            .try_for_each(|id| catalog::record_incarnation(&arguments.test_paths.state_dir, id))
-    };
-    if let Err(error) = record() {
-        let text = format!("another restore of the previous cluster may need --cluster: {error}");
-        output.log(StepStatus::Warning, PHASE, &text, json!({}));
     }
 }

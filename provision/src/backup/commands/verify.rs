@@ -41,7 +41,13 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
     let tool = arguments.test_paths.tool();
     let results = if arguments.remote {
         let remote = RemoteBackups::open(remote_of(spec)?, output.bar(PHASE))?;
-        let available = remote.list(None)?;
+        let mut available = remote.list(None)?;
+        if arguments.names.is_empty() {
+            // Another host may be uploading a backup.
+            available.retain(|backup| backup.is_complete);
+            let own = backup::cluster_of_newest(dir)?.filter(|own| available.iter().any(|it| it.directory == *own));
+            available.retain(|backup| arguments.all || own.as_ref().is_none_or(|own| backup.directory == *own));
+        }
         let location = remote.display_url();
         let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
         let verify_one = |backup: &RemoteBackupInfo| {
@@ -99,7 +105,11 @@ fn report_verification(
         let (status, text) = match verdict {
             Ok(meta) => {
                 intact += 1;
-                let text = format!("{name} is intact, revision {}", meta.revision);
+                let text = format!(
+                    "{name} is intact, revision {}, of cluster {}",
+                    meta.revision,
+                    meta.storage_key()
+                );
                 (StepStatus::Ok, text)
             }
             Err(error @ BackupError::Damaged { .. }) => {

@@ -34,6 +34,7 @@ pub(crate) struct BackupOptions<'a> {
     pub(crate) tool: &'a ServerTool,
     /// The host's configuration.
     pub(crate) config: &'a str,
+    pub(crate) cluster_name: &'a str,
     /// The incarnations that the host has been part of, in addition to the ones recorded in its backups.
     pub(crate) incarnations: &'a [String],
     pub(crate) deadline: Deadline,
@@ -56,6 +57,8 @@ pub(crate) struct CreatedBackup {
 pub(crate) fn create(client: &mut MemberClient, options: &BackupOptions<'_>) -> Result<CreatedBackup, BackupError> {
     let started = clock::now();
     let dir = options.dir;
+    // After this read the member has every acknowledged write, even if it was behind.
+    let has_quorum = client.status()?.leader_id.is_some() && client.check_linearizable_read().is_ok();
     let before = client.position()?;
     let status = client.status()?;
     let mut predecessors: BTreeSet<String> = list(dir)?
@@ -104,6 +107,9 @@ pub(crate) fn create(client: &mut MemberClient, options: &BackupOptions<'_>) -> 
             incarnation: before.incarnation.map(|it| format!("{it:016x}")),
             predecessors: Vec::from_iter(predecessors),
             completed: Some(after.now),
+            cluster_name: Some(options.cluster_name.to_owned()),
+            keys: client.count_keys_at(summary.revision).ok(),
+            has_quorum: Some(has_quorum),
             member_id: format!("{:x}", status.member_id),
             server_version: status.version.clone(),
             size,

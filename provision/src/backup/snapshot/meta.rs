@@ -1,8 +1,10 @@
 //! The metadata of a backup: `meta.json`, and its entry in a listing.
 
+use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 
 use super::super::name::BackupName;
+use crate::config::ByteSize;
 use crate::host::KeyHash;
 use crate::host::state::Sha256Hex;
 
@@ -28,6 +30,15 @@ pub(crate) struct BackupMeta {
     /// Completion time, in Unix seconds on the cluster's clock. The snapshot contains no entry with a later timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) completed: Option<u64>,
+    /// `cluster.token`. Backups of earlier releases have neither this key nor the next two.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_name: Option<String>,
+    /// The number of keys, if the member has reported it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keys: Option<u64>,
+    /// Whether a quorum has confirmed that the member was up to date.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) has_quorum: Option<bool>,
     pub(crate) member_id: String,
     pub(crate) server_version: String,
     /// Size of the snapshot file, including its trailer.
@@ -52,6 +63,32 @@ pub(crate) struct BackupMeta {
 }
 
 impl BackupMeta {
+    /// Whether the backup may be older than its time says.
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        self.has_quorum == Some(false)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys == Some(0) || self.revision <= 1
+    }
+
+    /// The backup in words, for an operator who has to choose one.
+    pub(crate) fn describe(&self) -> String {
+        let keys = self.keys.map(|keys| format!(", {}", pluralize(keys as usize, "key")));
+        let warning = if self.lacks_quorum() {
+            ", made without a quorum"
+        } else {
+            ""
+        };
+        format!(
+            "{} from {}{}, {}{warning}",
+            self.name,
+            self.time,
+            keys.unwrap_or_default(),
+            ByteSize::from_bytes(self.size).rounded()
+        )
+    }
+
     /// The storage prefix, which names the backup's parent directory in a bucket and the directory of its log archive.
     pub(crate) fn storage_key(&self) -> String {
         match &self.incarnation {

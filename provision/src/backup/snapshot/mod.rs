@@ -32,8 +32,8 @@ use crate::host::{Ownership, file_error, replace_file};
 pub(crate) use create::{BackupOptions, CreatedBackup, create};
 pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
 pub(crate) use prune::prune;
-pub(crate) use verify::verify;
-pub(super) use verify::{hash_file, verify_snapshot};
+pub(super) use verify::verify_snapshot;
+pub(crate) use verify::{hash_file, verify};
 
 /// Space that must be free in addition to the database's size.
 const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(16);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::super::BackupError;
 use super::super::name::BackupName;
-use super::super::retention::to_prune;
+use super::super::retention::obsolete;
 use super::meta::BackupInfo;
 use super::{PART, file_names, list};
 use crate::clock;
@@ -24,9 +24,9 @@ pub(crate) fn prune(
     dry_run: bool,
 ) -> Result<Vec<String>, BackupError> {
     let existing = list(dir)?;
-    let backups: BTreeMap<BackupName, bool> = existing
+    let backups = existing
         .iter()
-        .filter_map(|backup| Some((BackupName::parse(&backup.name)?, backup.verified)))
+        .filter_map(|backup| Some((BackupName::parse(&backup.name)?, backup.verified_meta())))
         .collect();
     // Keep the last backup of each cluster, because this host's present cluster may have been created by mistake.
     let mut last_per_cluster = BTreeMap::new();
@@ -35,7 +35,7 @@ pub(crate) fn prune(
     }
     let now = clock::unix_seconds();
     let mut removed = Vec::new();
-    for name in to_prune(&backups, retention, now) {
+    for name in obsolete(&backups, retention, now) {
         let is_last = last_per_cluster.values().any(|last| *last == name.to_string());
         let is_recent = now.saturating_sub(name.unix_seconds) < LAST_BACKUP_MIN_RETENTION;
         if is_last && is_recent || needed.contains(&name.to_string()) {

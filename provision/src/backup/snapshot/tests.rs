@@ -138,6 +138,7 @@ fn names(dir: &Path) -> Vec<String> {
 fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
     let tool = built();
     let options = BackupOptions {
+        cluster_name: "test",
         incarnations: &[],
         dir,
         tool: &tool,
@@ -172,6 +173,9 @@ fn write_verified(cluster: &str, dir: &Path, name: &str) {
 
 pub(in crate::backup) fn meta(cluster: &str, name: &str) -> BackupMeta {
     BackupMeta {
+        cluster_name: None,
+        keys: None,
+        has_quorum: None,
         schema: META_SCHEMA,
         name: name.to_owned(),
         time: String::new(),

@@ -94,7 +94,7 @@ pub(in crate::backup) fn verify_snapshot(
 }
 
 /// The SHA-256 of a file, read in chunks.
-pub(in crate::backup) fn hash_file(path: &Path) -> std::io::Result<Sha256Hex> {
+pub(crate) fn hash_file(path: &Path) -> std::io::Result<Sha256Hex> {
     let mut file = File::open(path)?;
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; READ_BYTES];

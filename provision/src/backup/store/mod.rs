@@ -255,6 +255,14 @@ impl Store {
                 Some(failure) if failure.is_absent_bucket() => Err(failure.into_store_error(&self.display_url, key)),
                 _ => Ok(()),
             },
+            Err(error) if let Some(status) = batch_status(&error) => Err(StoreError::Refused {
+                store: self.display_url.clone(),
+                key: key.to_owned(),
+                status,
+                code: "DeleteFailed".to_owned(),
+                message: crate::client::net::root_cause(&error),
+                advice: "",
+            }),
             removed => removed.map_err(|error| self.to_store_error(key, &error)),
         }
     }
@@ -288,4 +296,17 @@ impl Store {
             what: what.to_owned(),
         }
     }
+}
+
+/// The status of a refused delete on Azure. It arrives inside the successful response to a batch, and the library has it
+/// only in the text of a private error.
+fn batch_status(error: &Error) -> Option<u16> {
+    let text = error.to_string();
+    text.split_once("Bulk delete request failed")?
+        .1
+        .rsplit_once("(code: ")?
+        .1
+        .strip_suffix(')')?
+        .parse()
+        .ok()
 }

@@ -65,6 +65,23 @@ impl MemberClient {
         }
     }
 
+    /// The number of keys at `revision`. The call works without a leader.
+    pub(crate) fn count_keys_at(&mut self, revision: u64) -> Result<u64, MemberError> {
+        let mut kv = KvClient::new(self.channel.clone());
+        let request = RangeRequest {
+            key: vec![0].into(),
+            range_end: vec![0].into(),
+            revision: revision.cast_signed(),
+            count_only: true,
+            serializable: true,
+            ..Default::default()
+        };
+        Ok(self
+            .call("KV.Range", READ_TIMEOUT, kv.range(request))?
+            .count
+            .cast_unsigned())
+    }
+
     /// The number of keys; `None` if authentication is enabled and this client has no user.
     pub(crate) fn count_keys(&mut self) -> Result<Option<u64>, MemberError> {
         let mut kv = KvClient::new(self.channel.clone());

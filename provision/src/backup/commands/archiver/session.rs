@@ -7,8 +7,9 @@ use serde_json::json;
 
 use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::backup::archive::{self, ArchiveStore, Segment, SegmentChain, SegmentWriter};
-use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity};
+use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage};
 use crate::backup::commands::create::base_for_archive;
+use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupMeta};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::clock;
@@ -70,29 +71,46 @@ pub(super) fn run(
         upkeep_due: clock::now(),
         contested: 0,
     };
-    let mut writer = match SegmentChain::all(&storage.list()?).pop() {
-        Some(chain) if chain.diverged_at().is_none() => SegmentWriter::after(&storage, chain.head()),
-        diverged => session.start_chain(diverged.map_or(0, |chain| chain.head().end()))?,
-    };
-    let local = MemberAddress::local(spec);
-    let log_error = match session.follow(&local, &mut writer) {
-        Err(error) if member_error(&error).is_some_and(MemberError::is_other_log) => error,
-        result => return result,
-    };
-    // A member that has received a snapshot lacks entries that other members still have, so try to fetch the entries
-    // from those members.
-    if member_error(&log_error).is_some_and(MemberError::lacks_entries) && session.fill_from_others(&mut writer)? {
-        return Ok(());
+    let result = session.archive();
+    // A full bucket refuses every segment until something is removed.
+    if let Err(error) = &result
+        && matches!(
+            error.downcast_ref(),
+            Some(BackupError::Remote(StoreError::Refused { .. }))
+        )
+        && session.find_obsolete(position).is_ok()
+    {
+        while !session.obsolete.is_empty() {
+            session.remove_obsolete();
+        }
     }
-    session.archiver.warn(&format!(
-        "the archive ends at entry {}, but {log_error}; times between then and the next backup cannot be restored",
-        writer.head().last
-    ));
-    let mut writer = session.start_chain(writer.head().end())?;
-    session.follow(&local, &mut writer)
+    result
 }
 
 impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
+    fn archive(&mut self) -> Result<(), CommandError> {
+        let mut writer = match SegmentChain::all(&self.storage.list()?).pop() {
+            Some(chain) if chain.diverged_at().is_none() => SegmentWriter::after(self.storage, chain.head()),
+            diverged => self.start_chain(diverged.map_or(0, |chain| chain.head().end()))?,
+        };
+        let local = MemberAddress::local(&self.archiver.configuration.spec);
+        let log_error = match self.follow(&local, &mut writer) {
+            Err(error) if member_error(&error).is_some_and(MemberError::is_other_log) => error,
+            result => return result,
+        };
+        // A member that has received a snapshot lacks entries that other members still have, so try to fetch the entries
+        // from those members.
+        if member_error(&log_error).is_some_and(MemberError::lacks_entries) && self.fill_from_others(&mut writer)? {
+            return Ok(());
+        }
+        self.archiver.warn(&format!(
+            "the archive ends at entry {}, but {log_error}; times between then and the next backup cannot be restored",
+            writer.head().last
+        ));
+        let mut writer = self.start_chain(writer.head().end())?;
+        self.follow(&local, &mut writer)
+    }
+
     /// Starts a new chain. The chain starts at the oldest backup that was taken after the Unix time `end` and that the
     /// member's log continues. Without such a backup, it starts at the member's applied index and needs a new backup.
     /// The first segment is then written before that backup is taken, so that no snapshot is wasted on a storage that
@@ -307,29 +325,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
         let position = self.member.position().map_err(BackupError::from)?;
         let since = position.now.saturating_sub(keep.as_secs());
-        let directory = arguments.backup_dir.dir(spec);
-        let repository = BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?;
-        let host = HostIdentity::new(
-            Some(&position),
-            spec.data_dir.as_path(),
-            &arguments.test_paths.state_dir,
-        );
-        let mut lineage = repository.lineage(&host)?;
-        // An archive in a bucket must not depend on this host's disk, so only backups that are stored in the same place
-        // as the archive count as base backups.
-        lineage.retain_bases(|base| base.remote.is_some() == spec.backup.remote.is_some());
-
-        self.obsolete.clear();
-        for incarnation in &lineage.incarnations {
-            // A predecessor cluster that is still running, such as the source of a clone, prunes its own archive.
-            if incarnation.replaced_at.is_none_or(|at| incarnation.has_ended_by(at)) {
-                let all = repository.storage(&incarnation.id)?.list()?;
-                let obsolete = incarnation.obsolete_segments(&all, since).into_iter();
-                self.obsolete.extend(obsolete.map(|it| (incarnation.id.clone(), it)));
-            }
-        }
-        self.obsolete.reverse();
-
+        let lineage = self.find_obsolete(&position)?;
         let own = lineage.get(&position.storage_key());
         let newest = own.and_then(|own| own.bases_of(own.chains.last()?).pop());
         if newest.is_some_and(|(base, _)| base.meta.usable_from() > since) {
@@ -358,6 +354,42 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             self.upkeep_due = self.upkeep_due.min(clock::now() + IDLE_INTERVAL);
         }
         Ok(())
+    }
+
+    /// Finds the segments that are no longer needed, and returns this host's lineage.
+    fn find_obsolete(&mut self, position: &LogPosition) -> Result<Lineage, BackupError> {
+        let Archiver {
+            configuration,
+            arguments,
+            output,
+            ..
+        } = *self.archiver;
+        let spec = &configuration.spec;
+        let directory = arguments.backup_dir.dir(spec);
+        let repository = BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?;
+        let host = HostIdentity::new(Some(position), spec.data_dir.as_path(), &arguments.test_paths.state_dir);
+        let mut lineage = repository.lineage(&host)?;
+        // An archive in a bucket must not depend on this host's disk, so only backups that are stored in the same place
+        // as the archive count as base backups.
+        lineage.retain_bases(|base| base.remote.is_some() == spec.backup.remote.is_some());
+
+        let own = position.storage_key();
+        let since = lineage
+            .get(&own)
+            .map_or(0, |own| own.retained_since(&spec.backup.archive, position.now));
+        self.obsolete.clear();
+        // In a bucket, a predecessor may be the source of a clone, which still runs and has its own retention.
+        for incarnation in lineage
+            .incarnations
+            .iter()
+            .filter(|it| it.id == own || spec.backup.remote.is_none())
+        {
+            let all = repository.storage(&incarnation.id)?.list()?;
+            let obsolete = incarnation.obsolete_segments(&all, since).into_iter();
+            self.obsolete.extend(obsolete.map(|it| (incarnation.id.clone(), it)));
+        }
+        self.obsolete.reverse();
+        Ok(lineage)
     }
 
     /// Removes obsolete segments. A bucket may refuse deletes by design, so a failed removal does not count as a

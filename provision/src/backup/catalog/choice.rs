@@ -1,0 +1,122 @@
+//! Decides whether a restore has only one possible answer. Does no I/O.
+//!
+//! "Which backup is restored" in `docs/guides/backups.md` has these rules for operators.
+
+use super::{Incarnation, Lineage};
+use crate::backup::BackupMeta;
+use crate::backup::revision::BUMP_MIN;
+
+impl Incarnation {
+    fn metas(&self) -> impl DoubleEndedIterator<Item = &BackupMeta> {
+        self.bases.iter().map(|base| &base.meta)
+    }
+
+    /// The cluster's name; backups of earlier releases have none.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.metas().rev().find_map(|meta| meta.cluster_name.as_deref())
+    }
+
+    pub(crate) fn may_be_named(&self, name: &str) -> bool {
+        self.name().is_none_or(|own| own == name)
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        self.metas().map(|meta| meta.revision).max().unwrap_or(0)
+    }
+
+    /// A backup that may have newer data than `chosen`: one that is further ahead, or else one that a quorum has confirmed
+    /// later although it is behind. Then the data directory was rolled back, or a clock was wrong.
+    pub(crate) fn better_than(&self, chosen: &BackupMeta) -> Option<&BackupMeta> {
+        let later = chosen.usable_from()..=self.last_seen();
+        let went_back = |meta: &BackupMeta| {
+            meta.revision < chosen.revision && meta.has_quorum == Some(true) && later.contains(&meta.unix_seconds())
+        };
+        self.metas()
+            .filter(|meta| meta.revision > chosen.revision || went_back(meta))
+            .max_by_key(|meta| meta.revision)
+    }
+
+    fn may_have_keys(&self) -> bool {
+        !self.chains.is_empty() || !self.metas().all(BackupMeta::is_empty)
+    }
+
+    /// Whether an operator has made this incarnation from earlier data. Only that raises the revision so far.
+    fn is_restored(&self) -> bool {
+        self.metas().all(|meta| meta.revision >= BUMP_MIN)
+    }
+
+    fn follows(&self, earlier: &Incarnation) -> bool {
+        self.predecessors().any(|id| *id == earlier.id)
+    }
+
+    /// Whether both are one cluster, of which etcd members have made backups: they know no incarnation.
+    fn shares_log_with(&self, other: &Incarnation) -> bool {
+        let is_prefix = |short: &str, long: &str| long.split_once('-').is_some_and(|(cluster, _)| cluster == short);
+        is_prefix(&self.id, &other.id) || is_prefix(&other.id, &self.id)
+    }
+
+    /// Whether nobody can mean `earlier` any more. A member that has started empty replaces nothing, nor does a copy of
+    /// a cluster that kept running.
+    fn replaces(&self, earlier: &Incarnation) -> bool {
+        if self.shares_log_with(earlier) {
+            return (self.revision(), &self.id) > (earlier.revision(), &earlier.id);
+        }
+        self.follows(earlier) && self.is_restored() && earlier.has_ended_by(self.start())
+    }
+}
+
+/// The incarnations that an operator can mean by the cluster `name`.
+pub(crate) fn candidates<'a>(all: &'a [Incarnation], name: &str) -> Vec<&'a Incarnation> {
+    let named = || all.iter().filter(|it| it.may_be_named(name));
+    named()
+        .filter(|old| old.may_have_keys() && !named().any(|new| new.replaces(old)))
+        .collect()
+}
+
+/// The candidates that may have the newest data of the cluster `name` instead of `chosen`, which is part of `lineage`.
+/// Only a cluster that has run at the same time is certainly another one.
+pub(crate) fn rivals<'a>(
+    all: &'a [Incarnation],
+    name: &str,
+    lineage: &Lineage,
+    chosen: &Incarnation,
+) -> Vec<&'a Incarnation> {
+    let ran_beside = |other: &Incarnation, own: &Incarnation| {
+        if other.follows(own) {
+            !own.has_ended_by(other.start())
+        } else if own.follows(other) {
+            !other.has_ended_by(own.start())
+        } else {
+            own.id != other.id && other.start() <= own.last_seen() && own.start() < other.last_seen()
+        }
+    };
+    let mut rivals = candidates(all, name);
+    rivals.retain(|other| {
+        let is_other_cluster = lineage.incarnations.iter().any(|own| ran_beside(other, own));
+        other.id != chosen.id && (other.replaces(chosen) || !is_other_cluster)
+    });
+    rivals
+}
+
+/// The incarnations in words, each on new lines.
+pub(crate) fn describe<'a>(incarnations: impl IntoIterator<Item = &'a Incarnation>) -> String {
+    let mut text = String::new();
+    for incarnation in incarnations {
+        let Some(backup) = incarnation.newest_backup() else {
+            continue;
+        };
+        let name = incarnation.name().unwrap_or("a cluster of unknown name");
+        let origin = if incarnation.is_restored() {
+            "restored"
+        } else {
+            "created"
+        };
+        let start = timespec::format_utc(incarnation.start());
+        text += &format!("\n  --cluster {}: {name}, {origin} at {start}", incarnation.id);
+        text += &format!("\n      newest backup: {}", backup.meta.describe());
+        if let Some(span) = incarnation.spans().last() {
+            text += &format!("\n      log archive up to {}", timespec::format_utc(*span.end()));
+        }
+    }
+    text
+}
