@@ -18,7 +18,7 @@ PROGRAMS := $(CARGO_TARGET_DIR)/$(BUILD)
 # The default for the targets with which people try the product out.
 QUICK_BUILD := $(if $(filter file,$(origin BUILD)),debug,$(BUILD))
 # Cargo derives features from the selected packages, and recompiles dependencies when they differ. So each profile
-# always gets the same selection. --examples builds two small programs, and adds the features that the tests need.
+# always gets the same selection. --examples builds three small programs, and adds the features that the tests need.
 CRATES := -p holdfast -p provision -p provision-image
 TESTED_CRATES := --workspace --exclude test-drivers
 # Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
@@ -207,7 +207,8 @@ test-clusters: programs etcd-stable ## Set up clusters in containers, and adopt 
 
 .PHONY: test-deploy
 test-deploy: programs etcd-stable ## Deploy, change and repair a cluster over ssh, in containers
-	@$(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
+	$(CARGO_BUILD_debug)
+	@S3_SERVER=$(CARGO_TARGET_DIR)/debug/examples/s3_server $(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
 
 .PHONY: test-adoption
 test-adoption: programs etcd-stable ## Adopt common etcd installations, and hand them back

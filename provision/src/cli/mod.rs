@@ -13,7 +13,9 @@ use crate::backup::commands as backup;
 use crate::backup::commands::{recover_quorum, restore};
 use crate::checks::command as check;
 use crate::cluster::commands::{defrag, lock, members, restart, update_os, upgrade};
-use crate::deploy::commands::{all_hosts, deploy, init_config, inspect, starter, update_os as update_all_hosts};
+use crate::deploy::commands::{
+    all_hosts, create_backup, deploy, init_config, inspect, starter, update_os as update_all_hosts,
+};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::image::commands::{grow_data, image, package, seeds};
@@ -193,9 +195,15 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Backup(backup::BackupCommand::List(arguments)) if let Some(call) = arguments.cluster_call() => {
             all_hosts::run(global, &call, &output)
         }
+        Command::Backup(backup::BackupCommand::Create(arguments)) if let Some(file) = &arguments.cluster => {
+            create_backup::run(global, file, arguments, &output)
+        }
         Command::Backup(command) => backup::run(global, command, &output),
         Command::Restore(arguments) => restore::run(global, arguments, &output),
-        Command::RecoverQuorum(arguments) => recover_quorum::run(global, arguments, &output),
+        Command::RecoverQuorum(arguments) => match &arguments.cluster {
+            Some(file) => deploy::recovery::recover_quorum(global, file, arguments, &output),
+            None => recover_quorum::run(global, arguments, &output),
+        },
         Command::Metrics(arguments) => metrics::run(global, arguments, &output),
         Command::Pki(command) => pki::run(global, command, &output),
         Command::Token(command) => token::run(global, command, &output),

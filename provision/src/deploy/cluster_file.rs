@@ -8,7 +8,10 @@ use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table, Value};
 
 use super::settings::Settings;
-use crate::config::{self, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, MemberName, RawSpec, Spec};
+use crate::config::SecretSource;
+use crate::config::{
+    self, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, KeySource, MemberName, RawSpec, Spec,
+};
 
 /// The keys that are derived from `[[hosts]]`.
 pub(super) const DERIVED_KEYS: [&str; 6] = [
@@ -48,6 +51,14 @@ pub(crate) struct HostEntry {
     pub(crate) seed: Table,
     pub(crate) settings: Settings,
     pub(crate) spec: Spec,
+    pub(crate) secret_files: Vec<SecretFile>,
+}
+
+/// A file of the operator's machine that a host needs for its bucket.
+#[derive(Clone, Debug)]
+pub(crate) struct SecretFile {
+    pub(crate) from: PathBuf,
+    pub(crate) to: SecretSource,
 }
 
 #[derive(Deserialize)]
@@ -67,6 +78,8 @@ struct RawDeploy {
     packages: Vec<PathBuf>,
     ssh_config: Option<PathBuf>,
     keep_ca_copy: Option<bool>,
+    backup_credentials: Option<PathBuf>,
+    backup_identity: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -202,6 +215,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         hosts.push(HostEntry {
             name,
             address: host.address.get_ref().0.clone(),
+            secret_files: Vec::new(),
             ssh: host.destination(),
             seed,
             settings,
@@ -217,6 +231,32 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         ))]);
     }
     let resolve = |relative: &PathBuf| path.parent().unwrap_or(Path::new("")).join(relative);
+    for host in &mut hosts {
+        let remote = host.spec.backup.remote.as_ref();
+        let credentials = remote.and_then(|remote| match &remote.credentials {
+            KeySource::Secret(source) => Some(source),
+            KeySource::Instance => None,
+        });
+        let identity = remote.and_then(|remote| remote.identity.as_ref());
+        for (key, from, to) in [
+            ("credentials", &raw.deploy.backup_credentials, credentials),
+            ("identity", &raw.deploy.backup_identity, identity),
+        ] {
+            let Some(from) = from else {
+                continue;
+            };
+            let Some(to) = to.cloned() else {
+                return Err(vec![issue(format!(
+                    "deploy.backup_{key} needs backup.remote.{key}, which says where {} keeps the file",
+                    host.name
+                ))]);
+            };
+            host.secret_files.push(SecretFile {
+                from: resolve(from),
+                to,
+            });
+        }
+    }
     Ok(ClusterFile {
         path: path.to_owned(),
         packages: raw.deploy.packages.iter().map(resolve).collect(),

@@ -1,6 +1,7 @@
 //! The connections to all hosts of a cluster's file, and the commands that run there.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ const LONG_LIMIT: Duration = Duration::from_secs(6 * 3600);
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const INSTALLED_PROVISION: &str = "/usr/bin/provision";
 /// Packages are unpacked here, so that their `provision` can check a host before anything is installed.
-const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
+pub(crate) const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
 
 /// Prints the facts that are needed before `provision` can run. Needs no privileges.
 const PROBE: &str = r#"
@@ -209,6 +210,10 @@ impl Remote<'_> {
     pub(crate) fn refresh(&mut self) -> Result<(), DeployError> {
         let packages = Vec::from_iter(self.package.clone());
         self.probe(&packages)
+    }
+
+    pub(crate) fn download(&self, path: &str, to: &mut File) -> std::io::Result<()> {
+        self.ssh.download(path, to)
     }
 
     pub(crate) fn disconnect(&self) {

@@ -1,6 +1,7 @@
 //! A whole cluster, described by one file on the operator's machine: the file, the state of its hosts, and the steps
 //! that make them agree. `commands/deploy` executes the steps over [`Ssh`], with the commands of each host.
 
+mod bucket;
 mod cluster_file;
 pub(crate) mod commands;
 mod fleet;
@@ -19,7 +20,7 @@ mod takeover;
 pub(crate) use cluster_file::{ClusterFile, HostEntry};
 pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, MemberState};
 pub(crate) use package::Package;
-pub(crate) use planner::{Action, DeployPlan, Intent, Observed, Step, plan};
+pub(crate) use planner::{Action, DeployPlan, Intent, Observed, Step, plan, plan_before_restore};
 pub(crate) use secrets::SecretsDir;
 pub(crate) use ssh::{ControlDir, Input, Reply, Ssh};
 pub(crate) use starter::{HostArgument, Starter};

@@ -76,6 +76,11 @@ impl Outcome {
         self.parse_events(|event| event["check"].is_string() && event["phase"].is_null())
     }
 
+    /// Whether this is the output of a `backup list` that has found nothing.
+    pub(crate) fn lists_no_backup(&self) -> bool {
+        self.exit == Exit::Done && self.events.iter().all(|event| event["backup"].is_null())
+    }
+
     fn parse_events<T: DeserializeOwned>(&self, is_wanted: fn(&Value) -> bool) -> Result<Vec<T>, DeployError> {
         self.events
             .iter()

@@ -26,6 +26,8 @@ pub(crate) struct Observed<'a> {
     /// Whether the file names a package for this host, and whether another one is installed.
     pub(crate) has_package: bool,
     pub(crate) needs_install: bool,
+    /// Whether the host lacks the bucket's credentials or key, as the file names them.
+    pub(crate) needs_secrets: bool,
     /// What `provision plan` says about the new configuration.
     pub(crate) needs_apply: bool,
     pub(crate) needs_restart: bool,
@@ -53,6 +55,8 @@ pub(crate) enum Action {
     /// Check the host, and the network to all others.
     Check,
     Install,
+    /// Copy the bucket's credentials and key.
+    InstallSecrets,
     Adopt,
     /// Move the certificates of another CA aside.
     DiscardCertificates,
@@ -67,6 +71,8 @@ pub(crate) enum Action {
     },
     /// Create the cluster, or start a member that has data.
     Bootstrap,
+    /// Configure the host of a recovered member, and start its timers. No failing check may hold up a recovery.
+    FinishRecovery,
     /// Remove the member of a rebuilt host.
     RemoveLost(String),
     Remove(String),
@@ -123,16 +129,7 @@ struct Planner<'a> {
 /// # Errors
 /// When a step would lose data or settings without the operator's consent, or cannot succeed.
 pub(crate) fn plan(hosts: &[Observed<'_>], intent: &Intent) -> Result<DeployPlan, DeployError> {
-    let mut planner = Planner {
-        hosts,
-        intent,
-        plan: DeployPlan::default(),
-        problems: Vec::new(),
-    };
-    for host in hosts {
-        planner.check_identity(host);
-        planner.check_settings(host);
-    }
+    let mut planner = Planner::new(hosts, intent);
     let etcd = planner.select(|host| host.state.etcd_config.is_some() || host.state.is_adopting);
     if !etcd.is_empty() {
         planner.adopt(&etcd);
@@ -141,14 +138,37 @@ pub(crate) fn plan(hosts: &[Observed<'_>], intent: &Intent) -> Result<DeployPlan
     } else {
         planner.start();
     }
-    if planner.problems.is_empty() {
-        Ok(planner.plan)
-    } else {
-        Err(DeployError {
-            exit: Exit::RefusedForSafety,
-            problems: planner.problems,
-        })
+    planner.finish()
+}
+
+/// The steps after which every host can restore a backup. None of them starts or stops a server.
+pub(crate) fn plan_before_restore(hosts: &[Observed<'_>], intent: &Intent) -> Result<DeployPlan, DeployError> {
+    let mut planner = Planner::new(hosts, intent);
+    for host in hosts
+        .iter()
+        .filter(|it| it.state.etcd_config.is_some() || it.state.is_adopting)
+    {
+        planner.refuse(
+            host,
+            "etcd runs on this host; first deploy with --adopt and without --restore",
+        );
     }
+    let (running, stopped): (Vec<usize>, Vec<usize>) =
+        (0..hosts.len()).partition(|host| hosts[*host].state.running_version.is_some());
+    planner.prepare(&stopped, &running);
+    let is_applied = |host: &usize| {
+        planner
+            .plan
+            .steps
+            .iter()
+            .any(|step| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(host))
+    };
+    let unconfigured: Vec<usize> = stopped
+        .into_iter()
+        .filter(|host| hosts[*host].needs_apply && !is_applied(host))
+        .collect();
+    planner.together(Action::Apply { now: true }, &unconfigured);
+    planner.finish()
 }
 
 impl Observed<'_> {
@@ -174,6 +194,32 @@ fn first_url(urls: &[AdvertisedUrl]) -> Option<HttpUrl> {
 }
 
 impl<'a> Planner<'a> {
+    /// Begins with the checks that every plan needs.
+    fn new(hosts: &'a [Observed<'a>], intent: &'a Intent) -> Planner<'a> {
+        let mut planner = Planner {
+            hosts,
+            intent,
+            plan: DeployPlan::default(),
+            problems: Vec::new(),
+        };
+        for host in hosts {
+            planner.check_identity(host);
+            planner.check_settings(host);
+        }
+        planner
+    }
+
+    fn finish(self) -> Result<DeployPlan, DeployError> {
+        if self.problems.is_empty() {
+            Ok(self.plan)
+        } else {
+            Err(DeployError {
+                exit: Exit::RefusedForSafety,
+                problems: self.problems,
+            })
+        }
+    }
+
     fn select(&self, keep: impl Fn(&Observed<'_>) -> bool) -> Vec<usize> {
         (0..self.hosts.len()).filter(|host| keep(&self.hosts[*host])).collect()
     }
@@ -327,7 +373,7 @@ impl<'a> Planner<'a> {
                 && !self.intent.recreate
             {
                 self.problems.push(format!(
-                    "no host has data, but cluster {id} was deployed from this file. Check the addresses. To create an empty cluster in its place, into which you can restore a backup, add --recreate"
+                    "no host has data, but cluster {id} was deployed from this file. Check the addresses. To bring it back from its backups, add --restore latest. To create an empty cluster in its place, add --recreate"
                 ));
             }
             self.prepare(&all, &[]);
@@ -342,13 +388,13 @@ impl<'a> Planner<'a> {
         let needed = quorum(size.unwrap_or(1).min(all.len()));
         let stopped = self.select(|it| self.keeps_data(it) && it.state.running_version.is_none());
         if with_data.is_empty() {
-            self.problems.push("the hosts were members, but none has its data; mount their disks, or restore a backup with provision restore. To start empty, reinstall the hosts and add --recreate".to_owned());
+            self.problems.push("the hosts were members, but none has its data; mount their disks, or restore a backup with --restore latest. To start empty, reinstall the hosts and add --recreate".to_owned());
         } else if with_data.len() >= needed && stopped.is_empty() {
             self.problems.push("the servers run, but none responds with a leader; see provision status --cluster, and journalctl -u holdfast on the hosts".to_owned());
         } else if with_data.len() < needed {
             let names = with_data.iter().map(|host| self.hosts[*host].name());
             self.problems.push(format!(
-                "the cluster has no quorum; hosts with data: {}. See provision status --cluster. If most members are lost for good, run provision recover-quorum on one of these hosts, then deploy again",
+                "the cluster has no quorum; hosts with data: {}. See provision status --cluster. If most members are lost for good, run provision recover-quorum --cluster with this file",
                 names.collect::<Vec<_>>().join(", ")
             ));
         }
@@ -549,6 +595,12 @@ impl<'a> Planner<'a> {
             .collect();
         self.together(Action::Check, &empty);
         self.install(starting);
+        let lacking: Vec<usize> = [serving, starting]
+            .concat()
+            .into_iter()
+            .filter(|it| self.hosts[*it].needs_secrets)
+            .collect();
+        self.together(Action::InstallSecrets, &lacking);
         self.certificates(&[serving, starting].concat());
     }
 

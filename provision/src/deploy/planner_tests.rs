@@ -26,6 +26,7 @@ fn fresh(entry: &HostEntry) -> Observed<'_> {
         has_manual_config: false,
         has_package: true,
         needs_install: true,
+        needs_secrets: false,
         needs_apply: true,
         needs_restart: false,
         drifted: Vec::new(),

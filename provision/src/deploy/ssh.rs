@@ -190,6 +190,31 @@ impl Ssh {
         }
     }
 
+    /// Copies the file at `path` from the host. The caller verifies the content.
+    pub(crate) fn download(&self, path: &str, to: &mut impl Write) -> std::io::Result<()> {
+        let mut child = self
+            .command(&[])
+            .arg(remote_command(self.use_sudo, r#"cat "$1""#, &[path]))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let mut stdout = BufReader::new(child.stdout.take().expect("it is piped"));
+        // Login scripts may print before the marker.
+        let _marker = (&mut stdout)
+            .split(b'\n')
+            .map_while(Result::ok)
+            .find(|line| line == MARKER.as_bytes());
+        let copied = std::io::copy(&mut stdout, to);
+        drop(stdout);
+        let status = child.wait()?;
+        copied?;
+        if status.success() {
+            Ok(())
+        } else {
+            Err(std::io::Error::other(format!("ssh ended with {status}")))
+        }
+    }
+
     /// The cause of a failed connection, and the next step.
     fn explain(&self, stderr: &str, has_started: bool) -> String {
         let config = self.config.as_ref().map(|path| format!(" -F {}", path.display()));

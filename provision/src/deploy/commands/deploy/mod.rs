@@ -1,10 +1,12 @@
 //! `provision deploy`: makes the hosts of a cluster's file match it, by running their own commands over ssh.
 
+pub(crate) mod recovery;
 mod steps;
 mod summary;
 mod survey;
 
 use std::path::PathBuf;
+use std::time::Instant;
 
 use clap::Args;
 
@@ -12,7 +14,7 @@ use crate::clock;
 use crate::command::CommandError;
 use crate::config::TimeSpan;
 use crate::deploy::fleet::{Fleet, read_file};
-use crate::deploy::{self, Action, ClusterFile, DeployError, Intent, SecretsDir};
+use crate::deploy::{self, ClusterFile, DeployError, Intent, SecretsDir};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::Output;
@@ -45,6 +47,15 @@ pub(crate) struct DeployArguments {
     /// Create an empty cluster although one was deployed from this file before
     #[arg(long)]
     recreate: bool,
+    /// Restore the cluster: "latest", a time such as "10 minutes ago", the name of a backup, or a snapshot file on this machine
+    #[arg(long, value_name = "WHAT", conflicts_with_all = ["recreate", "adopt", "replace", "remove"])]
+    restore: Option<String>,
+    /// With --restore: the cluster in the bucket, if there is more than one candidate
+    #[arg(long, value_name = "ID", requires = "restore")]
+    cluster: Option<String>,
+    /// With --restore: the cluster's name (cluster.token), to replace existing data without a prompt
+    #[arg(long, value_name = "NAME", requires = "restore")]
+    confirm: Option<String>,
     /// Overwrite settings and files that were changed on a host; a copy is kept as NAME.orig-TIME
     #[arg(long)]
     overwrite_drift: bool,
@@ -62,6 +73,40 @@ pub(crate) struct DeployArguments {
     wait: TimeSpan,
 }
 
+/// What a run has done so far.
+struct RunState {
+    start_time: Instant,
+    /// The number of steps that may have changed a host.
+    changes: usize,
+    /// The hosts whose data is given up.
+    replace: Vec<String>,
+    /// The host on which the cluster was restored or recovered.
+    recovered_on: Option<usize>,
+}
+
+impl RunState {
+    fn new(arguments: &DeployArguments) -> RunState {
+        RunState {
+            start_time: clock::now(),
+            changes: 0,
+            replace: arguments.replace.clone(),
+            recovered_on: None,
+        }
+    }
+
+    fn intent(&self, arguments: &DeployArguments, secrets: &SecretsDir) -> Result<Intent, CommandError> {
+        Ok(Intent {
+            remove: arguments.remove.clone(),
+            replace: self.replace.clone(),
+            adopt: arguments.adopt,
+            recreate: arguments.recreate,
+            overwrite_drift: arguments.overwrite_drift,
+            known_cluster: secrets.cluster_id()?,
+            saved_ca: secrets.ca()?.map(|ca| ca.fingerprint()),
+        })
+    }
+}
+
 pub(crate) fn run(
     global: &GlobalArguments,
     arguments: &DeployArguments,
@@ -69,10 +114,24 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     let file = read_file(global, &arguments.file)?;
     check_names(&file, arguments)?;
-    let mut changes = 0;
+    let source = arguments.restore.as_deref().map(recovery::Source::parse).transpose()?;
+    let mut run = RunState::new(arguments);
     let result = Fleet::connect(&file, arguments.wait.as_duration(), output)
         .map_err(CommandError::from)
-        .and_then(|mut fleet| converge(&mut fleet, arguments, &mut changes, output));
+        .and_then(|mut fleet| match &source {
+            Some(source) => recovery::restore(&mut fleet, source, arguments, &mut run, output),
+            None => converge(&mut fleet, arguments, &mut run, output),
+        });
+    with_next_step(result, &file, &run, source.is_some())
+}
+
+/// Adds to a failure how the operator continues.
+fn with_next_step(
+    result: Result<Exit, CommandError>,
+    file: &ClusterFile,
+    run: &RunState,
+    is_recovery: bool,
+) -> Result<Exit, CommandError> {
     let failure = result
         .as_ref()
         .err()
@@ -80,12 +139,21 @@ pub(crate) fn run(
     let Some(mut error) = failure.cloned() else {
         return result;
     };
-    if changes == 0 {
+    if run.changes == 0 {
         error.problems.push("Nothing was changed.".to_owned());
+    } else if is_recovery && run.recovered_on.is_none() {
+        // The hosts are only prepared, so a refusal keeps its exit code.
+        if error.exit != Exit::RefusedForSafety {
+            error.exit = Exit::PartlyDone;
+        }
+        error
+            .problems
+            .push("The recovery is not complete. Once the cause is fixed, run the command again.".to_owned());
     } else {
         error.exit = Exit::PartlyDone;
+        let replace: String = run.replace.iter().map(|name| format!(" --replace {name}")).collect();
         let path = file.path.display();
-        let next = format!("Once the cause is fixed, this resumes from here: provision deploy {path}");
+        let next = format!("Once the cause is fixed, this resumes from here: provision deploy {path}{replace}");
         error.problems.push(next);
     }
     Err(error.into())
@@ -105,31 +173,26 @@ fn check_names(file: &ClusterFile, arguments: &DeployArguments) -> Result<(), Co
     Ok(())
 }
 
-/// Inspects the hosts and executes a plan, until the plan is empty. Counts in `changes` the steps that were started.
+/// Inspects the hosts and executes a plan, until the plan is empty.
 fn converge(
     fleet: &mut Fleet<'_>,
     arguments: &DeployArguments,
-    changes: &mut usize,
+    run: &mut RunState,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let start_time = clock::now();
     let secrets = SecretsDir::beside(&fleet.file.path);
     let (mut previous, mut is_new) = (Vec::new(), false);
     for _ in 0..ROUNDS_MAX {
         let hosts = survey::observe(fleet, arguments.downgrade, output)?;
+        // The hosts that have joined are no longer to be replaced.
+        if run.recovered_on.is_some() {
+            run.replace
+                .retain(|name| hosts.iter().any(|it| it.name() == name && it.state.member.is_none()));
+        }
         is_new |= hosts
             .iter()
             .all(|it| !it.state.has_data && it.state.etcd_config.is_none());
-        let intent = Intent {
-            remove: arguments.remove.clone(),
-            replace: arguments.replace.clone(),
-            adopt: arguments.adopt,
-            recreate: arguments.recreate,
-            overwrite_drift: arguments.overwrite_drift,
-            known_cluster: secrets.cluster_id()?,
-            saved_ca: secrets.ca()?.map(|ca| ca.fingerprint()),
-        };
-        let plan = deploy::plan(&hosts, &intent)?;
+        let plan = deploy::plan(&hosts, &run.intent(arguments, &secrets)?)?;
         let executor = Executor {
             fleet,
             hosts: &hosts,
@@ -143,26 +206,21 @@ fn converge(
         }
         secrets.create()?;
         if plan.steps.is_empty() {
-            if *changes > 0 {
+            if run.changes > 0 {
                 executor.write_and_read_key()?;
             }
-            if is_new {
-                executor.make_first_backup();
+            // Only the host that has recovered the cluster knows which one it replaces.
+            if let Some(host) = run.recovered_on.or(is_new.then_some(0)) {
+                executor.make_first_backup(host);
             }
             fleet.remove_staged_files();
-            return summary::finish(&executor, &plan, *changes, start_time.elapsed());
+            return summary::finish(&executor, &plan, run.changes, run.start_time.elapsed());
         }
         if plan.steps == previous {
             break;
         }
         summary::show_settings(&hosts, output);
-        for step in &plan.steps {
-            let result = executor.execute(step);
-            let is_refused = |error: &DeployError| error.exit == Exit::RefusedForSafety;
-            let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
-            *changes += usize::from(step.action != Action::Check && !is_unchanged);
-            result?;
-        }
+        executor.execute_all(&plan.steps, &mut run.changes)?;
         previous = plan.steps;
     }
     let text = "the hosts still differ from the file after all steps were done. Check whether another tool changes them; --plan shows what remains";

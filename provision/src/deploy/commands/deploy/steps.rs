@@ -76,6 +76,7 @@ impl Executor<'_> {
         let (phase, text) = match action {
             Action::Check => ("check", "check the host and its network to the others"),
             Action::Install => ("package", &*format!("install version {version}")),
+            Action::InstallSecrets => ("backup", "copy the files for the access to the bucket"),
             Action::Adopt => ("adopt", "replace etcd with holdfast, on the same data"),
             Action::DiscardCertificates => ("pki", "move the certificates of another CA aside"),
             Action::RestoreCa => {
@@ -91,6 +92,7 @@ impl Executor<'_> {
             Action::Bootstrap if host.state.member.is_some() => ("config", &*apply),
             Action::Bootstrap if host.state.has_data => ("start", "start the member"),
             Action::Bootstrap => ("start", "start as a first member, with its timers"),
+            Action::FinishRecovery => ("start", "start the timers of the recovered member"),
             Action::RemoveLost(name) => ("members", &*format!("remove the lost member {name}")),
             Action::Remove(name) => ("members", &*format!("remove the member {name}")),
             Action::Replace if host.state.has_data => ("members", "move the data aside, join as a learner, then vote"),
@@ -110,6 +112,18 @@ impl Executor<'_> {
     /// Prints a line about a host.
     pub(super) fn show(&self, status: StepStatus, index: usize, phase: &str, text: &str) {
         show(self.output, status, self.hosts[index].name(), phase, text, None);
+    }
+
+    /// Runs the steps in order. Counts in `changes` those that may have changed a host.
+    pub(super) fn execute_all(&self, steps: &[Step], changes: &mut usize) -> Result<(), DeployError> {
+        for step in steps {
+            let result = self.execute(step);
+            let is_refused = |error: &DeployError| error.exit == Exit::RefusedForSafety;
+            let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
+            *changes += usize::from(step.action != Action::Check && !is_unchanged);
+            result?;
+        }
+        Ok(())
     }
 
     /// Runs the step on its hosts in parallel, and waits for all of them.
@@ -151,12 +165,14 @@ impl Executor<'_> {
         };
         let staged = |line: &[&str]| {
             self.repeat_while_locked(remote, progress, || remote.provision(line, Input::None, progress))
+                .map(drop)
         };
         let as_configured = |line: &[&str], flag: Option<&str>| {
             let line = [line, flag.as_slice()].concat();
             self.repeat_while_locked(remote, progress, || {
                 remote.provision_as_configured(&line, Input::None, progress)
             })
+            .map(drop)
         };
         // The planner has refused any drift that the operator did not give up.
         let overwrite = (!self.hosts[index].drifted.is_empty()).then_some("--overwrite-drift");
@@ -177,6 +193,7 @@ impl Executor<'_> {
                 let dir = remote.staged_package().unwrap_or_default();
                 remote.script(INSTALL, &[&dir], Input::None, progress)?;
             }
+            Action::InstallSecrets => remote.install_secrets(progress)?,
             Action::Adopt => {
                 let unmanaged = arguments.unmanaged.then_some("--unmanaged");
                 let pause = format!("--pause={}", remote.entry.spec.rolling_pause);
@@ -202,6 +219,7 @@ impl Executor<'_> {
                 self.get_certificates(index, *signer, address, progress)?;
             }
             Action::Bootstrap => configure(&[&["bootstrap", &wait], checked.as_slice()].concat())?,
+            Action::FinishRecovery => configure(&["bootstrap", &wait, "--checked"])?,
             Action::Apply { now: false } => configure(&["apply", &wait])?,
             Action::Apply { now: true } => configure(&["apply", "--now"])?,
             Action::RemoveLost(name) => as_configured(&["replace", "--yes", "--", name], None)?,
@@ -239,12 +257,12 @@ impl Executor<'_> {
     }
 
     /// Runs a command until no lock defers it. A timer may hold one, or a host that has just died.
-    fn repeat_while_locked(
+    pub(super) fn repeat_while_locked(
         &self,
         remote: &Remote<'_>,
         progress: Progress<'_>,
         command: impl Fn() -> Result<Outcome, DeployError>,
-    ) -> Result<(), DeployError> {
+    ) -> Result<Outcome, DeployError> {
         let deadline = Deadline::within(self.arguments.wait.as_duration());
         loop {
             let outcome = command()?;
@@ -260,7 +278,7 @@ impl Executor<'_> {
                 .filter(|finding| finding.status == Verdict::Fail)
                 .map(finding_text)
                 .collect();
-            return outcome.success().map(drop).map_err(|mut error| {
+            return outcome.success().map_err(|mut error| {
                 let name = &remote.entry.name;
                 error
                     .problems
@@ -366,8 +384,8 @@ impl Executor<'_> {
     }
 
     /// Runs the backup unit of a new cluster once, so that a wrong directory or bucket shows now and not at night.
-    pub(super) fn make_first_backup(&self) {
-        let remote = &self.fleet.hosts[0];
+    pub(super) fn make_first_backup(&self, index: usize) {
+        let remote = &self.fleet.hosts[index];
         if !remote.entry.spec.backup.enabled {
             return;
         }
@@ -378,7 +396,7 @@ impl Executor<'_> {
                 "the first backup failed; see on that host: journalctl -u holdfast-backup",
             ),
         };
-        self.show(status, 0, "backup", text);
+        self.show(status, index, "backup", text);
     }
 
     /// Writes a key through the first member, reads it through all, and deletes it.

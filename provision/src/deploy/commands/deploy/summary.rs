@@ -6,10 +6,11 @@ use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::steps::Executor;
+use crate::client::parallel_map;
 use crate::command::CommandError;
 use crate::config::{ByteSize, size_warning};
-use crate::deploy::fleet::show;
-use crate::deploy::{DeployPlan, Observed, SettingChange};
+use crate::deploy::fleet::{Remote, show};
+use crate::deploy::{DeployError, DeployPlan, Observed, SettingChange};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 
@@ -91,6 +92,10 @@ pub(super) fn finish(
     secrets.save_client_env(&endpoints.join(","), plan.signer.is_some())?;
     show_notes(executor, plan);
 
+    let bucket = DeployError::collect(parallel_map(&executor.fleet.hosts, Remote::test_bucket));
+    if let Err(error) = &bucket {
+        output.error(&error.to_string());
+    }
     let members = show_members(hosts, output);
     let is_full = hosts[0].state.members.iter().any(|it| it.is_out_of_space);
     let client_env = secrets.client_env_path();
@@ -104,6 +109,12 @@ pub(super) fn finish(
     }));
     if is_full {
         output.line("The cluster is out of space (NOSPACE) and rejects writes. Raise storage.quota, or on the leader's host run: provision defrag --recover-space");
+        return Ok(Exit::Unhealthy);
+    }
+    if bucket.is_err() {
+        output.line(&format!(
+            "Cluster {cluster_id} serves clients, but its backups stay on the hosts."
+        ));
         return Ok(Exit::Unhealthy);
     }
     output.line(&match changes {

@@ -1,0 +1,116 @@
+//! `provision backup create --cluster`: makes one backup of a cluster, and fetches it on request.
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::backup::commands::create::{CreateArguments, SavedBackup};
+use crate::backup::hash_file;
+use crate::command::CommandError;
+use crate::deploy::fleet::{Fleet, Remote, read_file, show};
+use crate::deploy::{DeployError, Input};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::{file_error, remove_if_present, sync_parent};
+use crate::output::{Output, StepStatus};
+
+const PHASE: &str = "backup";
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    path: &Path,
+    arguments: &CreateArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let file = read_file(global, path)?;
+    if let Some(out) = arguments.out.as_ref().filter(|out| out.exists()) {
+        return Err(CommandError::Usage(format!("--out {}: the file exists", out.display())));
+    }
+    let mut problems = Vec::new();
+    for host in &mut Fleet::new(&file, None)?.hosts {
+        let saved = match create(host, arguments) {
+            Ok(saved) => saved,
+            Err(error) => {
+                problems.extend(error.problems);
+                continue;
+            }
+        };
+        for problem in &problems {
+            output.log(StepStatus::Warning, PHASE, problem, json!({}));
+        }
+        let name = host.entry.name.as_str();
+        show(
+            output,
+            StepStatus::Changed,
+            name,
+            PHASE,
+            &format!("saved {}", saved.backup.describe()),
+            None,
+        );
+        if let Some(out) = &arguments.out {
+            fetch(host, &saved, out)?;
+            show(
+                output,
+                StepStatus::Changed,
+                name,
+                PHASE,
+                &format!("fetched {}, and compared its hash", out.display()),
+                None,
+            );
+        }
+        output.result(json!({ "host": name, "backup": saved.backup, "file": arguments.out }));
+        return Ok(Exit::Done);
+    }
+    Err(DeployError {
+        exit: Exit::Failed,
+        problems,
+    }
+    .into())
+}
+
+fn create(host: &mut Remote<'_>, arguments: &CreateArguments) -> Result<SavedBackup, DeployError> {
+    host.probe(&[])?;
+    let line = [&["backup", "create"], arguments.local.then_some("--local").as_slice()].concat();
+    let saved: SavedBackup = host
+        .provision_as_configured(&line, Input::None, &|_| {})?
+        .success()?
+        .result()?;
+    if saved.backup.lacks_quorum() {
+        return Err(host.error(
+            Exit::Unhealthy,
+            &format!(
+                "its member has no quorum, so {} may be out of date",
+                saved.path.display()
+            ),
+        ));
+    }
+    Ok(saved)
+}
+
+/// The file gets its name only when it is complete and verified.
+fn fetch(host: &Remote<'_>, saved: &SavedBackup, out: &Path) -> Result<(), CommandError> {
+    let part = out.with_added_extension("part");
+    remove_if_present(&part)?;
+    let download = || {
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&part)?;
+        host.download(&saved.path.join("snapshot.db").to_string_lossy(), &mut file)?;
+        file.sync_all()?;
+        hash_file(&part)
+    };
+    if download().map_err(file_error("fetch", part.display()))? != saved.backup.sha256 {
+        return Err(host
+            .error(
+                Exit::VerificationFailed,
+                "the snapshot was damaged on the way; run the command again",
+            )
+            .into());
+    }
+    std::fs::rename(&part, out).map_err(file_error("rename to", out.display()))?;
+    Ok(sync_parent(out)?)
+}
