@@ -117,6 +117,26 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
 }
 
 #[test]
+fn revision_bump_does_not_make_an_empty_store_look_filled() {
+    let (_dir, member) = single_member(0, 0);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    let port = member.port();
+    let data = member.kill();
+    run_restore(&host, &data, &[&host.names()[0]]).expect(0);
+
+    let restored = start(&data, "n1", port, &[]);
+    restored.leader();
+    host.backup("create", &[]).expect(0);
+    restored.kill();
+    for arguments in [&[][..], &["--at=latest"]] {
+        run_restore(&host, &data, arguments)
+            .expect(8)
+            .expect_text("there are no keys");
+    }
+}
+
+#[test]
 fn a_damaged_backup_is_not_restored() {
     let (_dir, member) = single_member(10, 100);
     let host = Host::for_member(&member, "");

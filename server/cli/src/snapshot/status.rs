@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use mvcc::Revision;
+use mvcc::{KeyRange, Revision};
 use state_machine::{StateMachine, schema};
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
@@ -20,7 +20,7 @@ pub(super) struct Arguments {
     /// Backup or database file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Count only the keys that exist, as etcdutl 3.7 does.
+    /// Count only the keys that exist.
     #[arg(long)]
     current_keys: bool,
     /// Output format.
@@ -53,9 +53,11 @@ impl SnapshotStatus {
         storage::check(&committed).map_err(unusable)?;
         let mut status = SnapshotStatus::read(&committed)?;
         if current_keys {
+            // This range leaves out the empty key, which records the revision bump of a restore.
             status.keys = StateMachine::open(committed, READ_ONLY_SETTINGS)?
                 .view()
-                .live_keys()
+                .count(&KeyRange::All, None)
+                .expect("the current revision is readable")
                 .cast_signed();
         }
         Ok(status)
