@@ -19,7 +19,7 @@ pub(crate) enum EncryptionError {
     #[error("cannot encrypt for backup.remote.encrypt_to: {0}")]
     EncryptFailed(String),
     #[error(
-        "the backup is encrypted, and this host has no identity; set backup.remote.identity, or decrypt it on a host that has the identity: age --decrypt --identity FILE"
+        "the backup is encrypted, and this host has no identity; set backup.remote.identity (and deploy.backup_identity in a cluster's file), or decrypt it on a host that has the identity: age --decrypt --identity FILE"
     )]
     IdentityMissing,
 }

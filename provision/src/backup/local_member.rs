@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::backup::{self, BackupError, MemberDirs, NewMember};
+use crate::backup::{BackupError, MemberDirs, NewMember};
 use crate::client::contact::own_peer;
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
 use crate::command::CommandError;
@@ -157,8 +157,7 @@ impl<'a> LocalMember<'a> {
     }
 
     pub(crate) fn status(&self) -> Option<MemberStatus> {
-        let mut client = backup::connect(&MemberAddress::local(self.spec)).ok()?;
-        client.status().ok()
+        MemberClient::status_at(&MemberAddress::local(self.spec)).ok()
     }
 
     /// A description of the member's status, if it responds and has a leader.
@@ -188,8 +187,8 @@ impl<'a> LocalMember<'a> {
         Ok(())
     }
 
-    /// Records the IDs of the new cluster. Otherwise `bootstrap` would take the data for that of a foreign cluster, because
-    /// the other configured members have not joined yet.
+    /// Records the IDs of the new cluster. Otherwise `bootstrap` would take the data for that of a foreign cluster,
+    /// because the other configured members have not joined yet.
     pub(crate) fn record(&self, new: &NewMember<'_>) -> Result<(), CommandError> {
         if !self.has_service() || self.spec.cluster == Cluster::Single {
             return Ok(());

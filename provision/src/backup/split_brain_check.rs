@@ -60,8 +60,8 @@ pub(crate) fn refuse_if_cluster_is_running(
         let results = parallel_map(&pending, |peer| (peer.clone(), probe(spec, peer)));
         queried.append(&mut pending);
         for (peer, (state, members)) in results {
-            // The caller has asked this host's member. That rejects a peer connection from loopback, to which Debian maps the
-            // host's own name, and serves no client while it waits for a quorum.
+            // The caller has asked this host's member. That rejects a peer connection from loopback, to which Debian
+            // maps the host's own name, and serves no client while it waits for a quorum.
             let is_own = matches!(state, PeerState::Unknown(_)) && own_peer(spec).as_ref() == Some(&peer);
             if !is_own && let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
                 return Err(BackupError::Refused(why).into());

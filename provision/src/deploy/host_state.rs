@@ -47,6 +47,8 @@ pub(crate) struct MemberState {
     pub(crate) cluster_id: String,
     pub(crate) is_leader: bool,
     pub(crate) database_bytes: u64,
+    #[serde(default)]
+    pub(crate) revision: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -70,6 +72,14 @@ impl HostState {
 
     pub(crate) fn is_leader(&self) -> bool {
         self.member.as_ref().is_some_and(|member| member.is_leader)
+    }
+
+    /// The id of the cluster of the host's data, even if the member does not run.
+    pub(crate) fn cluster_id(&self) -> Option<&str> {
+        self.member
+            .as_ref()
+            .map(|member| member.cluster_id.as_str())
+            .or_else(|| self.record.as_ref()?.cluster_id.as_deref())
     }
 
     /// The id of the host's member, even if it does not run.

@@ -13,6 +13,7 @@ mod planner;
 mod planner_tests;
 mod secrets;
 mod settings;
+mod split;
 mod ssh;
 mod starter;
 mod takeover;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::split::describe_split;
 use super::{ClusterMember, DeployError, HostEntry, HostState, SettingChange};
 use crate::config::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, Stage, TlsMode, quorum};
 use crate::exit_code::Exit;
@@ -133,6 +134,8 @@ pub(crate) fn plan(hosts: &[Observed<'_>], intent: &Intent) -> Result<DeployPlan
     let etcd = planner.select(|host| host.state.etcd_config.is_some() || host.state.is_adopting);
     if !etcd.is_empty() {
         planner.adopt(&etcd);
+    } else if let Some(problem) = describe_split(hosts, intent) {
+        planner.problems.push(problem);
     } else if let Some(members) = planner.running_cluster() {
         planner.converge(members);
     } else {
@@ -163,9 +166,11 @@ pub(crate) fn plan_before_restore(hosts: &[Observed<'_>], intent: &Intent) -> Re
             .iter()
             .any(|step| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(host))
     };
+    // Applying enables the server. An interrupted restore has disabled it, so that old members form no second cluster.
+    let is_member = |host: usize| hosts[host].state.has_data && hosts[host].state.record.is_some();
     let unconfigured: Vec<usize> = stopped
         .into_iter()
-        .filter(|host| hosts[*host].needs_apply && !is_applied(host))
+        .filter(|host| hosts[*host].needs_apply && !is_applied(host) && !is_member(*host))
         .collect();
     planner.together(Action::Apply { now: true }, &unconfigured);
     planner.finish()
@@ -345,19 +350,11 @@ impl<'a> Planner<'a> {
     }
 
     /// The members of the cluster, if it has a quorum.
-    fn running_cluster(&mut self) -> Option<&'a [ClusterMember]> {
-        let hosts = self.hosts.iter().filter(|it| !it.state.members.is_empty());
-        // A host that is to be replaced may serve a cluster of its own.
-        let first = hosts.clone().min_by_key(|host| self.is_replaced(host))?;
-        let id = |host: &Observed<'_>| Some(host.state.member.as_ref()?.cluster_id.clone());
-        for other in hosts.filter(|other| id(other) != id(first)) {
-            let text = format!(
-                "it serves another cluster than {}. To give up the data on one of them, stop holdfast.service there and add --replace with its name",
-                first.name()
-            );
-            self.refuse(other, &text);
-        }
-        Some(&first.state.members)
+    fn running_cluster(&self) -> Option<&'a [ClusterMember]> {
+        self.hosts
+            .iter()
+            .map(|host| &host.state.members[..])
+            .find(|members| !members.is_empty())
     }
 
     /// Plans for hosts without a running cluster: creates it, or starts its stopped members.

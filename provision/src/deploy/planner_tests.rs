@@ -89,6 +89,7 @@ fn cluster<'a>(file: &'a ClusterFile, members: &str, empty: &str) -> Vec<Observe
                 cluster_id: "c1".to_owned(),
                 is_leader: is_first,
                 database_bytes: 0,
+                revision: Some(7),
             });
         }
         Observed {
@@ -299,7 +300,7 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
     refused("data of member x", &|it| {
         it.state.name = Some("x".to_owned());
     });
-    refused("another cluster", &|it| {
+    refused("different clusters", &|it| {
         it.state.member.as_mut().expect("a member").cluster_id = "c2".to_owned();
     });
     refused("--replace c", &|it| {
@@ -325,4 +326,40 @@ fn single_member_is_reconfigured_before_others_join_but_two_cannot_restart() {
     let mut hosts = cluster(&two, "ab", "");
     hosts[0].needs_restart = true;
     check_refused(&hosts, &Intent::default(), "add a third host");
+}
+
+#[test]
+fn former_members_are_not_favoured_over_the_recovered_one() {
+    let file = file("abc");
+    let intent = Intent {
+        known_cluster: Some("c2".to_owned()),
+        ..Intent::default()
+    };
+    for (members, state) in [
+        ("abc", "running at revision 7"),
+        ("abC", "not serving"),
+        ("ABC", "not serving"),
+    ] {
+        let mut hosts = cluster(&file, members, "");
+        hosts[2].state.record.as_mut().expect("a record").cluster_id = Some("c2".to_owned());
+        if let Some(member) = &mut hosts[2].state.member {
+            member.cluster_id = "c2".to_owned();
+        }
+        check_refused(&hosts, &intent, "cluster c1 on a, b: ");
+        check_refused(&hosts, &intent, &format!("cluster c2 on c: {state}, last deployed"));
+        assert!(!outcome(&hosts, &intent).contains("--replace c"));
+    }
+}
+
+#[test]
+fn preparing_a_restore_leaves_disabled_members_alone() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "ABC", "");
+    for host in &mut hosts {
+        host.needs_apply = true;
+    }
+    assert_eq!(
+        plan_before_restore(&hosts, &Intent::default()).expect("a plan").steps,
+        []
+    );
 }

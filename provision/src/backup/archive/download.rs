@@ -12,8 +12,8 @@ use crate::progress::ProgressLine;
 /// A day of archive has 8,640 segments. At 50 ms a request, this many at a time need 14 s.
 const DOWNLOADS_MAX: usize = 32;
 
-/// Writes `segments` into the directory `to`, under names that sort in the same order. Each thread calls `open`, because
-/// a store serves one request at a time.
+/// Writes `segments` into the directory `to`, under names that sort in the same order. Each thread calls `open`,
+/// because a store serves one request at a time.
 pub(crate) fn download<'s>(
     open: impl Fn() -> Result<ArchiveStore<'s>, BackupError> + Sync,
     segments: &[Segment],

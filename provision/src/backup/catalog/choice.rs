@@ -24,8 +24,8 @@ impl Incarnation {
         self.metas().map(|meta| meta.revision).max().unwrap_or(0)
     }
 
-    /// A backup that may have newer data than `chosen`: one that is further ahead, or else one that a quorum has confirmed
-    /// later although it is behind. Then the data directory was rolled back, or a clock was wrong.
+    /// A backup that may have newer data than `chosen`: one that is further ahead, or else one that a quorum has
+    /// confirmed later although it is behind. Then the data directory was rolled back, or a clock was wrong.
     pub(crate) fn better_than(&self, chosen: &BackupMeta) -> Option<&BackupMeta> {
         let later = chosen.usable_from()..=self.last_seen();
         let went_back = |meta: &BackupMeta| {
@@ -107,7 +107,7 @@ pub(crate) fn describe<'a>(incarnations: impl IntoIterator<Item = &'a Incarnatio
         };
         let name = incarnation.name().unwrap_or("a cluster of unknown name");
         let origin = if incarnation.is_restored() {
-            "restored"
+            "restored or recovered"
         } else {
             "created"
         };

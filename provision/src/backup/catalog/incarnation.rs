@@ -93,8 +93,8 @@ impl Incarnation {
         self.bases.iter().flat_map(|base| &base.meta.predecessors)
     }
 
-    /// The last Unix time at which the cluster is known to have run. A member without a quorum proves nothing, nor does a
-    /// future-dated file.
+    /// The last Unix time at which the cluster is known to have run. A member without a quorum proves nothing, nor does
+    /// a future-dated file.
     pub(super) fn last_seen(&self) -> u64 {
         self.bases
             .iter()
@@ -111,8 +111,8 @@ impl Incarnation {
         self.last_seen() <= second.saturating_add(OVERLAP_MAX)
     }
 
-    /// The Unix time from which on the archive must stay restorable. Only time that the archive covers counts towards `keep`,
-    /// so neither a clock that jumps ahead nor a long outage expires anything.
+    /// The Unix time from which on the archive must stay restorable. Only time that the archive covers counts towards
+    /// `keep`, so neither a clock that jumps ahead nor a long outage expires anything.
     pub(crate) fn retained_since(&self, settings: &Archive, now: u64) -> u64 {
         let keep = settings.keep.as_duration().as_secs();
         let step_max = settings.interval.as_duration().as_secs() + SEGMENT_DELAY_MAX;

@@ -190,7 +190,9 @@ impl<'a> Recovery<'a> {
         let mut others = self.repository.incarnations().unwrap_or_default();
         others.retain(|it| lineage.get(&it.id).is_none());
         if !others.is_empty() {
-            text.push_str(". Other clusters are restored only with --cluster or the name of a backup.");
+            text.push_str(
+                ". Check cluster.token. Other clusters are restored only with --cluster or the name of a backup.",
+            );
             text.push_str(&catalog::describe(&others));
         }
         BackupError::Refused(text).into()

@@ -139,8 +139,8 @@ pub(crate) fn run(
     {
         output.log(StepStatus::Warning, PHASE, &error.to_string(), json!({}));
     }
-    // Clients may have seen revisions that this member lacks. Rebuilding it like a backup also gives the cluster a new ID,
-    // which keeps the old members out.
+    // Clients may have seen revisions that this member lacks. Rebuilding it like a backup also gives the cluster a new
+    // ID, which keeps the old members out.
     bar.message("raising the revision");
     let recovered = status.revision.cast_unsigned();
     let bump = next_revision(recovered, clock::unix_time()) - recovered;
@@ -207,7 +207,8 @@ fn inspect(
     Ok(Exit::Done)
 }
 
-/// Recovers a copy of the data. The database alone lacks the end of the log, and a server that waits for a quorum locks it.
+/// Recovers a copy of the data. The database alone lacks the end of the log, and a server that waits for a quorum locks
+/// it.
 fn recover_copy(
     spec: &Spec,
     member: &LocalMember<'_>,

@@ -179,8 +179,10 @@ pub(crate) fn run(
     let replaced = backup::restore_from_backup(dirs, &selected.snapshot, &new, &tool, deadline)?;
     bar.clear();
     let text = format!(
-        "{} is restored: {} keys, revision {}",
-        selected.description, replaced.keys, replaced.revision
+        "{} is restored: {}, revision {}",
+        selected.description,
+        pluralize(replaced.keys as usize, "key"),
+        replaced.revision
     );
     let facts = json!({ "revision": replaced.revision });
     output.log(StepStatus::Changed, PHASE, &text, facts);
@@ -301,9 +303,9 @@ fn show_plan(
         "create a member of a new cluster from it, next to the data in {data}: {initial_cluster}"
     ));
     steps.push(match arguments.bump_revision {
-None => "raise the revision and mark all earlier ones as compacted, so that clients start over".to_owned(),
-Some(0) => "keep the revision: clients that have seen later revisions will miss changes".to_owned(),
-Some(bump) => format!(
+        None => "raise the revision and mark all earlier ones as compacted, so that clients start over".to_owned(),
+        Some(0) => "keep the revision: clients that have seen later revisions will miss changes".to_owned(),
+        Some(bump) => format!(
             "raise the revision by {bump} and mark all earlier ones as compacted, so that clients that have seen later revisions start over"
         ),
     });

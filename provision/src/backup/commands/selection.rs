@@ -152,24 +152,23 @@ fn at_time(
 ) -> Result<SelectedSnapshot, CommandError> {
     let restored = recovery.restore(target, selection, deadline)?;
     let (origin, replayed) = (restored.base.storage_key(), restored.replayed);
-    let end = match (target, replayed.last) {
-        (RestoreTarget::Second(second), _) => format!("up to {}", timespec::format_utc(second)),
-        (RestoreTarget::Latest, Some(last)) => {
-            format!("the last from {}", timespec::format_utc(last))
+    let entries = match replayed.entries {
+        1 => "1 entry".to_owned(),
+        count => format!("{count} entries"),
+    };
+    let log = match (target, replayed.last) {
+        (RestoreTarget::Second(second), _) => {
+            format!(" and {entries} of the log, up to {}", timespec::format_utc(second))
         }
-        (RestoreTarget::Latest, None) => "which has no later changes".to_owned(),
+        (RestoreTarget::Latest, Some(last)) => format!(
+            " and {entries} of the log, the last from {}",
+            timespec::format_utc(last)
+        ),
+        (RestoreTarget::Latest, None) => format!(" and {entries} of the log"),
     };
     Ok(SelectedSnapshot {
         snapshot: restored.snapshot,
-        description: format!(
-            "{} of cluster {origin} and {} of the log, {end}",
-            restored.base.name,
-            if replayed.entries == 1 {
-                "1 entry".to_owned()
-            } else {
-                format!("{} entries", replayed.entries)
-            },
-        ),
+        description: format!("{} of cluster {origin}{log}", restored.base.name),
         // The last log index is the same on all hosts, whichever base backups they use.
         token_suffix: format!("{:x}", replayed.index),
         revision: replayed.revision,

@@ -298,8 +298,8 @@ impl Store {
     }
 }
 
-/// The status of a refused delete on Azure. It arrives inside the successful response to a batch, and the library has it
-/// only in the text of a private error.
+/// The status of a refused delete on Azure. It arrives inside the successful response to a batch, and the library has
+/// it only in the text of a private error.
 fn batch_status(error: &Error) -> Option<u16> {
     let text = error.to_string();
     text.split_once("Bulk delete request failed")?

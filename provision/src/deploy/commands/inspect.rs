@@ -74,6 +74,7 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
         cluster_id: format!("{:x}", status.cluster_id),
         is_leader: status.leader_id? == status.member_id,
         database_bytes: status.size.bytes(),
+        revision: Some(status.revision.cast_unsigned()),
     });
     if status.is_learner {
         return Some(());

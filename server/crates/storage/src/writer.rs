@@ -26,7 +26,7 @@ use crate::rewrite::{
     DirtyNode, FILL_APPENDED, FILL_RANDOM, FillPercent, LeafChange, MergedRoot, PageAllocator, Rewriter, rewrite_root,
 };
 
-/// Page size of new files. It equals the memory page size of the supported operating systems.
+/// Page size of new files.
 pub const PAGE_SIZE: u32 = 4096;
 /// Pages of an empty file: two meta pages, a free list, a root.
 const PAGES_MIN: u64 = 4;

@@ -98,8 +98,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             Err(error) if member_error(&error).is_some_and(MemberError::is_other_log) => error,
             result => return result,
         };
-        // A member that has received a snapshot lacks entries that other members still have, so try to fetch the entries
-        // from those members.
+        // A member that has received a snapshot lacks entries that other members still have, so try to fetch the
+        // entries from those members.
         if member_error(&log_error).is_some_and(MemberError::lacks_entries) && self.fill_from_others(&mut writer)? {
             return Ok(());
         }

@@ -5,6 +5,7 @@ mod steps;
 mod summary;
 mod survey;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -14,7 +15,7 @@ use crate::clock;
 use crate::command::CommandError;
 use crate::config::TimeSpan;
 use crate::deploy::fleet::{Fleet, read_file};
-use crate::deploy::{self, ClusterFile, DeployError, Intent, SecretsDir};
+use crate::deploy::{self, Action, ClusterFile, DeployError, Intent, SecretsDir};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::Output;
@@ -47,7 +48,8 @@ pub(crate) struct DeployArguments {
     /// Create an empty cluster although one was deployed from this file before
     #[arg(long)]
     recreate: bool,
-    /// Restore the cluster: "latest", a time such as "10 minutes ago", the name of a backup, or a snapshot file on this machine
+    /// Restore the cluster: "latest", a time such as "10 minutes ago", the name of a backup, or a snapshot file on this
+    /// machine
     #[arg(long, value_name = "WHAT", conflicts_with_all = ["recreate", "adopt", "replace", "remove"])]
     restore: Option<String>,
     /// With --restore: the cluster in the bucket, if there is more than one candidate
@@ -92,6 +94,11 @@ impl RunState {
             replace: arguments.replace.clone(),
             recovered_on: None,
         }
+    }
+
+    fn resume_command(&self, file: &ClusterFile) -> String {
+        let replace: String = self.replace.iter().map(|name| format!(" --replace {name}")).collect();
+        format!("provision deploy {}{replace}", file.path.display())
     }
 
     fn intent(&self, arguments: &DeployArguments, secrets: &SecretsDir) -> Result<Intent, CommandError> {
@@ -151,9 +158,10 @@ fn with_next_step(
             .push("The recovery is not complete. Once the cause is fixed, run the command again.".to_owned());
     } else {
         error.exit = Exit::PartlyDone;
-        let replace: String = run.replace.iter().map(|name| format!(" --replace {name}")).collect();
-        let path = file.path.display();
-        let next = format!("Once the cause is fixed, this resumes from here: provision deploy {path}{replace}");
+        let next = format!(
+            "Once the cause is fixed, this resumes from here: {}",
+            run.resume_command(file)
+        );
         error.problems.push(next);
     }
     Err(error.into())
@@ -182,12 +190,22 @@ fn converge(
 ) -> Result<Exit, CommandError> {
     let secrets = SecretsDir::beside(&fleet.file.path);
     let (mut previous, mut is_new) = (Vec::new(), false);
+    // Only the host that has recovered the cluster knows which one it replaces, so it must make the first backup. After
+    // an interrupted recovery it is one of those that already serve the new cluster.
+    let mut restored = BTreeSet::from_iter(run.recovered_on);
     for _ in 0..ROUNDS_MAX {
         let hosts = survey::observe(fleet, arguments.downgrade, output)?;
-        // The hosts that have joined are no longer to be replaced.
-        if run.recovered_on.is_some() {
-            run.replace
-                .retain(|name| hosts.iter().any(|it| it.name() == name && it.state.member.is_none()));
+        if previous.is_empty()
+            && let Some(known) = secrets.cluster_id()?
+        {
+            let is_restored = |host: &usize| {
+                hosts[*host]
+                    .state
+                    .member
+                    .as_ref()
+                    .is_some_and(|member| member.cluster_id != known)
+            };
+            restored.extend((0..hosts.len()).filter(is_restored));
         }
         is_new |= hosts
             .iter()
@@ -209,8 +227,7 @@ fn converge(
             if run.changes > 0 {
                 executor.write_and_read_key()?;
             }
-            // Only the host that has recovered the cluster knows which one it replaces.
-            if let Some(host) = run.recovered_on.or(is_new.then_some(0)) {
+            for host in restored.into_iter().chain(is_new.then_some(0)) {
                 executor.make_first_backup(host);
             }
             fleet.remove_staged_files();
@@ -221,6 +238,9 @@ fn converge(
         }
         summary::show_settings(&hosts, output);
         executor.execute_all(&plan.steps, &mut run.changes)?;
+        for step in plan.steps.iter().filter(|step| step.action == Action::Replace) {
+            run.replace.retain(|name| name != hosts[step.hosts[0]].name());
+        }
         previous = plan.steps;
     }
     let text = "the hosts still differ from the file after all steps were done. Check whether another tool changes them; --plan shows what remains";

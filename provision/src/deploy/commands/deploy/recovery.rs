@@ -1,7 +1,7 @@
 //! `provision deploy --restore` and `provision recover-quorum --cluster`.
 //!
-//! Both find the best data before they stop anything, make its host a cluster of one, and let an ordinary deployment add
-//! the others. So no server ever runs with an empty store.
+//! Both find the best data before they stop anything, make its host a cluster of one, and let an ordinary deployment
+//! add the others. So no server ever runs with an empty store.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,8 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepStatus};
 
-/// The archiver stops after the server, so that it stores the last entries. A disabled server stays down after a reboot.
+/// The archiver stops after the server, so that it stores the last entries. A disabled server stays down after a
+/// reboot.
 const STOP: &str = r#"
     if systemctl cat holdfast.service >/dev/null 2>&1; then systemctl disable --now --quiet holdfast.service; fi;
     if systemctl --quiet is-active holdfast-archive.service; then systemctl stop holdfast-archive.service; fi"#;
@@ -111,6 +112,19 @@ pub(super) fn restore(
     line.extend(cluster.as_deref());
     let (best, preview) = executor.preview(source, &line)?;
     executor.show(StepStatus::Pending, best, RESTORE, &preview.summary);
+    let running = hosts
+        .iter()
+        .filter_map(|host| host.state.member.as_ref()?.revision)
+        .max();
+    if let Some(revision) = running.filter(|revision| *revision > preview.revision) {
+        let lost = if *source == Source::Latest {
+            "changes that are not archived"
+        } else {
+            "later changes"
+        };
+        let text = format!("the running cluster is ahead, at revision {revision}; its {lost} will be undone");
+        executor.show(StepStatus::Warning, best, RESTORE, &text);
+    }
     executor.show_rebuilt_hosts(best, RESTORE);
     if arguments.plan {
         fleet.remove_staged_files();
@@ -151,7 +165,7 @@ pub(crate) fn recover_quorum(
         return Ok(exit);
     }
     output.line(&format!(
-        "Still missing: {}. Reinstall or replace the hosts, then run: provision deploy {}",
+        "Still missing: {}. With their old data these hosts may form a second cluster, so do not boot them. Reinstall or replace them, then run: provision deploy {}",
         lost.join(", "),
         path.display()
     ));
@@ -350,6 +364,10 @@ impl Executor<'_> {
         {
             self.show(step.status, best, phase, &step.detail);
         }
+        self.output.line(&format!(
+            "If this run is interrupted from here on, continue with: {}",
+            run.resume_command(self.fleet.file)
+        ));
         self.execute(&Step {
             action: Action::FinishRecovery,
             hosts: vec![best],

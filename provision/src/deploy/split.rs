@@ -1,0 +1,39 @@
+//! Detects hosts that belong to different clusters, as after a recovery that former members have missed.
+
+use std::collections::BTreeMap;
+
+use super::{Intent, Observed};
+
+/// The refusal, if the hosts serve or keep the data of several clusters. It favours none of them: neither the majority
+/// nor the one that runs need have the right data.
+pub(super) fn describe_split(hosts: &[Observed<'_>], intent: &Intent) -> Option<String> {
+    let mut clusters: BTreeMap<&str, Vec<&Observed<'_>>> = BTreeMap::new();
+    for host in hosts {
+        let keeps_data = host.state.has_data && !intent.replace.iter().any(|name| name == host.name());
+        if let Some(id) = host.state.cluster_id()
+            && (keeps_data || host.state.member.is_some())
+        {
+            clusters.entry(id).or_default().push(host);
+        }
+    }
+    if clusters.len() < 2 {
+        return None;
+    }
+    let mut text = "the hosts have the data of different clusters. A restored or recovered cluster has a much higher revision than its former members.".to_owned();
+    for (id, hosts) in clusters {
+        let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
+        let members = || hosts.iter().filter_map(|host| host.state.member.as_ref());
+        let state = match members().map(|member| member.revision).max() {
+            Some(Some(revision)) => format!("running at revision {revision}"),
+            Some(None) => "running".to_owned(),
+            None => "not serving".to_owned(),
+        };
+        let mark = if intent.known_cluster.as_deref() == Some(id) {
+            ", last deployed from this file"
+        } else {
+            ""
+        };
+        text += &format!("\n  cluster {id} on {}: {state}{mark}", names.join(", "));
+    }
+    Some(text + "\nStop holdfast.service on each host whose data you give up, and add --replace with its name")
+}
