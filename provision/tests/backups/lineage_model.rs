@@ -228,11 +228,25 @@ impl World {
 
 #[test]
 fn restore_gives_the_intended_data_or_refuses() {
+    run_model(1);
+}
+
+#[test]
+fn restore_gives_the_intended_data_or_refuses_with_second_seed() {
+    run_model(2);
+}
+
+#[test]
+fn restore_gives_the_intended_data_or_refuses_with_third_seed() {
+    run_model(3);
+}
+
+fn run_model(default_seed: u64) {
     let Some(clocks) = FakeClocks::new(1) else {
         return;
     };
     prerequisites::require!(prerequisites::Need::Etcd("3.7"));
-    let seed = number_from("TEST_SEED", 1);
+    let seed = number_from("TEST_SEED", default_seed);
     eprintln!("TEST_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
     let directory = tempfile::tempdir().expect("a directory");
