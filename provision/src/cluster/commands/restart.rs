@@ -24,7 +24,7 @@ use crate::paths;
 
 const PHASE: &str = "restart";
 /// Timeout for the restarted member to serve again. A member with a large log needs minutes to start.
-const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestartArguments {

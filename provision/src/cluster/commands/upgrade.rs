@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
+use super::restart::SERVE_TIMEOUT;
 use crate::backup::{BackupError, commands};
 use crate::checks::has_data;
 use crate::client::{LockHolder, MemberAddress, MemberClient, inspect_cluster};
@@ -246,14 +247,14 @@ fn start_stopped_server(
 fn start(
     choose: impl Fn() -> Result<(), HostError>,
     endpoint: &MemberAddress,
-    trial: Duration,
+    timeout: Duration,
 ) -> Result<(), HostError> {
     let mut host = RealHost::open(None)?;
     // Stop and start instead of restarting: systemd refuses a restart after too many failures.
     host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
     choose()?;
     host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
-    host.wait_until_serving(endpoint, trial)
+    host.wait_until_serving(endpoint, timeout)
 }
 
 fn refuse_failed(endpoint: &MemberAddress, key: &str, new: &ServerBinary) -> Result<(), CommandError> {
@@ -286,7 +287,9 @@ impl LocalOperation for BinarySwap<'_> {
     }
 
     fn roll_back(&mut self) -> Result<(), RollingError> {
-        Ok(start(|| self.old.select(), self.endpoint, self.trial)?)
+        // A trial that was too short for the new version may be too short for the old one as well.
+        let timeout = self.trial.max(SERVE_TIMEOUT);
+        Ok(start(|| self.old.select(), self.endpoint, timeout)?)
     }
 }
 
