@@ -19,7 +19,7 @@ pub(super) fn describe_split(hosts: &[Observed<'_>], intent: &Intent) -> Option<
     if clusters.len() < 2 {
         return None;
     }
-    let mut text = "the hosts have the data of different clusters. A restored or recovered cluster has a much higher revision than its former members.".to_owned();
+    let mut text = "the hosts have the data of different clusters. A restored or recovered cluster has a much higher revision than its former members. It is not the last deployed one if its recovery was interrupted, or run on a host.".to_owned();
     for (id, hosts) in clusters {
         let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
         let members = || hosts.iter().filter_map(|host| host.state.member.as_ref());
