@@ -94,11 +94,18 @@ impl SourceArguments {
             }
             _ => newest(recovery, selection, is_local, deadline)?,
         };
+        let is_implicit = !selection.is_named() && self.file.is_none();
         if selected.keys.is_none() {
-            selected.keys = tool.count_keys(&selected.snapshot, deadline.remaining()).ok();
+            selected.keys = match tool.count_keys(&selected.snapshot, deadline.remaining()) {
+                Err(error) if is_implicit => {
+                    let why = format!("the keys in {} cannot be counted ({error})", selected.description);
+                    return Err(recovery.ambiguous(&why));
+                }
+                count => count.ok(),
+            };
         }
         let is_empty = selected.keys == Some(0) || selected.revision <= 1;
-        if is_empty && !selection.is_named() && self.file.is_none() {
+        if is_empty && is_implicit {
             return Err(recovery.ambiguous(&format!("there are no keys in {}", selected.description)));
         }
         Ok(selected)
