@@ -9,7 +9,7 @@ use crate::backup::BackupError;
 use crate::client::contact::own_peer;
 use crate::client::{MemberAddress, MemberClient, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer};
 use crate::command::CommandError;
-use crate::config::{HttpUrl, MEMBERS_MAX, Spec};
+use crate::config::{HttpUrl, MEMBERS_MAX, Spec, quorum};
 use crate::output::Output;
 
 /// Timeout for probing a member. A member that has just started on a slow host needs a while to respond, whereas a
@@ -24,7 +24,7 @@ enum PeerState {
     /// Nothing responds at the URL.
     Unreachable,
     /// The member runs, but has no leader.
-    NoLeader,
+    NoLeader { cluster: u64 },
     /// The member runs and has a leader.
     HasLeader { cluster: u64, leader: u64 },
     /// The member runs, but has not read its log yet.
@@ -46,7 +46,8 @@ pub(crate) struct NewCluster<'a> {
 /// replacing the data would make this host's member forget its votes.
 ///
 /// # Errors
-/// When a member has a leader, or runs and its state cannot be determined.
+/// When a member has a leader, or runs and its state cannot be determined. Also when the other members are
+/// enough to elect a leader.
 pub(crate) fn refuse_if_cluster_is_running(
     spec: &Spec,
     peers: Vec<String>,
@@ -54,17 +55,31 @@ pub(crate) fn refuse_if_cluster_is_running(
     output: &Output,
 ) -> Result<(), CommandError> {
     output.progress("Checking whether the cluster is running without this host");
+    let mut leaderless = BTreeSet::new();
     let mut queried = BTreeSet::new();
     let mut pending: BTreeSet<String> = peers.into_iter().collect();
     while !pending.is_empty() {
         let results = parallel_map(&pending, |peer| (peer.clone(), probe(spec, peer)));
         queried.append(&mut pending);
         for (peer, (state, members)) in results {
+            let is_own = own_peer(spec).as_ref() == Some(&peer);
             // The caller has asked this host's member. That rejects a peer connection from loopback, to which Debian
             // maps the host's own name, and serves no client while it waits for a quorum.
-            let is_own = matches!(state, PeerState::Unknown(_)) && own_peer(spec).as_ref() == Some(&peer);
-            if !is_own && let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
+            let is_ignored = is_own && matches!(state, PeerState::Unknown(_));
+            if !is_ignored && let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
                 return Err(BackupError::Refused(why).into());
+            }
+            if let PeerState::NoLeader { cluster } = state
+                && !is_own
+                && allowed.is_none_or(|new| new.id != cluster)
+            {
+                leaderless.insert(peer);
+                if is_quorum(&leaderless, &members) {
+                    let why = format!(
+                        "a majority of cluster {cluster:x} is running without this host, and may be electing a leader; see provision members. To abandon that cluster, first run on all of its hosts: systemctl disable --now holdfast.service"
+                    );
+                    return Err(BackupError::Refused(why).into());
+                }
             }
             let known = members.into_iter().flat_map(|member| member.peer_urls);
             pending.extend(known.filter(|peer| !queried.contains(peer)));
@@ -79,6 +94,13 @@ pub(crate) fn refuse_if_cluster_is_running(
     Ok(())
 }
 
+/// Whether the members at `peers` are a majority of the voters.
+fn is_quorum(peers: &BTreeSet<String>, members: &[PeerMember]) -> bool {
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    let running = voters().filter(|member| member.peer_urls.iter().any(|url| peers.contains(url)));
+    running.count() >= quorum(voters().count())
+}
+
 /// Why the state of the member at `peer` prevents continuing, if it does.
 fn blocking_reason(
     peer: &str,
@@ -91,7 +113,7 @@ fn blocking_reason(
     let is_own = |url: &String| own.split(',').any(|own| own == url);
     let has_served = |it: &PeerMember| !it.client_urls.is_empty() && it.peer_urls.iter().any(is_own);
     Some(match state {
-        PeerState::Unreachable | PeerState::NoLeader => return None,
+        PeerState::Unreachable | PeerState::NoLeader { .. } => return None,
         PeerState::HasLeader { cluster, .. } if is_new(cluster) && members.iter().any(has_served) => {
             format!(
                 "according to the member at {peer}, this host already serves in cluster {cluster:x}, which is the one that this restore would create; to start it again: systemctl start holdfast.service"
@@ -123,19 +145,19 @@ fn probe(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
             cluster_id: cluster,
             members,
         } if members.is_empty() => (PeerState::Starting { cluster }, members),
-        ProbeResult::Member { members, .. } => (leader(spec, peer, &members), members),
+        ProbeResult::Member { cluster_id, members } => (leader(spec, peer, cluster_id, &members), members),
         ProbeResult::Unreachable(_) | ProbeResult::Ready(_) => (PeerState::Unreachable, Vec::new()),
         ProbeResult::Unrecognized(why) => (PeerState::Unknown(why), Vec::new()),
     }
 }
 
-fn leader(spec: &Spec, peer: &str, members: &[PeerMember]) -> PeerState {
+fn leader(spec: &Spec, peer: &str, cluster: u64, members: &[PeerMember]) -> PeerState {
     let own = members
         .iter()
         .filter(|member| member.peer_urls.iter().any(|url| url == peer));
     // A member that has never served has no client URL, so it counts as having no leader. A leader is still found,
     // because the members that it knows are queried too.
-    let mut state = PeerState::NoLeader;
+    let mut state = PeerState::NoLeader { cluster };
     for url in own.flat_map(|member| &member.client_urls) {
         let Ok(client) = url.parse::<HttpUrl>() else {
             continue;
@@ -143,7 +165,7 @@ fn leader(spec: &Spec, peer: &str, members: &[PeerMember]) -> PeerState {
         match MemberClient::status_at(&MemberAddress::new(spec, client)) {
             Ok(status) => {
                 return match status.leader_id {
-                    None => PeerState::NoLeader,
+                    None => PeerState::NoLeader { cluster },
                     Some(leader) => PeerState::HasLeader {
                         cluster: status.cluster_id,
                         leader,
@@ -183,5 +205,24 @@ mod tests {
             &[other.clone(), member("http://a:3380", &["http://a:2379"])]
         ));
         assert!(refused(6, &[other]), "another cluster has a leader");
+    }
+
+    #[test]
+    fn quorum_counts_each_voter_once_and_no_learner() {
+        let member = |urls: &str, is_learner| PeerMember {
+            peer_urls: urls.chars().map(String::from).collect(),
+            is_learner,
+            ..PeerMember::default()
+        };
+        let members = [
+            member("aA", false),
+            member("b", false),
+            member("c", false),
+            member("l", true),
+        ];
+        for (running, expected) in [("ab", true), ("a", false), ("aA", false), ("al", false)] {
+            let peers = running.chars().map(String::from).collect();
+            assert_eq!(is_quorum(&peers, &members), expected, "{running}");
+        }
     }
 }
