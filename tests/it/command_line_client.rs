@@ -66,8 +66,7 @@ struct Watch {
 
 impl Watch {
     fn signal(&self, signal: Signal) {
-        let pid = nix::unistd::Pid::from_raw(self.process.0.id().cast_signed());
-        nix::sys::signal::kill(pid, signal).expect("it runs");
+        holdfast_tests::signals::send(self.process.0.id(), signal);
     }
 
     fn start(mut command: Command) -> Watch {

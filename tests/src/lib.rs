@@ -33,5 +33,6 @@ pub mod raft_proposal;
 pub mod raw_grpc;
 pub mod requests;
 pub mod rng;
+pub mod signals;
 pub mod tools;
 pub mod watch_session;

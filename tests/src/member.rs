@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, SysconfVar, sysconf};
+use nix::sys::signal::Signal;
+use nix::unistd::{SysconfVar, sysconf};
 use prerequisites::{Prerequisite, available};
 
 use crate::client::{CALL_TIMEOUT, Client};
@@ -523,7 +523,7 @@ impl Member {
     /// # Panics
     /// If the member is not running.
     pub fn signal(&self, signal: Signal) {
-        kill(Pid::from_raw(self.pid() as i32), signal).expect("a child process accepts signals");
+        crate::signals::send(self.pid(), signal);
     }
 
     /// The exit status, if the member has exited.
