@@ -20,8 +20,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use consensus::{ConfState, Node as Consensus, NodeId};
-use member::{ApplyLoop, ApplyOptions, CheckpointFile, Journal, RaftLoop, ReadBatcher, RetentionOptions};
+use member::{ApplyLoop, ApplyOptions, CheckpointFile, DamageMarker, Journal, RaftLoop, ReadBatcher, RetentionOptions};
 use state_machine::StateMachine;
+use storage::DAMAGE_ADVICE;
 use storage::disk::Disk;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -32,7 +33,7 @@ use crate::api::peer_handler::PeerHandler;
 use crate::auth::TokenProvider;
 use crate::config::identity::NodeIdentity;
 use crate::config::{Config, KeepFiles, Quota};
-use crate::handle::local_member::{LocalMember, MemberLimits, WalLocation};
+use crate::handle::local_member::{LocalMember, MemberLimits, ScrubState, WalLocation};
 use crate::peer::{self, Transport};
 use crate::revision_log::stamp::Stamper;
 use crate::revision_log::{RecoveredPosition, RevisionLog};
@@ -77,6 +78,7 @@ pub(crate) struct Node {
     failures: UnboundedReceiver<NodeFailure>,
     is_new: bool,
     checkpoint_file: CheckpointFile,
+    damage_marker: DamageMarker,
     /// Set once a thread or a read has failed because of the data or the disk.
     is_damaged: bool,
 }
@@ -316,6 +318,7 @@ impl Node {
             failure,
             metrics,
             revision_log,
+            scrub: ScrubState::default(),
             stopping: AtomicBool::new(false),
             wal_location: WalLocation {
                 disk: disk.clone(),
@@ -332,6 +335,7 @@ impl Node {
             failures,
             is_new,
             checkpoint_file,
+            damage_marker: DamageMarker::in_dir(&paths.data),
             is_damaged: false,
         })
     }
@@ -350,7 +354,12 @@ impl Node {
     pub(crate) async fn failure(&mut self) -> NodeFailure {
         match self.failures.recv().await {
             Some(failure) => {
-                self.is_damaged |= failure.needs_full_check();
+                self.is_damaged |= failure.is_of_data();
+                if let Some(damage) = failure.silent_damage()
+                    && let Err(error) = self.damage_marker.write(&*self.member.wal_location.disk, &damage)
+                {
+                    tracing::error!(%error, "cannot mark the data as damaged; do not start this member again");
+                }
                 failure
             }
             None => std::future::pending().await,
@@ -387,7 +396,7 @@ impl Node {
         }
         member.requests.stop();
         let failure = failures.try_recv().ok();
-        if is_damaged || failure.as_ref().is_some_and(NodeFailure::needs_full_check) {
+        if is_damaged || failure.as_ref().is_some_and(NodeFailure::is_of_data) {
             // The next start then reads the whole database, and refuses it if it is damaged.
             checkpoint_file.discard();
         }
@@ -412,7 +421,7 @@ fn start_consensus(
         limits: replication_limits(),
     };
     member::start_consensus(options, initial, machine).map_err(|error| {
-        let what = format!("its log is inconsistent: {error}; restore this member from a backup");
+        let what = format!("its log is inconsistent: {error}; {DAMAGE_ADVICE}");
         StartError::refused(&data_paths(config).wal, what)
     })
 }

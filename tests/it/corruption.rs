@@ -1,11 +1,11 @@
 //! Members with different data, and the alarm for the corrupted one.
 
-use std::fs;
 use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, retry};
+use holdfast_tests::damage::{Bit, flip};
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -30,18 +30,11 @@ async fn start_with_corrupt_follower(flags: &[&str]) -> (Cluster, usize, u64) {
     let index = (cluster.leader_index().await + 1) % 3;
     let status = cluster.members[index].client().status().await;
     cluster.members[index].terminate();
-    let file = cluster.members[index].dir().database();
-    let mut bytes = fs::read(&file).expect("the database");
-    let needle = b"the value with number 00000042";
-    let mut found = 0;
-    for at in 0..bytes.len() - needle.len() {
-        if &bytes[at..at + needle.len()] == needle {
-            bytes[at] ^= 0x20;
-            found += 1;
-        }
-    }
-    assert!(found > 0, "the file contains the value");
-    fs::write(&file, bytes).expect("written");
+    flip(
+        &cluster.members[index].dir().database(),
+        "the value with number 00000042",
+        Bit::InText,
+    );
     cluster.members[index].launch();
     cluster.wait_until_ready().await;
     (cluster, index, status.header.expect("a header").member_id)

@@ -51,6 +51,7 @@ mod random_requests;
 mod range_stream;
 mod rejoining;
 mod replay;
+mod scrub;
 mod service;
 mod single_voter;
 mod slow_disks;

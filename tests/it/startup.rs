@@ -278,7 +278,7 @@ async fn empty_wal_segment_error_suggests_restore() {
     let mut member = FIXTURE.spawn(Product::Holdfast, dir, &[]);
     assert_eq!(member.wait_for_exit(FAILED_START_SECONDS_MAX).code(), Some(3));
     let message = member.log();
-    assert_contains(&message, "restore this member from a backup");
+    assert_contains(&message, "replace this member");
 }
 
 fn path_str(path: &Path) -> &str {

@@ -228,6 +228,8 @@ impl Member {
         if is_new && entry.index.0.is_multiple_of(DIGEST_EVERY) {
             let digest = self.applier.digest()?;
             world.checks.compare(self.instance.id, entry.index.0, digest)?;
+            let view = self.applier.apply_loop.machine().view();
+            world.checks.scrub(self.instance.id, entry.index.0, &view)?;
         }
         Ok(applied)
     }

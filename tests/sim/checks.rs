@@ -1,8 +1,11 @@
 //! Invariants that are checked after every step.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use consensus::Role;
+use member::DataPart;
+use mvcc::View;
 
 use crate::member::Member;
 use crate::model::Model;
@@ -16,6 +19,8 @@ pub(crate) struct Checks {
     digests: BTreeMap<u64, (u64, String)>,
     /// The term, commit index and revision of each member instance, which never decrease.
     seen: BTreeMap<(u64, u64), [u64; 3]>,
+    /// Parts that members have scrubbed, by their applied index, each with its hash.
+    scrubbed: BTreeMap<u64, Vec<(DataPart, u64)>>,
     /// A hash of all checked states.
     pub(crate) fingerprint: u64,
 }
@@ -61,6 +66,25 @@ impl Checks {
             .wrapping_mul(0x9e37_79b9_7f4a_7c15)
             .rotate_left(23);
         Ok(new_leader_of)
+    }
+
+    /// No scrub finds damage, and a member has the same hashes as members had earlier, whatever it has compacted since.
+    pub(crate) fn scrub(&mut self, id: u64, index: u64, view: &View) -> Result<(), String> {
+        let hash = |part: DataPart| part.hash(view, index).map_err(|error| format!("member {id}: {error}"));
+        for (part, expected) in self.scrubbed.range(..=index).rev().take(2).flat_map(|(_, parts)| parts) {
+            if hash(*part)?.is_some_and(|found| found != *expected) {
+                return Err(format!("member {id} differs at entry {index} in {part:?}"));
+            }
+        }
+        if let Entry::Vacant(entry) = self.scrubbed.entry(index) {
+            let last = view.revision().0;
+            let records = [view.history_floor().0, last].map(|floor| DataPart::Records { first: 1, last, floor });
+            let hashes = entry.insert(Vec::new());
+            for part in records.into_iter().chain(DataPart::last_compaction(view)) {
+                hashes.push((part, hash(part)?.expect("the view has the part")));
+            }
+        }
+        Ok(())
     }
 
     /// [P2] Members that have applied the same entries have the same state.

@@ -24,7 +24,8 @@ const SETTLE_SECONDS_MAX: u64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// With these flags, members of both products compare their data at startup and periodically.
-pub const CORRUPTION_CHECKS: [&str; 2] = [
+pub const CORRUPTION_CHECKS: [&str; 3] = [
+    "--scrub-interval=1s",
     "--experimental-initial-corrupt-check=true",
     "--experimental-corrupt-check-time=1s",
 ];
@@ -265,6 +266,9 @@ impl Cluster {
         let response = maintenance.alarm(request).await.expect("an answer");
         let alarms = response.into_inner().alarms;
         assert!(alarms.is_empty(), "{alarms:?}");
+        for member in &self.members {
+            assert!(!member.log().contains("the scrub found damage"), "{}", member.url());
+        }
     }
 
     /// A client of each member.

@@ -11,6 +11,7 @@ pub mod client;
 pub mod clocks;
 pub mod cluster;
 pub mod curl;
+pub mod damage;
 pub mod dynamic_client;
 pub mod etcdctl;
 pub mod file_system;

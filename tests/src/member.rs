@@ -179,9 +179,10 @@ impl Member {
         if self.has_default_flags {
             command.args(self.default_flags());
         }
-        let flags = self.flags.iter().map(|flag| match self.product {
-            Product::Etcd(version) => version.translate_flag(flag),
-            Product::Holdfast => flag.clone(),
+        let flags = self.flags.iter().filter_map(|flag| match self.product {
+            Product::Etcd(_) if flag.starts_with("--scrub-interval=") => None,
+            Product::Etcd(version) => Some(version.translate_flag(flag)),
+            Product::Holdfast => Some(flag.clone()),
         });
         command.args(flags).envs(self.environment.iter().map(|(n, v)| (n, v)));
         command

@@ -125,6 +125,8 @@ func (f fault) scenario(t *testing.T, random *rand.Rand) scenarios.TestScenario 
 func (f fault) test(t *testing.T, scenario scenarios.TestScenario) {
 	logger := zaptest.NewLogger(t)
 	scenario.Cluster.Logger = logger
+	// A false verdict of a scrub stops its member. etcd ignores the variable.
+	scenario.Cluster.EnvVars = map[string]string{"ETCD_SCRUB_INTERVAL": "300ms"}
 	cluster, err := e2e.NewEtcdProcessCluster(t.Context(), t, e2e.WithConfig(&scenario.Cluster))
 	require.NoError(t, err)
 	// The suite expects its list of members to stay the same, so members that join go into a copy.

@@ -20,6 +20,7 @@ use crate::handle::local_member::LocalMember;
 use crate::http::SERVER_HEADER;
 use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler};
 use crate::tasks::change_times;
+use crate::tasks::scrub::votes;
 use crate::threads::failure::NodeFailure;
 use crate::threads::inputs::RaftInput;
 use crate::threads::raft_queue::RaftSender;
@@ -74,6 +75,12 @@ impl PeerHandler {
             "/members/hashkv" => {
                 require_get()?;
                 hash_kv(&member, &request).await
+            }
+            votes::HASH_ROUTE => {
+                require_get()?;
+                let request = serde_json::from_slice(request.body()).map_err(|_| malformed())?;
+                let hash = votes::respond(&member, request).await;
+                Ok(json_response(json!(hash).to_string().into_bytes()))
             }
             change_times::REVISION_ROUTE => {
                 require_get()?;

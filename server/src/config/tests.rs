@@ -103,6 +103,7 @@ fn defaults_match_etcd() {
             at_start: false,
             interval: None,
             compactions: None,
+            scrub: Some(Duration::from_secs(24 * 3600)),
         },
         quota: Quota::Bytes(2_147_483_648),
         max_request_bytes: 1_572_864,
@@ -295,6 +296,7 @@ const ACCEPTED: &[Accepted] = &[
     ("answer-memory-bytes", "67108864", |c| {
         c.response_memory_bytes = Some(67_108_864);
     }),
+    ("scrub-interval", "0", |c| c.corruption_checks.scrub = None),
     ("nospace-auto-disarm", "true", |c| {
         c.nospace_auto_disarm = true;
     }),
@@ -1275,6 +1277,7 @@ fn deprecated_corruption_check_flags_work() {
         at_start: true,
         interval: Some(Duration::from_secs(4 * 3600)),
         compactions: Some(Duration::from_secs(300)),
+        scrub: Some(Duration::from_secs(24 * 3600)),
     };
     assert_eq!(config.corruption_checks, expected);
     assert!(config.peer_skip_client_san_verification);

@@ -285,6 +285,7 @@ fn corruption_checks(settings: &RawSettings, gates: &FeatureGates) -> Result<Cor
         at_start: gates.initial_corrupt_check,
         interval: Some(interval).filter(|interval| !interval.is_zero()),
         compactions: Some(compactions).filter(|_| gates.compact_hash_check),
+        scrub: Some(flags::SCRUB_INTERVAL.read(settings)?).filter(|interval| !interval.is_zero()),
     })
 }
 

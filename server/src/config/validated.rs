@@ -164,6 +164,8 @@ pub struct CorruptionChecks {
     pub interval: Option<Duration>,
     /// Interval at which the leader compares the hashes that members stored at compactions.
     pub compactions: Option<Duration>,
+    /// Interval in which this member scrubs its data.
+    pub scrub: Option<Duration>,
 }
 
 /// Whether the cluster already exists.

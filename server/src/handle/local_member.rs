@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use arc_swap::Guard;
+use arc_swap::{ArcSwapOption, Guard};
 use consensus::{NodeId, Progress, Term};
 use mvcc::Revision;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -84,6 +84,15 @@ pub(crate) struct WalLocation {
     pub(crate) dir: PathBuf,
 }
 
+/// The state that the scrub shares with the services.
+#[derive(Default)]
+pub(crate) struct ScrubState {
+    /// Damage that the scrub has found, and that has not stopped the member.
+    pub(crate) damage: ArcSwapOption<String>,
+    /// Set while this member may be about to stop, so that it does not vote on the data of others.
+    pub(crate) is_abstaining: AtomicBool,
+}
+
 /// The interfaces to this member's threads, and its identity.
 pub(crate) struct LocalMember {
     pub(crate) identity: NodeIdentity,
@@ -104,6 +113,7 @@ pub(crate) struct LocalMember {
     pub(crate) failure: UnboundedSender<NodeFailure>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) revision_log: Arc<RevisionLog>,
+    pub(crate) scrub: ScrubState,
     pub(crate) stopping: AtomicBool,
     pub(crate) wal_location: WalLocation,
 }

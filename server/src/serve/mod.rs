@@ -23,7 +23,7 @@ use crate::startup::settings_log;
 use crate::startup::start_error::StartError;
 use crate::sys::own_address::own_address;
 use crate::sys::service_notify::ServiceNotify;
-use crate::tasks::{auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm};
+use crate::tasks::{auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm, scrub};
 use crate::telemetry::logging::{self, format_size};
 use crate::telemetry::metrics::Metrics;
 use crate::threads::failure::NodeFailure;
@@ -191,7 +191,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> 
         tokio::select! {
             // A failure comes first, because it also makes serving fail, with a less specific error.
             biased;
-            failure = node.failure() => Err(handle_failure(failure).await),
+            failure = node.failure() => Err(handle_failure(failure, &member, config.election_timeout).await),
             result = serving => result,
             signal = stop_signal => {
                 tracing::info!(signal, "received a signal; stopping");
@@ -279,6 +279,7 @@ async fn run_background_tasks(
     let corruption = corruption::run(config.corruption_checks, member.clone());
     tokio::select! {
         () = corruption => unreachable!("corruption checks never end"),
+        () = scrub::run(config.corruption_checks, member.clone()) => unreachable!("it never ends"),
         () = cluster_version::run(member.clone()) => unreachable!("it never ends"),
         () = change_times::run(member.clone()) => unreachable!("it never ends"),
         () = nospace_disarm => unreachable!("it never ends"),
@@ -289,13 +290,18 @@ async fn run_background_tasks(
 }
 
 /// Converts the failure of a thread to the error that stops the server.
-async fn handle_failure(failure: NodeFailure) -> ServeError {
+async fn handle_failure(failure: NodeFailure, member: &LocalMember, election_timeout: Duration) -> ServeError {
     match failure {
         NodeFailure::Removed => {
             // Wait before stopping, so that the client that requested the removal gets its response, and the other
             // members learn of the removal.
             tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
             ServeError::Removed(failure)
+        }
+        _ if failure.is_of_database() => {
+            // After an election timeout, the others would have a leader anyway.
+            let _ = tokio::time::timeout(election_timeout, member.transfer_leadership_on_shutdown()).await;
+            failure.into()
         }
         other => other.into(),
     }

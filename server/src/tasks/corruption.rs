@@ -1,4 +1,4 @@
-//! Detects corruption by comparing this member's data with that of the others.
+//! etcd's optional corruption checks. Unlike the scrub, they include members that run etcd.
 //!
 //! All members apply the same entries, so their histories have the same hashes; a difference means that a member is
 //! corrupted. As in etcd, a member may compare hashes before it serves clients, and the leader may compare them
@@ -115,7 +115,8 @@ async fn compare_full_history(member: &LocalMember) {
         compacted: view.compact_revision().map_or(-1, |revision| revision.0),
     };
     let own = member.identity().member;
-    for suspect in suspects(own, (before, after), newest, &responses) {
+    let members = member.state().members.iter().count();
+    for suspect in suspects(own, (before, after), newest, &responses, members) {
         raise_alarm(member, suspect).await;
     }
 }
@@ -127,24 +128,29 @@ struct LatestPosition {
     compacted: i64,
 }
 
-/// The members that are corrupted by etcd's rules: their hash of a past revision has changed, they are ahead of the
-/// leader, or their hash differs at the same compact revision. `hashes` holds this member's own hashes, computed before
-/// and after it queried the peers.
+/// The members that are corrupted: their hash of a past revision has changed, or they are outvoted. A peer differs from
+/// the leader if its hash does at the same compact revision, or if it is ahead. `hashes` holds this member's own
+/// hashes, computed before and after it queried the peers.
 fn suspects(
     own: MemberId,
     hashes: (HashKv, HashKv),
     newest: LatestPosition,
     responses: &[(MemberId, PeerHash)],
+    members: usize,
 ) -> Vec<MemberId> {
     let (before, after) = hashes;
-    let has_changed = before.compact_revision == after.compact_revision && before.hash != after.hash;
-    let others = responses.iter().filter(|(_, response)| {
-        let is_ahead = response.header.revision > newest.revision || response.compact_revision > newest.compacted;
-        let differs = response.compact_revision == before.compact_revision && response.hash != before.hash;
-        is_ahead || differs
-    });
-    let own = has_changed.then_some(own);
-    own.into_iter().chain(others.map(|(id, _)| *id)).collect()
+    if before.compact_revision == after.compact_revision && before.hash != after.hash {
+        return vec![own];
+    }
+    let mut votes = vec![(own, Some(before.hash))];
+    for (id, response) in responses {
+        if response.header.revision > newest.revision || response.compact_revision > newest.compacted {
+            votes.push((*id, None));
+        } else if response.compact_revision == before.compact_revision {
+            votes.push((*id, Some(response.hash)));
+        }
+    }
+    minority(&votes, members)
 }
 
 /// Compares the hashes computed during compactions, from the newest compaction back to the last one already compared.
@@ -184,8 +190,8 @@ async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
 /// The members whose hash differs from the hash of a majority of the cluster. If no hash has a majority, returns id 0,
 /// which stands for all members: among the members that responded, identically corrupted ones may outnumber the healthy
 /// ones.
-fn minority(hashes: &[(MemberId, u32)], members: usize) -> Vec<MemberId> {
-    let mut groups: BTreeMap<u32, usize> = BTreeMap::new();
+fn minority<H: Ord + Copy>(hashes: &[(MemberId, H)], members: usize) -> Vec<MemberId> {
+    let mut groups: BTreeMap<H, usize> = BTreeMap::new();
     for (_, hash) in hashes {
         *groups.entry(*hash).or_default() += 1;
     }
@@ -237,7 +243,7 @@ async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<(Mem
     responses
 }
 
-async fn raise_alarm(member: &LocalMember, suspect: MemberId) {
+pub(super) async fn raise_alarm(member: &LocalMember, suspect: MemberId) {
     let alarm = Alarm {
         member: suspect,
         kind: AlarmKind::Corrupt,
@@ -283,9 +289,9 @@ mod tests {
             revision: 110,
             compacted: 50,
         };
-        let check = |after, response, expected: &[u64]| {
-            let responses = [(MemberId(2), response)];
-            let found: Vec<u64> = suspects(MemberId(1), (hash(7, 50), after), newest, &responses)
+        let check = |after, second, expected: &[u64]| {
+            let responses = [(MemberId(2), second), (MemberId(3), response(105, 7, 50))];
+            let found: Vec<u64> = suspects(MemberId(1), (hash(7, 50), after), newest, &responses, 3)
                 .into_iter()
                 .map(|id| id.0)
                 .collect();
@@ -298,6 +304,11 @@ mod tests {
         check(hash(7, 50), response(105, 7, 51), &[2]);
         // The peer has not compacted yet.
         check(hash(7, 50), response(105, 8, 40), &[]);
+
+        let followers = [2, 3].map(|id| (MemberId(id), response(105, 8, 50)));
+        let of_damaged_leader = |responses| suspects(MemberId(1), (hash(7, 50), hash(7, 50)), newest, responses, 3);
+        assert_eq!(of_damaged_leader(&followers[..]), [MemberId(1)]);
+        assert_eq!(of_damaged_leader(&followers[..1]), [MemberId(0)]);
     }
 
     #[test]

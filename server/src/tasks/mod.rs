@@ -9,3 +9,4 @@ pub(crate) mod member_attributes;
 pub(crate) mod nospace_disarm;
 pub(crate) mod prefix_sizes;
 pub(crate) mod publish;
+pub(crate) mod scrub;

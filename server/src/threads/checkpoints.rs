@@ -5,7 +5,7 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use member::CheckpointFile;
+use member::{CheckpointFile, SMALL_DATABASE_BYTES};
 use mvcc::{IndexSnapshot, Revision, is_checkpoint_stale};
 use state_machine::{Leases, StateMachine};
 use storage::CheckpointId;
@@ -13,8 +13,6 @@ use storage::CheckpointId;
 use crate::sys::clock;
 use crate::threads::inputs::ApplyInput;
 
-/// A smaller database gets no checkpoint: reading it takes a few hundredths of a second.
-const DATABASE_BYTES_MIN: u64 = 64 << 20;
 /// A checkpoint is due when the records after the last one, which a start reads, are this fraction of the database.
 const TAIL_DIVISOR: u64 = 64;
 const TAIL_BYTES_MIN: u64 = 32 << 20;
@@ -94,7 +92,7 @@ impl Checkpoints {
     /// When the next checkpoint should begin, unless the store changes.
     pub(crate) fn next_due(&self, store: &mvcc::Store) -> Option<Instant> {
         let size = store.committed().size_in_use();
-        let is_needed = self.current.map_or(size >= DATABASE_BYTES_MIN, |current| {
+        let is_needed = self.current.map_or(size >= SMALL_DATABASE_BYTES, |current| {
             let tail = store.written_bytes() - current.written_bytes;
             is_checkpoint_stale(current.revision, store.compact_revision())
                 || tail >= TAIL_BYTES_MIN.max(size / TAIL_DIVISOR)

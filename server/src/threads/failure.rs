@@ -1,14 +1,18 @@
 //! Fatal errors of a running member.
 
+use mvcc::MvccError;
+use state_machine::StateMachineError;
+use storage::{DAMAGE_ADVICE, StorageError, without_advice};
+
 /// Why a thread, and so the member, stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeFailure {
     /// The disk failed, or its data is invalid.
     #[error(transparent)]
-    Storage(#[from] storage::StorageError),
+    Storage(#[from] StorageError),
     /// The state machine failed.
     #[error(transparent)]
-    State(#[from] state_machine::StateMachineError),
+    State(#[from] StateMachineError),
     /// The data directory lacks entries that this member has acknowledged. The question is etcd's.
     #[error(
         "this member has lost entries that it had acknowledged: {0}. Was the raft log corrupted, truncated, or \
@@ -17,6 +21,9 @@ pub(crate) enum NodeFailure {
          `etcdctl member add`, empty the data directory, which still has the old member id, and start again"
     )]
     LogLost(consensus::EnvelopeError),
+    /// The scrub has found damage, and a majority can continue without this member.
+    #[error("this member is damaged: {0}; {DAMAGE_ADVICE}")]
+    Outvoted(String),
     /// The cluster has removed this member.
     #[error(
         "the member has been permanently removed from the cluster; remove its data directory before \
@@ -32,23 +39,27 @@ pub(crate) enum NodeFailure {
 }
 
 impl NodeFailure {
-    /// Whether the next start should read the whole database. That would accept a changed key, which only the index
-    /// checkpoint reveals.
-    pub(crate) fn needs_full_check(&self) -> bool {
-        let is_changed_key = matches!(
-            self,
-            NodeFailure::State(state_machine::StateMachineError::Mvcc(
-                mvcc::MvccError::ChangedKey { .. }
-            ))
-        );
-        self.is_of_data() && !is_changed_key
+    /// Describes the damage if the next start might not find it.
+    pub(crate) fn silent_damage(&self) -> Option<String> {
+        match self {
+            NodeFailure::Outvoted(damage) => Some(damage.clone()),
+            NodeFailure::State(StateMachineError::Mvcc(
+                error @ (MvccError::ChangedKey { .. } | MvccError::MissingRecord { .. }),
+            )) => Some(without_advice(&error.to_string()).to_owned()),
+            _ => None,
+        }
+    }
+
+    /// Whether only the database has failed, so that consensus can still transfer the leadership.
+    pub(crate) fn is_of_database(&self) -> bool {
+        matches!(self, NodeFailure::State(_) | NodeFailure::Outvoted(_))
     }
 
     /// Whether the disk has failed, or its data is invalid.
     pub(crate) fn is_of_data(&self) -> bool {
         matches!(
             self,
-            NodeFailure::Storage(_) | NodeFailure::State(_) | NodeFailure::LogLost(_)
+            NodeFailure::Storage(_) | NodeFailure::State(_) | NodeFailure::LogLost(_) | NodeFailure::Outvoted(_)
         )
     }
 }

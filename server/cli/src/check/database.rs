@@ -9,8 +9,8 @@ use bytes::Bytes;
 use mvcc::{ChangePosition, KeyValue, LeaseId, RecordKey, Revision};
 use prost::Message;
 use proto::leasepb;
-use state_machine::{StateMachine, schema};
-use storage::{Bucket, CheckSummary, Committed};
+use state_machine::{StateMachine, StateMachineError, schema};
+use storage::{Bucket, CheckSummary, Committed, without_advice};
 
 use crate::{CommandError, READ_ONLY_SETTINGS};
 
@@ -99,11 +99,16 @@ pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<Datab
     let bump_records = u64::from(counts.was_bumped);
 
     // 3. Everything else that is read at startup: the index, members, users, alarms, marks.
-    let machine = StateMachine::open(committed.clone(), READ_ONLY_SETTINGS).map_err(|error| {
-        let failure = CommandError::from(error);
-        CommandError::data(format!("{} is damaged: {failure}", path.display()))
-    })?;
+    let damaged = |error: StateMachineError| {
+        CommandError::data(format!(
+            "{} is damaged: {}",
+            path.display(),
+            without_advice(&error.to_string())
+        ))
+    };
+    let machine = StateMachine::open(committed.clone(), READ_ONLY_SETTINGS).map_err(damaged)?;
     let view = machine.view();
+    view.check_history().map_err(|error| damaged(error.into()))?;
     if view.live_keys() != counts.live_keys + bump_records {
         return Err(CommandError::data(format!(
             "{}: the records contain {} live keys, but the index built from them at startup has {}",

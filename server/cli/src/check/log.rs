@@ -5,12 +5,12 @@ use std::fmt;
 
 use member::DataDirPaths;
 use state_machine::{Command, MemberId};
-use storage::Committed;
 use storage::disk::Disk;
 use storage::raft_snapshot::{self, RaftSnapshot};
 use storage::wal::{self, EntryKind, LogItem, Records, SnapshotMark, SnapshotPoint};
+use storage::{Committed, DAMAGE_ADVICE};
 
-use super::{ADVICE, advise_if_damaged};
+use super::advise_if_damaged;
 use crate::CommandError;
 
 /// Summary of an undamaged log.
@@ -129,7 +129,7 @@ fn check_snapshots(
         let snapshot = raft_snapshot::load(disk, &paths.snap, name).map_err(advise_if_damaged)?;
         let damaged = |what: &str| {
             let path = paths.snap.join(name.file_name());
-            CommandError::data(format!("{} is damaged: {what}; {ADVICE}", path.display()))
+            CommandError::data(format!("{} is damaged: {what}; {DAMAGE_ADVICE}", path.display()))
         };
         let tree = serde_json::from_slice::<serde::de::IgnoredAny>(&snapshot.data);
         if !snapshot.data.is_empty() && tree.is_err() {
@@ -164,7 +164,7 @@ fn check_entries(paths: &DataDirPaths, entries: &[wal::Entry], applied: u64) -> 
         };
         if let Some(what) = decode_error {
             return Err(CommandError::data(format!(
-                "{} is damaged: entry {} cannot be applied: {what}; {ADVICE}",
+                "{} is damaged: entry {} cannot be applied: {what}; {DAMAGE_ADVICE}",
                 paths.wal.display(),
                 entry.index.0
             )));
@@ -182,7 +182,7 @@ fn check_log_matches_database(
     summary: &LogSummary,
 ) -> Result<(), CommandError> {
     let (db, wal) = (paths.db.display(), paths.wal.display());
-    let refused = |what: String| Err(CommandError::data(format!("{what}; {ADVICE}")));
+    let refused = |what: String| Err(CommandError::data(format!("{what}; {DAMAGE_ADVICE}")));
     let LogSummary { applied, last, .. } = *summary;
     let begins = snapshot.map_or(0, |snapshot| snapshot.index.0);
     if applied < begins {

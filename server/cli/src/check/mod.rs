@@ -4,22 +4,20 @@ mod database;
 mod log;
 
 use database::check_contents;
-use member::DataDirPaths;
+use member::{DamageMarker, DataDirPaths};
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use serde_json::json;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
-use storage::{StorageError, open_read_only};
+use storage::{DAMAGE_ADVICE, StorageError, open_read_only};
 
 use super::output_format::Report;
+use super::snapshot::file::SnapshotFile;
 use super::{CommandError, ToolExit, host, parse};
-
-/// The advice printed when a member's data is damaged.
-const ADVICE: &str = "restore this member from a backup with `holdfast snapshot restore`, or replace it";
 
 /// Verify every page, record and checksum of a stopped member's data. Exits with 0 and a summary if there is no damage,
 /// otherwise with 3 and the first damage. It is read-only.
@@ -29,6 +27,9 @@ const ADVICE: &str = "restore this member from a backup with `holdfast snapshot 
 #[derive(Parser)]
 #[command(name = "holdfast check", disable_version_flag = true)]
 struct Arguments {
+    /// A snapshot or database file, instead of a data directory.
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
     /// The member's data directory; on a host that provision manages, the default is that of its member.
     #[arg(long, env = "ETCD_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -42,8 +43,31 @@ struct Arguments {
 
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast check", arguments)?;
+    if let Some(file) = &arguments.file {
+        return Ok(check_file(file)?.format(arguments.json));
+    }
     let paths = host::data_paths(arguments.data_dir.as_deref(), arguments.wal_dir.as_deref())?;
     Ok(check(&RealDisk, &paths)?.format(arguments.json))
+}
+
+fn check_file(path: &Path) -> Result<Report, CommandError> {
+    if path.is_dir() {
+        return Err(CommandError::usage(format!(
+            "{} is a directory; pass it with --data-dir",
+            path.display()
+        )));
+    }
+    let snapshot = SnapshotFile::open(&RealDisk, path)?;
+    if snapshot.has_hash() {
+        snapshot.check_hash()?;
+    }
+    let (committed, _lock) = open_read_only(&RealDisk, path)?;
+    let contents = check_contents(&committed, path)?;
+    let file = path.display().to_string();
+    Ok(Report {
+        text: format!("{file} is sound\n{contents}"),
+        json: json!({ "file": file, "database": contents.json() }),
+    })
 }
 
 /// Checks database, log and raft snapshots, first separately and then against each other.
@@ -52,7 +76,7 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, Com
     if !exists(&paths.db)? {
         let wal = &paths.wal;
         return Err(if exists(wal)? && storage::wal::Log::exists(disk, wal)? {
-            CommandError::data(format!("{} is missing; {ADVICE}", paths.db.display()))
+            CommandError::data(format!("{} is missing; {DAMAGE_ADVICE}", paths.db.display()))
         } else {
             CommandError::environment(format!(
                 "{} contains no member data; set --data-dir to a member's data directory",
@@ -62,8 +86,11 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, Com
     }
     // Hold the database lock until the check ends, so that no server can start meanwhile.
     let (committed, _lock) = open_read_only(disk, &paths.db)?;
+    DamageMarker::in_dir(&paths.data)
+        .require_absent(disk)
+        .map_err(|error| CommandError::data(error.to_string()))?;
     storage::check_meta_and_free_list(&committed).map_err(advise_if_damaged)?;
-    let contents = check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(ADVICE))?;
+    let contents = check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(DAMAGE_ADVICE))?;
     let log = log::check_log(disk, paths, &committed, contents.applied)?;
     let data_dir = paths.data.display().to_string();
     Ok(Report {
@@ -72,9 +99,13 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, Com
     })
 }
 
-/// Appends [`ADVICE`] to errors that report damage; other errors already include advice.
+/// Appends [`DAMAGE_ADVICE`] to errors that report damage; other errors already include advice.
 fn advise_if_damaged(fault: StorageError) -> CommandError {
     let damaged = matches!(fault, StorageError::Damaged { .. });
     let failure = CommandError::from(fault);
-    if damaged { failure.with_advice(ADVICE) } else { failure }
+    if damaged {
+        failure.with_advice(DAMAGE_ADVICE)
+    } else {
+        failure
+    }
 }

@@ -36,14 +36,14 @@ pub(super) const ADVICE: &str =
     "nothing was changed; save a new backup with `holdfast snapshot save`, or use an older one";
 
 /// An existing backup.
-pub(super) struct SnapshotFile {
+pub(crate) struct SnapshotFile {
     path: PathBuf,
     file: Arc<dyn File>,
     size: u64,
 }
 
 impl SnapshotFile {
-    pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<SnapshotFile, CommandError> {
+    pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<SnapshotFile, CommandError> {
         let file = disk
             .open(path, OpenMode::Read)
             .map_err(StorageError::io("open", path))?;
@@ -55,7 +55,7 @@ impl SnapshotFile {
         })
     }
 
-    pub(super) fn has_hash(&self) -> bool {
+    pub(crate) fn has_hash(&self) -> bool {
         self.size % SECTOR_BYTES == HASH_BYTES as u64
     }
 
@@ -69,7 +69,7 @@ impl SnapshotFile {
     }
 
     /// Verifies the database with the hash at the end of the file.
-    pub(super) fn check_hash(&self) -> Result<(), CommandError> {
+    pub(crate) fn check_hash(&self) -> Result<(), CommandError> {
         let path = self.path.display();
         if !self.has_hash() {
             return Err(CommandError::data(format!(

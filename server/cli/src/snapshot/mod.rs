@@ -2,7 +2,7 @@
 
 mod archive;
 mod fetch;
-mod file;
+pub(crate) mod file;
 mod history;
 mod log;
 mod pairs;

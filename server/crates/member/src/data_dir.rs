@@ -5,6 +5,7 @@
 //! DATA/member/snap/<term>-<index>.snap    raft snapshots
 //! DATA/member/snap/<index>.snap.db        a database received from a leader
 //! DATA/member/index-checkpoint            a cache of the key index
+//! DATA/member/damaged                     why the member must not start
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
 //!
@@ -21,12 +22,16 @@ use state_machine::{
     Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema, version_numbers,
 };
 use storage::disk::{Disk, parent_dir};
-use storage::raft_snapshot;
+use storage::{DAMAGE_ADVICE, raft_snapshot};
 use storage::{StorageError, Store, wal};
 
 use crate::checkpoint_file::{CheckpointFile, UnusableCheckpoint};
+use crate::damage_marker::DamageMarker;
 use crate::membership::{rebuild_members, to_snapshot_mark};
 use crate::snapshot_db;
+
+/// A smaller database is verified at every start, and gets no checkpoint: reading it takes a fraction of a second.
+pub const SMALL_DATABASE_BYTES: u64 = 64 << 20;
 
 /// Why a member cannot start on a data directory.
 #[derive(Debug, thiserror::Error)]
@@ -242,6 +247,8 @@ pub fn reopen(
     supported: &str,
     mut notify: impl FnMut(&StartupNotice<'_>),
 ) -> Result<RecoveredDataDir, DataDirError> {
+    DamageMarker::in_dir(&paths.data).require_absent(&**disk)?;
+
     // 1. Find the start of the log: the newest snapshot that has both a record in the log and a snapshot file.
     let snapshots = raft_snapshot::list(&**disk, &paths.snap)?;
     let oldest = snapshots.first().map_or(wal::Index(0), |name| name.index);
@@ -272,7 +279,7 @@ pub fn reopen(
             return Err(DataDirError::Unusable {
                 path: paths.db.clone(),
                 what: format!(
-                    "the database is missing or empty, and the log starts at entry {}; {RECOVERY_HINT}",
+                    "the database is missing or empty, and the log starts at entry {}; {DAMAGE_ADVICE}",
                     start.index.0
                 ),
             });
@@ -294,6 +301,7 @@ pub fn reopen(
     let own_id = recovered.metadata.node_id;
     check_storage_version(paths, &store, &machine, supported)?;
     check_db_matches_wal(paths, &machine, own_id, &snapshot, recovered)?;
+    verify_if_small(&store, &machine)?;
     check_entries_decode(paths, machine.applied(), &recovered.entries)?;
     recover_applied_term(paths, &mut machine, &snapshot, &recovered.entries)?;
     let tree = loaded.snapshot.as_ref().map_or(&[][..], |it| &it.data);
@@ -314,9 +322,22 @@ pub fn reopen(
     })
 }
 
-/// Advice for a member whose data is incomplete.
-const RECOVERY_HINT: &str = "restore this member from a backup, or remove it from its cluster and add it again \
-                     with an empty data directory";
+/// Checks the order of all pages and the sequence of all records, if that does not delay the start noticeably.
+fn verify_if_small(store: &Store, machine: &StateMachine) -> Result<(), DataDirError> {
+    if store.committed().size_in_use() >= SMALL_DATABASE_BYTES {
+        return Ok(());
+    }
+    storage::check_tree(store.committed())?;
+    machine
+        .view()
+        .check_history()
+        .map_err(|source| DataDirError::Database {
+            path: store.path().to_owned(),
+            source: source.into(),
+        })?;
+    store.committed().release_resident_pages();
+    Ok(())
+}
 
 /// Refuses data of a later storage version, because the data may contain records that this version does not know and
 /// would ignore.
@@ -385,7 +406,7 @@ fn check_db_matches_wal(
     if applied < snapshot.index.0 {
         return refused(format!(
             "failed to find database snapshot file (snap: snapshot file doesn't exist): the database holds entries \
-             up to {applied}, but the log starts after snapshot {}; {RECOVERY_HINT}",
+             up to {applied}, but the log starts after snapshot {}; {DAMAGE_ADVICE}",
             snapshot.index.0
         ));
     }
@@ -397,7 +418,7 @@ fn check_db_matches_wal(
         return refused(format!(
             "the database holds entries up to {applied}, but the log ends at {last} \
              (etcd says: adjusted commit index is ahead of the last WAL entry); \
-             the log has lost entries: {RECOVERY_HINT}"
+             the log has lost entries: {DAMAGE_ADVICE}"
         ));
     }
     Ok(())

@@ -18,6 +18,8 @@
 
 mod apply_loop;
 mod checkpoint_file;
+mod comparison;
+mod damage_marker;
 mod data_dir;
 mod disk_monitor;
 mod in_flight;
@@ -34,8 +36,11 @@ pub use apply_loop::{
     CompactionProgress, PendingChange, PendingCommit, ReplacedState,
 };
 pub use checkpoint_file::{CheckpointFile, UnusableCheckpoint};
+pub use comparison::{Ballot, DataPart, Verdict};
+pub use damage_marker::DamageMarker;
 pub use data_dir::{
-    CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, StartupNotice, create, create_dir_durably, reopen,
+    CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, SMALL_DATABASE_BYTES, StartupNotice, create,
+    create_dir_durably, reopen,
 };
 pub use disk_monitor::{DatabaseActivity, DiskHealth};
 pub use journal::{Journal, RetentionOptions};

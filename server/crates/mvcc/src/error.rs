@@ -1,5 +1,7 @@
 //! Errors: unreadable revisions and store failures.
 
+use storage::DAMAGE_ADVICE;
+
 use crate::record::MalformedRecord;
 use crate::revision::{ChangePosition, Revision};
 
@@ -27,10 +29,7 @@ pub enum MvccError {
     #[error(transparent)]
     Storage(#[from] storage::StorageError),
     /// A key of bucket `key` or a compaction mark of bucket `meta` is invalid.
-    #[error(
-        "bucket {bucket} contains the entry {entry}, which {what}; \
-         restore this member from a backup or replace it"
-    )]
+    #[error("bucket {bucket} contains the entry {entry}, which {what}; {DAMAGE_ADVICE}")]
     InvalidEntry {
         /// The bucket.
         bucket: &'static str,
@@ -40,10 +39,7 @@ pub enum MvccError {
         what: &'static str,
     },
     /// A record of bucket `key` cannot be decoded.
-    #[error(
-        "the record at revision {position} cannot be read: {source}; \
-         restore this member from a backup or replace it"
-    )]
+    #[error("the record at revision {position} cannot be read: {source}; {DAMAGE_ADVICE}")]
     InvalidRecord {
         /// Position of the record in the history.
         position: ChangePosition,
@@ -51,19 +47,13 @@ pub enum MvccError {
         source: MalformedRecord,
     },
     /// A record's key is not the one that the index has for it.
-    #[error(
-        "the key in the record at revision {position} has changed on disk; \
-         restore this member from a backup or replace it"
-    )]
+    #[error("the key in the record at revision {position} has changed on disk; {DAMAGE_ADVICE}")]
     ChangedKey {
         /// Position of the record in the history.
         position: ChangePosition,
     },
     /// The index refers to a record that does not exist.
-    #[error(
-        "the record at revision {position} is missing; \
-         restore this member from a backup or replace it"
-    )]
+    #[error("the record at revision {position} is missing; {DAMAGE_ADVICE}")]
     MissingRecord {
         /// Position of the missing record in the history.
         position: ChangePosition,

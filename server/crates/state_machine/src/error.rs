@@ -1,5 +1,7 @@
 //! Rejected requests and fatal errors.
 
+use storage::DAMAGE_ADVICE;
+
 /// A request that cannot be fulfilled. Every member rejects it in the same way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
@@ -117,7 +119,7 @@ pub enum StateMachineError {
     #[error(transparent)]
     Storage(#[from] storage::StorageError),
     /// A record of the database is invalid.
-    #[error("bucket {bucket}, key {key}: {what}; restore this member from a backup or replace it")]
+    #[error("bucket {bucket}, key {key}: {what}; {DAMAGE_ADVICE}")]
     InvalidRecord {
         /// The bucket.
         bucket: String,

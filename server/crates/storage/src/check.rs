@@ -43,6 +43,14 @@ pub fn check(committed: &Committed) -> Result<CheckSummary, StorageError> {
     Ok(summary)
 }
 
+/// Like [`check`], for a file that is being written. Later commits overwrite the page map, so it is not compared.
+pub fn check_tree(committed: &Committed) -> Result<(), StorageError> {
+    let state = &committed.state;
+    find_reachable(committed)?;
+    let root = state.page_extent(state.meta.root)?;
+    check_node(state, root, KeyBounds::default(), 0, &mut CheckSummary::default())
+}
+
 /// Checks the meta page that is not in use, and the free list. Opening a file relies on neither, and the next two
 /// commits overwrite both.
 pub fn check_meta_and_free_list(committed: &Committed) -> Result<(), StorageError> {

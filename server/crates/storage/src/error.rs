@@ -3,6 +3,15 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// What to do about damaged data. A restore creates a new cluster, so it is wrong while other members are healthy.
+pub const DAMAGE_ADVICE: &str =
+    "replace this member (`provision replace`), or restore a backup if no other member has the data";
+
+/// An error message without [`DAMAGE_ADVICE`], for use within another one.
+pub fn without_advice(message: &str) -> &str {
+    message.trim_end_matches(DAMAGE_ADVICE).trim_end_matches("; ")
+}
+
 /// The disk failed or holds invalid bytes. The caller must stop: a failed sync is never retried, and no attempt is made
 /// to reconstruct damaged data.
 #[derive(Debug, thiserror::Error)]

@@ -516,7 +516,7 @@ fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, StorageError> 
         StorageError::damaged(
             path,
             "neither of its two meta pages is valid, so it is not a database file; \
-             restore the member from a backup or from its peers",
+             {DAMAGE_ADVICE}",
         )
     })?;
     let pages = meta.high_water.0.checked_mul(u64::from(meta.page_size));

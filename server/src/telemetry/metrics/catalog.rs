@@ -18,6 +18,7 @@ use super::lease::LeaseMetrics;
 use super::peer::PeerMetrics;
 use super::process::ProcessCollector;
 use super::requests::RequestMetrics;
+use super::scrub::ScrubMetrics;
 use super::sharded::Counter;
 use super::watch::WatchMetrics;
 use crate::config::{ETCD_VERSION, MetricsDetail};
@@ -44,6 +45,8 @@ pub(crate) struct Metrics {
     pub disk: DiskMetrics,
     /// Reclaimed space of the database.
     pub space: SpaceMetrics,
+    /// Comparisons of the data.
+    pub scrub: ScrubMetrics,
     /// Bytes to and from clients.
     pub network: NetworkMetrics,
     /// Other members.
@@ -74,6 +77,7 @@ impl Metrics {
             lease: LeaseMetrics::new(&mut registry),
             disk: DiskMetrics::new(&mut registry),
             space: SpaceMetrics::new(&mut registry),
+            scrub: ScrubMetrics::new(&mut registry),
             network: NetworkMetrics::new(&mut registry),
             peers: PeerMetrics::new(&mut registry),
             grpc: GrpcMetrics::new(&mut registry, detail),

@@ -10,6 +10,7 @@ mod peer;
 mod prefixes;
 mod process;
 mod requests;
+mod scrub;
 mod sharded;
 mod watch;
 

@@ -112,7 +112,8 @@ impl Role {
 }
 
 impl Auth {
-    pub(crate) fn load(committed: &Committed) -> Result<Auth, StateMachineError> {
+    /// Reads the stored users and roles.
+    pub fn load(committed: &Committed) -> Result<Auth, StateMachineError> {
         let mut auth = Auth {
             enabled: false,
             revision: FIRST_REVISION,
@@ -186,6 +187,29 @@ impl Auth {
     /// Names of all roles, in byte order.
     pub fn role_names(&self) -> Vec<String> {
         sorted(self.roles.keys())
+    }
+
+    /// A hash of all users and roles, which members compare. It omits the passwords, because with etcd before 3.5 each
+    /// member salts them differently.
+    pub fn permissions_hash(&self) -> u32 {
+        let mut items: Vec<Vec<u8>> = Vec::new();
+        for (name, user) in &self.users {
+            items.push([b"user", name.as_bytes()].join(&0));
+            items.extend(
+                user.roles
+                    .iter()
+                    .map(|role| [b"user", name.as_bytes(), role.as_bytes()].join(&0)),
+            );
+        }
+        for (name, role) in &self.roles {
+            items.push([b"role", name.as_bytes()].join(&0));
+            for permission in &role.permissions {
+                let encoded = authpb::Permission::from(permission).encode_to_vec();
+                items.push([b"role", name.as_bytes(), &encoded].join(&0));
+            }
+        }
+        items.sort_unstable();
+        crc32c::crc32c(&items.concat())
     }
 
     /// How to check the password of a user.

@@ -12,9 +12,8 @@ use crate::disk::Disk;
 
 /// The error message for a segment without records. A member never leaves such a segment behind, because a segment gets
 /// its final name only after its first records are durable.
-const EMPTY: &str = "the segment contains no records, so the disk lost synced data; restore \
-                     this member from a backup, or remove it from its cluster and add it again \
-                     with an empty data directory";
+const EMPTY: &str = "the segment contains no records, so the disk lost synced data; replace this member, or \
+                     restore a backup if no other member has the data";
 
 /// Iterates over all records of a log, oldest first. Changes nothing and takes no lock.
 ///

@@ -1,0 +1,218 @@
+//! The scrub: reads all of this member's data, and compares it with that of the other members.
+//!
+//! Each member judges only itself, so a damaged member cannot stop a healthy one. A scrub runs after every start and
+//! once in each interval. The hashes of compactions cost nothing, and are compared as well. A difference in them only
+//! starts a scrub, because the compaction may have deleted the damaged record.
+
+mod steps;
+pub(crate) mod votes;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use member::{DataPart, Verdict};
+use tokio::time::sleep;
+
+use self::steps::{STEP_BYTES, Step, StepResult};
+use super::corruption;
+use crate::config::CorruptionChecks;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::run_blocking;
+use crate::sys::clock;
+use crate::threads::failure::NodeFailure;
+
+/// Damage on the disk shows when the page cache is gone, so the first scrub begins once the member has settled.
+const START_DELAY: Duration = Duration::from_secs(10);
+/// How soon a scrub is repeated if too few members took part, and if no majority decided about a difference.
+const RETRY_UNCONFIRMED: Duration = Duration::from_secs(3600);
+const RETRY_DISPUTED: Duration = Duration::from_secs(30);
+/// The pause after a step, as a multiple of its duration: normally, and when damage is suspected.
+const PAUSE_FACTOR: u32 = 200;
+const URGENT_PAUSE_FACTOR: u32 = 3;
+/// How often a compaction's hash is requested from members that may still be compacting, and at which interval.
+const COMPACTION_ATTEMPTS: u32 = 12;
+const COMPACTION_POLL: Duration = Duration::from_secs(5);
+
+enum Outcome {
+    Confirmed,
+    Unconfirmed,
+    Disputed(String),
+    Outvoted(String),
+}
+
+/// Scrubs until the future is dropped.
+pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
+    let Some(interval) = checks.scrub else {
+        return std::future::pending().await;
+    };
+    let mut delay = START_DELAY;
+    let mut compared = None;
+    loop {
+        let scheduled = async {
+            sleep(delay.min(interval)).await;
+            (clock::monotonic(), scrub(&member, interval, PAUSE_FACTOR).await)
+        };
+        let (started, outcome) = tokio::select! {
+            finished = scheduled => finished,
+            part = differing_compaction(&member, &mut compared) => {
+                tracing::warn!(%part, "the members' hashes differ; starting a scrub");
+                (clock::monotonic(), scrub(&member, interval, URGENT_PAUSE_FACTOR).await)
+            }
+        };
+        delay = match outcome {
+            Outcome::Confirmed => {
+                record_success(&member);
+                interval.saturating_sub(clock::monotonic() - started)
+            }
+            Outcome::Unconfirmed if member.scrub.damage.load().is_some() => RETRY_DISPUTED,
+            Outcome::Unconfirmed => {
+                tracing::info!("finished a scrub; too few members took part to confirm the data");
+                RETRY_UNCONFIRMED
+            }
+            Outcome::Disputed(damage) => {
+                record_damage(&member, &damage);
+                RETRY_DISPUTED
+            }
+            // With etcd's periodic checks, the operator has chosen that damage stops all writes.
+            Outcome::Outvoted(damage) if checks.interval.or(checks.compactions).is_some() => {
+                record_damage(&member, &damage);
+                corruption::raise_alarm(&member, member.identity.member).await;
+                RETRY_DISPUTED
+            }
+            Outcome::Outvoted(damage) => {
+                // Sending fails only if the member is already stopping.
+                let _ = member.failure.send(NodeFailure::Outvoted(damage));
+                return std::future::pending().await;
+            }
+        };
+    }
+}
+
+/// Runs all steps, up to the first damage.
+async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> Outcome {
+    // Small records make up to five times as many steps as the size suggests. On a slow disk, the pauses then still
+    // take only half of the interval.
+    let steps = member.state().size_in_use / STEP_BYTES as u64 + 1;
+    let pause_max = interval / u32::try_from(steps * 10).unwrap_or(u32::MAX);
+    let mut outcome = Outcome::Confirmed;
+    let mut next = Some(Step::first(&member.state().view));
+    while let Some(step) = next {
+        let Some(Judged { result, verdict, took }) = judge(member, step).await else {
+            return Outcome::Unconfirmed;
+        };
+        let damage = |others: &str| match &result.hash {
+            Ok(_) => format!("the data differs from that of {others} in {}", result.part),
+            Err(damage) => damage.clone(),
+        };
+        match verdict {
+            Verdict::Outvoted => return Outcome::Outvoted(damage("the majority")),
+            Verdict::Disputed => return Outcome::Disputed(damage("another member")),
+            // The other parts can be compared only while they do not change.
+            Verdict::Unconfirmed if matches!(step, Step::Records { .. }) => outcome = Outcome::Unconfirmed,
+            Verdict::Unconfirmed | Verdict::Confirmed => {}
+        }
+        next = result.next;
+        if next.is_some() {
+            sleep((took * pause_factor).min(pause_max)).await;
+        }
+    }
+    outcome
+}
+
+struct Judged {
+    result: StepResult,
+    verdict: Verdict,
+    took: Duration,
+}
+
+/// Runs a step and has the others vote on it. `None` if the member is stopping.
+async fn judge(member: &LocalMember, step: Step) -> Option<Judged> {
+    member.scrub.is_abstaining.store(false, Ordering::SeqCst);
+    let mut judged = vote_on(member, step, false).await?;
+    // The others may have compacted meanwhile.
+    let skips_history = judged.verdict == Verdict::Unconfirmed;
+    if skips_history {
+        judged = vote_on(member, step, true).await?;
+    }
+    if judged.verdict != Verdict::Outvoted {
+        return Some(judged);
+    }
+    // Two members that are damaged in different places could outvote each other, and leave no quorum. So a member
+    // abstains before it repeats the vote: the later of the two then finds no majority.
+    member.scrub.is_abstaining.store(true, Ordering::SeqCst);
+    // The read proves that the others follow the same log. After a restore, they could have only the same IDs.
+    if member.linearizable_state().await.is_ok() {
+        judged = vote_on(member, step, skips_history).await?;
+    } else {
+        judged.verdict = Verdict::Disputed;
+    }
+    if judged.verdict == Verdict::Unconfirmed {
+        judged.verdict = Verdict::Disputed;
+    }
+    member
+        .scrub
+        .is_abstaining
+        .store(judged.verdict == Verdict::Outvoted, Ordering::SeqCst);
+    Some(judged)
+}
+
+async fn vote_on(member: &LocalMember, step: Step, skips_history: bool) -> Option<Judged> {
+    let state = member.state();
+    let timed = move || {
+        let started = clock::monotonic();
+        (step.run(&state, skips_history), clock::monotonic() - started)
+    };
+    let (result, took) = run_blocking(timed).await.ok()?;
+    member.metrics.scrub.seconds.inc_by(took.as_secs_f64());
+    let verdict = votes::collect(member, result.part, result.hash.as_ref().ok().copied()).await;
+    Some(Judged { result, verdict, took })
+}
+
+/// Waits for a compaction whose hash differs from another member's. `compared` is the last one that is settled.
+async fn differing_compaction(member: &LocalMember, compared: &mut Option<DataPart>) -> DataPart {
+    let mut attempts = 0;
+    loop {
+        // The wait gives the others time to finish the same compaction.
+        let newest = DataPart::last_compaction(&member.state().view);
+        sleep(COMPACTION_POLL).await;
+        let Some(part) = newest.filter(|_| newest != *compared) else {
+            continue;
+        };
+        let Ok(Some(hash)) = part.hash(&member.state().view, 0) else {
+            continue;
+        };
+        let verdict = votes::collect(member, part, Some(hash)).await;
+        attempts += 1;
+        if verdict != Verdict::Unconfirmed || attempts == COMPACTION_ATTEMPTS {
+            *compared = newest;
+            attempts = 0;
+        }
+        if matches!(verdict, Verdict::Disputed | Verdict::Outvoted) {
+            return part;
+        }
+    }
+}
+
+fn record_success(member: &LocalMember) {
+    member.scrub.damage.store(None);
+    member.metrics.scrub.damage.set(0);
+    member
+        .metrics
+        .scrub
+        .last_success
+        .set(clock::since_unix_epoch().as_secs().cast_signed());
+    tracing::info!("finished a scrub; found no damage");
+}
+
+fn record_damage(member: &LocalMember, damage: &str) {
+    member.metrics.scrub.damage.set(1);
+    if member.scrub.damage.swap(Some(Arc::new(damage.to_owned()))).is_none() {
+        tracing::error!(
+            damage,
+            advice = "compare the members with `etcdctl endpoint hashkv --cluster`, and replace the damaged one; \
+                      restore a backup if there is no healthy member",
+            "the scrub found damage; this member keeps running"
+        );
+    }
+}

@@ -1,0 +1,167 @@
+//! The scrub finds the damaged member, and stops it only if a majority can continue.
+
+use std::time::Duration;
+
+use holdfast_tests::assertions::assert_contains;
+use holdfast_tests::cluster::{Cluster, retry};
+use holdfast_tests::damage::{Bit, flip};
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::{http, offline_tool};
+use proto::etcdserverpb::{AuthRoleAddRequest, HashRequest};
+use tonic::Status;
+
+const FREQUENT: [&str; 1] = ["--scrub-interval=500ms"];
+const KEEPS_RUNNING: &str = "the scrub found damage; this member keeps running";
+const SOUND: &str = "finished a scrub; found no damage";
+
+/// Members whose files have `key-NNN` with `value-NNN`, on several pages.
+async fn filled(size: usize, flags: &[&str]) -> Cluster {
+    let fixture = PRODUCTION.with_size(size, "the verdict depends on the size");
+    let cluster = fixture.cluster(&vec![Product::Holdfast; size], flags).await;
+    let client = cluster.members[0].client();
+    for number in 0..100 {
+        let value = format!("value-{number:03}{:200}", "");
+        retry(async || client.put(format!("key-{number:03}"), value.clone()).await).await;
+    }
+    flush(&cluster.members).await;
+    cluster
+}
+
+/// Waits until the files have all entries, so that no commit runs during a flip.
+async fn flush(members: &[Member]) {
+    for client in members.iter().map(Member::client) {
+        retry(async || client.range(holdfast_tests::requests::get("any")).await).await;
+        client
+            .maintenance
+            .clone()
+            .hash(HashRequest {})
+            .await
+            .expect("committed");
+    }
+}
+
+/// Writes through another member until the member at `index` has stopped, and checks that it stays stopped.
+async fn assert_stops(cluster: &mut Cluster, index: usize) {
+    let mut damaged = cluster.members.remove(index);
+    let client = cluster.members[0].client();
+    let status = retry(async || {
+        client.put("meanwhile", "").await?;
+        damaged.exited().ok_or_else(|| Status::unknown("it still runs"))
+    })
+    .await;
+    assert_eq!(status.code(), Some(3));
+    assert_contains(&damaged.log(), "this member is damaged");
+    damaged.kill_process();
+    damaged.launch();
+    assert_eq!(damaged.wait_for_exit(30).code(), Some(3));
+    assert_contains(&check(&damaged).failure(3), "it is damaged");
+
+    retry(async || client.put("afterwards", "").await).await;
+    cluster.wait_for_same_hash().await;
+}
+
+fn check(member: &Member) -> offline_tool::CommandOutput {
+    offline_tool::run(["check".into(), "--data-dir".into(), member.dir().data()])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_leader_or_follower_stops_and_the_others_continue() {
+    for (text, bit, after_leader) in [
+        ("value-042", Bit::InText, 0),
+        ("key-042", Bit::InText, 1),
+        ("key-042", Bit::PageNumber, 0),
+        ("key-042", Bit::EntryCount, 1),
+    ] {
+        let mut cluster = filled(3, &FREQUENT).await;
+        let index = (cluster.leader_index().await + after_leader) % 3;
+        flip(&cluster.members[index].dir().database(), text, bit);
+        assert_stops(&mut cluster, index).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_role_is_found() {
+    let mut cluster = filled(3, &FREQUENT).await;
+    let role = AuthRoleAddRequest {
+        name: "the-reader".to_owned(),
+    };
+    cluster.members[0].client().auth.role_add(role).await.expect("added");
+    flush(&cluster.members).await;
+    flip(&cluster.members[1].dir().database(), "reader", Bit::InText);
+    assert_stops(&mut cluster, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_reveals_damage_with_default_settings() {
+    let mut cluster = filled(3, &[]).await;
+    let member = &cluster.members[2];
+    member.wait_for_log_line("finished a scrub", 0).await;
+    flip(&member.dir().database(), "value-042", Bit::InText);
+    member.client().compact(90).await.expect("compacted");
+    assert_stops(&mut cluster, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_or_two_members_only_report_damage() {
+    for (size, text, flipped) in [(1, "key-042", "jey-042"), (2, "value-042", "walue-042")] {
+        let cluster = filled(size, &FREQUENT).await;
+        let database = cluster.members[0].dir().database();
+        flip(&database, text, Bit::InText);
+        for member in &cluster.members {
+            member.wait_for_log_line(KEEPS_RUNNING, 0).await;
+            let metrics = http::request("GET", &member.endpoint(), "/metrics");
+            assert_contains(&metrics.body, "holdfast_scrub_damage 1");
+            retry(async || member.client().put("k", "v").await).await;
+        }
+        flush(&cluster.members).await;
+        let from = cluster.members[0].log().len();
+        flip(&database, flipped, Bit::InText);
+        cluster.members[0].wait_for_log_line(SOUND, from).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn verdict_waits_for_the_third_member() {
+    let mut cluster = filled(3, &FREQUENT).await;
+    cluster.members[2].terminate();
+    flush(&cluster.members[..2]).await;
+    flip(&cluster.members[0].dir().database(), "value-042", Bit::InText);
+    for member in &cluster.members[..2] {
+        member.wait_for_log_line(KEEPS_RUNNING, 0).await;
+    }
+    cluster.members[2].launch();
+    cluster.members[2].wait_until_ready().await;
+    assert_stops(&mut cluster, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_damaged_members_do_not_both_stop() {
+    let mut cluster = filled(3, &FREQUENT).await;
+    let client = cluster.members[2].client();
+    // The two places must be in different steps of the scrub.
+    for number in 0..6 {
+        let value = format!("large-{number}{}", " ".repeat(1 << 20));
+        retry(async || client.put(format!("{number}"), value.clone()).await).await;
+    }
+    flush(&cluster.members).await;
+    flip(&cluster.members[1].dir().database(), "large-5", Bit::InText);
+    flip(&cluster.members[0].dir().database(), "value-042", Bit::InText);
+    let mut stopped = || cluster.members.iter_mut().filter_map(Member::exited).count();
+    retry(async || (stopped() > 0).then_some(()).ok_or_else(|| Status::unknown("all run"))).await;
+    // Several more scrubs.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(stopped(), 1);
+    retry(async || client.put("k", "v").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missing_revisions_fail_the_check_and_the_start() {
+    let mut member = filled(1, &[]).await.members.remove(0);
+    member.terminate();
+    flip(&member.dir().database(), "key-042", Bit::EntryCount);
+    assert_contains(&check(&member).failure(3), "is missing");
+    offline_tool::run(["check".into(), member.dir().database()]).failure(3);
+    member.launch();
+    assert_eq!(member.wait_for_exit(30).code(), Some(3));
+}

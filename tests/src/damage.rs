@@ -1,0 +1,40 @@
+//! Flips bits in a database file, as a faulty disk or memory would. The member may be running.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+const PAGE_BYTES: usize = 4096;
+
+/// Where the bit is, relative to a text in the file.
+#[derive(Debug, Clone, Copy)]
+pub enum Bit {
+    /// In the first byte of the text.
+    InText,
+    /// In the page number in the header of its page.
+    PageNumber,
+    /// In the number of entries in that header, so that the page loses its last records.
+    EntryCount,
+}
+
+/// Flips a bit for each occurrence of `text`; some may be in free pages.
+///
+/// # Panics
+/// If the file does not contain the text.
+pub fn flip(database: &Path, text: &str, bit: Bit) {
+    let bytes = fs::read(database).expect("the database");
+    let file = File::options().write(true).open(database).expect("writable");
+    let found: Vec<usize> = (0..bytes.len())
+        .filter(|at| bytes[*at..].starts_with(text.as_bytes()))
+        .collect();
+    assert!(!found.is_empty(), "{} lacks {text}", database.display());
+    for at in found {
+        let page = at - at % PAGE_BYTES;
+        let (at, byte) = match bit {
+            Bit::InText => (at, bytes[at] ^ 1),
+            Bit::PageNumber => (page, bytes[page] ^ 1),
+            Bit::EntryCount => (page + 10, bytes[page + 10] & bytes[page + 10].wrapping_sub(1)),
+        };
+        file.write_all_at(&[byte], at as u64).expect("written");
+    }
+}
