@@ -13,6 +13,7 @@ mod peer;
 mod revision_log;
 mod rpc;
 pub mod serve;
+mod space;
 mod startup;
 mod sys;
 mod tasks;

@@ -38,6 +38,7 @@ use crate::peer::{self, Transport};
 use crate::revision_log::stamp::Stamper;
 use crate::revision_log::{RecoveredPosition, RevisionLog};
 use crate::rpc::response_memory::{self, ResponseMemory};
+use crate::space::SpaceGuard;
 use crate::startup::data_dir::{self, OpenedDataDir, data_paths};
 use crate::startup::ext4_fast_commit;
 use crate::startup::peer_query::NetworkQuerier;
@@ -131,6 +132,10 @@ impl Node {
         };
         let started = u64::try_from(clock::since_unix_epoch().as_millis()).unwrap_or_default();
         let limits = limits(config);
+        let space = Arc::new(SpaceGuard::new(
+            limits.quota.filter(|_| config.quota_guard),
+            &config.prefix_budgets,
+        ));
         let requests = Arc::new(RequestTracker::new(
             raft.clone(),
             first_request_id(identity.member.0, started),
@@ -217,6 +222,7 @@ impl Node {
             consensus: state.clone(),
             lessor: lessor.clone(),
             watches: watches.clone(),
+            space: space.clone(),
             tokens: tokens.clone(),
             metrics: metrics.clone(),
             revision_log: revision_log.clone(),
@@ -318,6 +324,7 @@ impl Node {
             failure,
             metrics,
             revision_log,
+            space,
             scrub: ScrubState::default(),
             stopping: AtomicBool::new(false),
             wal_location: WalLocation {

@@ -47,6 +47,7 @@ mod overload;
 mod peer_certificates;
 mod permissions;
 mod project_layout;
+mod quota_guard;
 mod random_requests;
 mod range_stream;
 mod rejoining;

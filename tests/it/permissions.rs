@@ -238,6 +238,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("holdfastpb.Past/Log", json!({}), ROOT),
         ("holdfastpb.Space/Usage", json!({"prefix": encode_key("k/")}), ENTITLED),
         ("holdfastpb.Space/Usage", json!({}), ROOT),
+        ("holdfastpb.Conditions/Get", json!({}), ROOT),
         ("grpc.health.v1.Health/Check", json!({}), EVERYBODY),
         ("grpc.health.v1.Health/List", json!({}), EVERYBODY),
         ("grpc.health.v1.Health/Watch", json!({}), EVERYBODY),

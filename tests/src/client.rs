@@ -17,6 +17,7 @@ use proto::etcdserverpb::{
     LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, MemberListRequest, PutRequest, PutResponse,
     RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
+use proto::holdfastpb::conditions_client::ConditionsClient;
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
 use tonic::Status;
@@ -41,6 +42,8 @@ pub struct Client {
     pub election: ElectionClient<Channel>,
     pub auth: AuthClient<Channel>,
     pub maintenance: MaintenanceClient<Channel>,
+    /// The service for conditions, which only Holdfast has.
+    pub conditions: ConditionsClient<Channel>,
     pub cluster: ClusterClient<Channel>,
 }
 
@@ -80,6 +83,7 @@ impl Client {
             lock: LockClient::new(channel.clone()),
             election: ElectionClient::new(channel.clone()),
             auth: AuthClient::new(channel.clone()),
+            conditions: ConditionsClient::new(channel.clone()),
             maintenance: MaintenanceClient::new(channel.clone()),
             cluster: ClusterClient::new(channel),
         }

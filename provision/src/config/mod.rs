@@ -21,6 +21,7 @@ mod remote;
 mod secret;
 mod server;
 mod server_flags;
+mod space;
 mod time_span;
 mod tls;
 mod url;

@@ -1,5 +1,6 @@
 //! The configuration file as deserialized, before validation: every key is optional.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -132,6 +133,9 @@ pub(crate) struct RawListen {
 pub(crate) struct RawStorage {
     pub(crate) quota: Option<Spanned<ByteSize>>,
     pub(crate) compaction: Option<Spanned<RawCompaction>>,
+    pub(crate) quota_guard: Option<bool>,
+    pub(crate) min_history: Option<Spanned<TimeSpan>>,
+    pub(crate) budgets: Option<Spanned<BTreeMap<String, ByteSize>>>,
     pub(crate) snapshot_count: Option<Spanned<u64>>,
 }
 

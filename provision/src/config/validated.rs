@@ -18,6 +18,7 @@ use super::raw::{
 };
 use super::remote::{Remote, check_remote};
 use super::server::{Flags, check_server};
+use super::space::{SpaceLimits, check_space};
 use super::tls::{Tls, TlsMode, check_schemes, check_tls};
 use super::url::Host;
 use super::{
@@ -87,6 +88,7 @@ pub(crate) struct Spec {
     pub(crate) listen: Listen,
     pub(crate) quota: ByteSize,
     pub(crate) compaction: Compaction,
+    pub(crate) space: SpaceLimits,
     pub(crate) snapshot_count: u64,
     pub(crate) heartbeat: TimeSpan,
     pub(crate) election: TimeSpan,
@@ -314,6 +316,7 @@ impl Spec {
             listen,
             quota,
             compaction,
+            space: check_space(&raw.storage, validator),
             snapshot_count,
             heartbeat,
             election,

@@ -7,7 +7,7 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 use protox::prost_reflect::{DescriptorPool, MethodDescriptor, Value};
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "auth.proto",
     "election.proto",
     "health.proto",
@@ -20,6 +20,7 @@ const FILES: [&str; 12] = [
     "raft_internal.proto",
     "rpc.proto",
     "space.proto",
+    "conditions.proto",
 ];
 
 /// Server and client code requires tonic. Messages do not.

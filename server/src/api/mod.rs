@@ -6,6 +6,7 @@ mod auth;
 mod changes;
 mod check;
 mod cluster;
+mod conditions;
 mod election;
 mod forward;
 mod health;
@@ -38,6 +39,7 @@ use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::grpc::health::v1::health_server::HealthServer;
+use proto::holdfastpb::conditions_server::ConditionsServer;
 use proto::holdfastpb::level_server::LevelServer;
 use proto::holdfastpb::past_server::PastServer;
 use proto::holdfastpb::space_server::SpaceServer;
@@ -66,6 +68,7 @@ pub(crate) struct Api {
     maintenance: MaintenanceServer<maintenance::MaintenanceService>,
     cluster: ClusterServer<cluster::ClusterService>,
     health: HealthServer<health::HealthService>,
+    conditions: ConditionsServer<conditions::ConditionsService>,
     level: LevelServer<level::LevelService>,
     past: PastServer<past::PastService>,
     space: SpaceServer<space::SpaceService>,
@@ -94,6 +97,9 @@ impl Api {
             lock: configured!(LockServer::new(lock::LockService::new(member.clone()))),
             election: configured!(ElectionServer::new(election::ElectionService::new(member.clone()))),
             health: HealthServer::new(health::HealthService),
+            conditions: configured!(ConditionsServer::new(conditions::ConditionsService {
+                member: member.clone()
+            })),
             level: configured!(LevelServer::new(level::LevelService { member: member.clone() })),
             past: configured!(PastServer::new(past::PastService::new(member.clone()))),
             space: configured!(SpaceServer::new(space::SpaceService::new(member.clone()))),
@@ -194,6 +200,7 @@ impl Api {
             "grpc.health.v1.Health" => self.health.call(request),
             "holdfastpb.Level" => self.level.call(request),
             "holdfastpb.Past" => self.past.call(request),
+            "holdfastpb.Conditions" => self.conditions.call(request),
             "holdfastpb.Space" => self.space.call(request),
             _ => reject(unknown_method(&call.path)),
         }

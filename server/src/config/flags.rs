@@ -113,6 +113,12 @@ flags! {
             "database size at which writes are rejected; 0 is 2 GiB, negative is no limit";
         NOSPACE_AUTO_DISARM: Boolean = "nospace-auto-disarm" "BOOL" "false",
             "disarm the NOSPACE alarm once the database is below its quota again";
+        QUOTA_GUARD: Boolean = "quota-guard" "BOOL" "false",
+            "near the quota, compact early and refuse only the prefix that fills the store";
+        QUOTA_MIN_HISTORY: Interval = "quota-min-history" "TIME" "5m",
+            "history that an early compaction keeps";
+        PREFIX_BUDGETS: List = "prefix-budgets" "PREFIX=BYTES,…" "",
+            "maximum size of the current keys and values under each prefix";
         MAX_REQUEST_BYTES: Number(1, REQUEST_BYTES_MAX) = "max-request-bytes" "BYTES" "1572864",
             "maximum size of a client request";
         ANSWER_MEMORY_BYTES: Number(0, RESPONSE_MEMORY_BYTES_MAX) = "answer-memory-bytes" "BYTES" "0",

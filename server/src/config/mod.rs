@@ -36,7 +36,7 @@ pub use tls::TlsSettings;
 pub(crate) use tls::cipher_suite;
 pub use validated::{
     AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles, LogFormat, LogLevel,
-    LogOutput, Quota,
+    LogOutput, PrefixBudget, Quota,
 };
 pub use values::{DefragPace, MetricsDetail};
 pub use version::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION, HOLDFAST_VERSION};

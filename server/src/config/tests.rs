@@ -146,6 +146,9 @@ fn defaults_match_etcd() {
             disk_percent: 20,
         },
         nospace_auto_disarm: false,
+        quota_guard: false,
+        quota_min_history: Duration::from_secs(300),
+        prefix_budgets: Vec::new(),
         log_level: LogLevel::Info,
         log_format: LogFormat::Json,
         log_outputs: vec![LogOutput::Stderr],
@@ -297,6 +300,16 @@ const ACCEPTED: &[Accepted] = &[
         c.response_memory_bytes = Some(67_108_864);
     }),
     ("scrub-interval", "0", |c| c.corruption_checks.scrub = None),
+    ("quota-guard", "true", |c| c.quota_guard = true),
+    ("quota-min-history", "1m", |c| {
+        c.quota_min_history = Duration::from_secs(60);
+    }),
+    ("prefix-budgets", "/a=b/=7", |c| {
+        c.prefix_budgets = vec![PrefixBudget {
+            prefix: "/a=b/".to_owned(),
+            bytes: 7,
+        }];
+    }),
     ("nospace-auto-disarm", "true", |c| {
         c.nospace_auto_disarm = true;
     }),
@@ -486,6 +499,9 @@ const REJECTED: &[(&str, &[&str])] = &[
             "peer-skip-client-san-verification=perhaps",
             "space-return=maybe",
             "nospace-auto-disarm=maybe",
+            "prefix-budgets=/a/",
+            "prefix-budgets==5",
+            "prefix-budgets=/a/=1,/a/=2",
         ],
     ),
     (

@@ -19,7 +19,7 @@ use super::notice::Notice;
 use super::raw::{self, RawInvocation, RawSettings};
 use super::validated::{
     AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles, LogFormat, LogLevel,
-    LogOutput, Quota,
+    LogOutput, PrefixBudget, Quota,
 };
 use super::values::{DefragPace, MetricsDetail};
 use super::{duration, flags};
@@ -158,6 +158,9 @@ impl Config {
             },
             defrag_threshold_bytes: flags::BOOTSTRAP_DEFRAG_THRESHOLD.read(settings)? << 20,
             nospace_auto_disarm: flags::NOSPACE_AUTO_DISARM.read(settings)?,
+            quota_guard: flags::QUOTA_GUARD.read(settings)?,
+            quota_min_history: flags::QUOTA_MIN_HISTORY.read(settings)?,
+            prefix_budgets: prefix_budgets(settings)?,
             log_level: log_level(settings)?,
             log_format: log_format(settings)?,
             log_outputs: log_outputs(settings)?,
@@ -272,6 +275,25 @@ fn allow_list(settings: &RawSettings, flag: Flag<List>) -> Vec<String> {
         .split(',')
         .map(|part| part.trim().to_owned())
         .collect()
+}
+
+fn prefix_budgets(settings: &RawSettings) -> Result<Vec<PrefixBudget>, ConfigError> {
+    let flag = flags::PREFIX_BUDGETS;
+    let mut budgets: Vec<PrefixBudget> = Vec::new();
+    for part in flag.parts(settings) {
+        let (prefix, bytes) = part.rsplit_once('=').unwrap_or_default();
+        let Some(bytes) = bytes.parse().ok().filter(|_| !prefix.is_empty()) else {
+            return Err(flag.invalid(settings, "expected PREFIX=BYTES, such as /jobs/=1048576"));
+        };
+        if budgets.iter().any(|other| other.prefix == prefix) {
+            return Err(flag.invalid(settings, format!("{prefix} has two budgets")));
+        }
+        budgets.push(PrefixBudget {
+            prefix: prefix.to_owned(),
+            bytes,
+        });
+    }
+    Ok(budgets)
 }
 
 fn corruption_checks(settings: &RawSettings, gates: &FeatureGates) -> Result<CorruptionChecks, ConfigError> {

@@ -139,6 +139,12 @@ pub struct Config {
     pub defrag_threshold_bytes: u64,
     /// Whether to disarm the NOSPACE alarm once the database is below its quota again.
     pub nospace_auto_disarm: bool,
+    /// Whether the member compacts early and refuses the filling prefixes near the quota.
+    pub quota_guard: bool,
+    /// The history that an early compaction keeps.
+    pub quota_min_history: Duration,
+    /// Size limits for prefixes.
+    pub prefix_budgets: Vec<PrefixBudget>,
     /// The minimum severity of log lines.
     pub log_level: LogLevel,
     /// The format of log lines.
@@ -153,6 +159,15 @@ pub struct Config {
     pub listen_metrics_urls: Vec<MetricsUrl>,
     /// Notices to log as soon as logging is initialized.
     pub notes: Vec<Notice>,
+}
+
+/// A limit for the current keys and values under a prefix.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PrefixBudget {
+    /// The prefix; never empty.
+    pub prefix: String,
+    /// The limit.
+    pub bytes: u64,
 }
 
 /// When the members compare their data.

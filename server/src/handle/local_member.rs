@@ -26,6 +26,7 @@ use crate::handle::status;
 use crate::peer::{PeerClient, Transport};
 use crate::revision_log::RevisionLog;
 use crate::rpc::response_memory::{MemoryPermit, ResponseMemory};
+use crate::space::SpaceGuard;
 use crate::sys::clock;
 use crate::sys::read_pool::ReadPools;
 use crate::telemetry::logging::format_size;
@@ -113,6 +114,7 @@ pub(crate) struct LocalMember {
     pub(crate) failure: UnboundedSender<NodeFailure>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) revision_log: Arc<RevisionLog>,
+    pub(crate) space: Arc<SpaceGuard>,
     pub(crate) scrub: ScrubState,
     pub(crate) stopping: AtomicBool,
     pub(crate) wal_location: WalLocation,

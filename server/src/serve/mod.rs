@@ -23,7 +23,9 @@ use crate::startup::settings_log;
 use crate::startup::start_error::StartError;
 use crate::sys::own_address::own_address;
 use crate::sys::service_notify::ServiceNotify;
-use crate::tasks::{auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm, scrub};
+use crate::tasks::{
+    auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm, quota_guard, scrub,
+};
 use crate::telemetry::logging::{self, format_size};
 use crate::telemetry::metrics::Metrics;
 use crate::threads::failure::NodeFailure;
@@ -280,6 +282,8 @@ async fn run_background_tasks(
     tokio::select! {
         () = corruption => unreachable!("corruption checks never end"),
         () = scrub::run(config.corruption_checks, member.clone()) => unreachable!("it never ends"),
+        () = quota_guard::run(member.clone()) => unreachable!("it never ends"),
+        () = auto_compaction::run_early(config, member) => unreachable!("it never ends"),
         () = cluster_version::run(member.clone()) => unreachable!("it never ends"),
         () = change_times::run(member.clone()) => unreachable!("it never ends"),
         () = nospace_disarm => unreachable!("it never ends"),

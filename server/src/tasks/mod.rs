@@ -9,4 +9,5 @@ pub(crate) mod member_attributes;
 pub(crate) mod nospace_disarm;
 pub(crate) mod prefix_sizes;
 pub(crate) mod publish;
+pub(crate) mod quota_guard;
 pub(crate) mod scrub;

@@ -27,6 +27,7 @@ use crate::auth::TokenProvider;
 use crate::config::DefragPace;
 use crate::peer::Transport;
 use crate::revision_log::RevisionLog;
+use crate::space::SpaceGuard;
 use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_request;
@@ -73,6 +74,7 @@ pub(crate) struct ApplyThread {
     lessor: Arc<Lessor>,
     watches: Arc<WatchHub>,
     tokens: Arc<TokenProvider>,
+    space: Arc<SpaceGuard>,
     metrics: Arc<Metrics>,
     revision_log: Arc<RevisionLog>,
     transport: Transport,
@@ -133,6 +135,8 @@ pub(crate) struct ApplyChannels {
     pub lessor: Arc<Lessor>,
     /// Notifies watchers.
     pub watches: Arc<WatchHub>,
+    /// Has the sizes of the prefixes with a budget.
+    pub space: Arc<SpaceGuard>,
     /// The valid auth tokens.
     pub tokens: Arc<TokenProvider>,
     pub metrics: Arc<Metrics>,
@@ -173,6 +177,7 @@ impl ApplyThread {
             lessor: channels.lessor,
             watches: channels.watches,
             tokens: channels.tokens,
+            space: channels.space,
             revision_log: channels.revision_log,
             members: MemberChanges::new(id, channels.transport.clone(), channels.failure),
             transport: channels.transport,
@@ -194,6 +199,7 @@ impl ApplyThread {
 
     /// Runs the thread's loop until the thread receives [`ApplyInput::Stop`].
     pub(crate) fn run(mut self) -> Result<(), StateMachineError> {
+        self.space.budgets.measure(&self.views.load().view)?;
         loop {
             let wait = self.next_wait();
             match self.inbox.recv_timeout(wait) {
@@ -284,6 +290,7 @@ impl ApplyThread {
             self.lessor.apply_changes(leases, self.apply_loop.applied());
             self.tokens.apply_changes(auth);
             self.revision_log.authors.record(authors);
+            self.space.budgets.update(&self.views.load().view, &keys)?;
             self.publish();
             self.count_puts(&keys);
             self.watches.publish(self.views.load().view.clone(), keys);
@@ -442,6 +449,7 @@ impl ApplyThread {
         self.tokens.apply_changes(vec![AuthChange::AllTokensRevoked]);
         self.alarms.update(self.apply_loop.machine().alarms());
         self.publish();
+        self.space.budgets.measure(&self.views.load().view)?;
         let current_revision = self.apply_loop.machine().view().revision();
         self.revision_log.record_snapshot(mark.index.0, current_revision.0);
         self.watches.skip_to(revision.next(), current_revision);
@@ -538,8 +546,9 @@ impl ApplyThread {
         let machine = self.apply_loop.machine_mut();
         let alarms = machine.alarms();
         let is_out_of_space = alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
-        self.defrag_scheduler.set_out_of_space(is_out_of_space);
         let committed = machine.store().committed();
+        self.defrag_scheduler
+            .set_out_of_space(is_out_of_space || self.space.is_file_near_quota(committed.size()));
         let now = clock::monotonic();
         if let Some((defrag, pages)) = self.defrag_scheduler.take_due_pass(now, committed) {
             let moved_before = defrag.moved_pages();

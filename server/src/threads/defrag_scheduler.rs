@@ -114,7 +114,7 @@ impl DefragScheduler {
         self.last_write = Some(now);
     }
 
-    /// Records whether the alarm NOSPACE is active, which refuses writes until there is space.
+    /// Records whether the alarm NOSPACE is active or imminent.
     pub(crate) fn set_out_of_space(&mut self, is_out_of_space: bool) {
         self.is_out_of_space = is_out_of_space;
     }

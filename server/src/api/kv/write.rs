@@ -1,9 +1,9 @@
 //! Validates write requests before they are proposed, and builds their responses after they are applied.
 
-use mvcc::Revision;
+use mvcc::{KeyRange, Revision};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use state_machine::{CommandResult, TXN_PAIRS_MAX};
+use state_machine::{CommandResult, RequestError, TXN_PAIRS_MAX};
 use tonic::Status;
 
 use super::budget::{Budget, BudgetError};
@@ -11,12 +11,14 @@ use crate::api::check;
 use crate::handle::caller::Caller;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
-use crate::handle::status::BadRequest;
+use crate::handle::status::{BadRequest, from_request_error};
 use crate::http::UnaryResponse;
 use crate::rpc::wire;
+use crate::space::Refusal;
 use crate::telemetry::metrics::MvccMetrics;
 use crate::telemetry::trace;
 use crate::threads::encoded_request::RaftRequestField;
+use crate::threads::views::AppliedState;
 
 /// The bytes that a put costs against the database quota in addition to its key and value. This is etcd's estimate of a
 /// record's overhead.
@@ -36,6 +38,11 @@ pub(in crate::api) trait WriteRequest: RaftRequestField + 'static {
         None
     }
 
+    /// The puts in each branch of the request. Both branches of a nested transaction count.
+    fn puts(&self) -> [Vec<&PutRequest>; 2] {
+        Default::default()
+    }
+
     fn record_metric(metrics: &MvccMetrics);
 }
 
@@ -46,9 +53,43 @@ pub(in crate::api) fn admit<R: WriteRequest>(
     request: &R,
 ) -> Result<Caller, Status> {
     request.check(member.limits.txn_operations)?;
-    let caller = member.caller_in(&member.views.load(), credentials)?;
+    let state = member.views.load();
+    let caller = member.caller_in(&state, credentials)?;
+    if member.space.has_limits(&state.view) {
+        for puts in request.puts() {
+            check_space(member, &state, &caller, &puts)?;
+        }
+    }
     R::record_metric(&member.metrics.mvcc);
     Ok(caller)
+}
+
+fn check_space(
+    member: &LocalMember,
+    state: &AppliedState,
+    caller: &Caller,
+    puts: &[&PutRequest],
+) -> Result<(), Status> {
+    let checked = member.space.check(&state.view, puts);
+    let Some(refusal) = checked.map_err(|error| member.handle_read_error(error))? else {
+        return Ok(());
+    };
+    // The refusal shows whether a key exists, so a missing permission comes first.
+    for put in puts {
+        let allowed = state
+            .auth
+            .check_write(caller.identity(), &KeyRange::Single(put.key.clone()));
+        allowed.map_err(from_request_error)?;
+    }
+    member.metrics.space.refused_writes.inc();
+    if let Refusal::Budget(budget) = refusal {
+        tracing::warn!(
+            prefix = budget.prefix,
+            "budget-bytes" = budget.bytes,
+            "refused a write that exceeds the budget of its prefix"
+        );
+    }
+    Err(from_request_error(RequestError::NoSpace))
 }
 
 /// Builds the response to a write. `revision` is the store's revision after the write.
@@ -94,6 +135,10 @@ impl WriteRequest for PutRequest {
         check::put(self)
     }
 
+    fn puts(&self) -> [Vec<&PutRequest>; 2] {
+        [vec![self], Vec::new()]
+    }
+
     fn record_metric(metrics: &MvccMetrics) {
         metrics.put.inc();
     }
@@ -134,6 +179,20 @@ impl WriteRequest for TxnRequest {
 
     fn txn_to_precheck(&self) -> Option<&TxnRequest> {
         differs_across_versions(self, false).then_some(self)
+    }
+
+    fn puts(&self) -> [Vec<&PutRequest>; 2] {
+        [&self.success, &self.failure].map(|operations| {
+            let mut puts = Vec::new();
+            for operation in operations {
+                match &operation.request {
+                    Some(Operation::RequestPut(put)) => puts.push(put),
+                    Some(Operation::RequestTxn(txn)) => puts.extend(txn.puts().concat()),
+                    _ => {}
+                }
+            }
+            puts
+        })
     }
 
     fn record_metric(metrics: &MvccMetrics) {

@@ -24,6 +24,7 @@ use super::watch::WatchMetrics;
 use crate::config::{ETCD_VERSION, MetricsDetail};
 
 pub(super) type Labels = Vec<(&'static str, String)>;
+type SecondsCounter = prometheus_client::metrics::counter::Counter<f64>;
 type UnsignedGauge = Gauge<u64, AtomicU64>;
 
 /// All metrics of a member. Code that updates a metric keeps the metric's handle, so an update costs only an atomic
@@ -504,6 +505,10 @@ pub(crate) struct SpaceMetrics {
     pub truncated_bytes: Counter,
     /// NOSPACE alarms cleared because the database was below its quota again.
     pub alarms_cleared: Counter,
+    /// Writes that the quota guard or a budget has refused.
+    pub refused_writes: Counter,
+    /// Time spent in the scans of the quota guard.
+    pub scan_seconds: SecondsCounter,
 }
 
 impl SpaceMetrics {
@@ -517,6 +522,15 @@ impl SpaceMetrics {
             truncated_bytes: r.counter(
                 "holdfast_space_return_cut_bytes",
                 "Bytes truncated from the end of the database file",
+            ),
+            refused_writes: r.counter(
+                "holdfast_space_refused_writes",
+                "Writes refused by the quota guard or a prefix budget",
+            ),
+            scan_seconds: r.add(
+                "holdfast_space_scan_seconds",
+                "Time spent measuring which prefixes fill the store",
+                SecondsCounter::default(),
             ),
             alarms_cleared: r.counter(
                 "holdfast_nospace_alarms_cleared",

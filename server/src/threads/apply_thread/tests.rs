@@ -138,6 +138,7 @@ impl Fixture {
                 watchers::Limits::default(),
                 metrics.clone(),
             )),
+            space: Arc::default(),
             tokens: tokens.clone(),
             metrics,
             revision_log,

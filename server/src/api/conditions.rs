@@ -1,0 +1,46 @@
+//! The `Conditions` service.
+
+use std::sync::Arc;
+
+use proto::holdfastpb::{BudgetUsage, ConditionsRequest, ConditionsResponse, FillingPrefix, conditions_server};
+use tonic::{Request, Response, Status, async_trait};
+
+use crate::handle::local_member::LocalMember;
+use crate::space::{Cause, used_bytes};
+
+pub(super) struct ConditionsService {
+    pub(super) member: Arc<LocalMember>,
+}
+
+#[async_trait]
+impl conditions_server::Conditions for ConditionsService {
+    async fn get(&self, request: Request<ConditionsRequest>) -> Result<Response<ConditionsResponse>, Status> {
+        let member = &self.member;
+        let state = member.state();
+        member.caller(&request)?.require_root(&state)?;
+        let used = used_bytes(&state.view);
+        let quota = member.space.quota.unwrap_or_default();
+        let filling = member.space.filling_prefixes(used).into_iter().map(|it| FillingPrefix {
+            is_history: it.cause == Cause::History,
+            bytes: it.bytes,
+            bytes_per_hour: (it.bytes_per_second * 3600.0) as u64,
+            is_refused: it.is_refused(used, quota),
+            seconds_left: it
+                .time_left(used, quota)
+                .map_or(-1, |left| left.as_secs().cast_signed()),
+            prefix: it.prefix.into(),
+        });
+        let budgets = member.space.budgets.iter().map(|(budget, bytes)| BudgetUsage {
+            prefix: budget.prefix.clone().into(),
+            bytes,
+            budget: budget.bytes,
+        });
+        Ok(Response::new(ConditionsResponse {
+            header: member.header(state.view.revision()),
+            damage: member.scrub.damage.load().as_deref().cloned().unwrap_or_default(),
+            scrubbed: member.metrics.scrub.last_success.get(),
+            filling: filling.collect(),
+            budgets: budgets.collect(),
+        }))
+    }
+}
