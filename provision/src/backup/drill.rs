@@ -12,11 +12,11 @@ use super::BackupError;
 use super::snapshot::{BackupMeta, check_free_space, remove_tree, write_private};
 use super::source::connect;
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
-use crate::client::{MemberAddress, MemberClient};
+use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::config::ByteSize;
 use crate::host::maintenance::runs::{read_history, write_history};
-use crate::host::{CheckSummary, HostError, KeyHash, RestoreOptions, ServerTool, chown_like, file_error};
+use crate::host::{CheckSummary, HostError, RestoreOptions, ServerTool, chown_like, file_error};
 
 /// The name and cluster token of the test member, which never contacts other members.
 const NAME: &str = "drill";

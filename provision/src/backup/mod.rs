@@ -3,6 +3,7 @@
 mod archive;
 pub(crate) mod catalog;
 pub(crate) mod commands;
+mod confirmation;
 mod drill;
 pub(crate) mod encryption;
 mod error;
@@ -18,6 +19,7 @@ pub(crate) mod source;
 mod split_brain_check;
 mod store;
 
+pub(crate) use confirmation::create_confirmed;
 pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::BackupError;
 pub(crate) use name::BackupName;

@@ -15,23 +15,23 @@ const MONDAY_SHIFT: u64 = 3 * DAY;
 /// The backups to remove, oldest first. Each has its metadata if it is valid.
 ///
 /// The schedule goes by time, but a later backup need not be a better one: its member may have been cut off, or have
-/// started empty, or a clock was wrong. So a backup made without a quorum competes only with its like, and no backup is
-/// removed unless the next one that stays has reached its revision.
+/// started empty, or a clock was wrong. So a backup that no quorum confirms competes only with its like, and no backup
+/// is removed unless the next one that stays has reached its revision.
 pub(super) fn obsolete(
     backups: &BTreeMap<BackupName, Option<&BackupMeta>>,
     retention: Retention,
     now: u64,
 ) -> BTreeSet<BackupName> {
-    let with_quorum = backups
+    let trusted = backups
         .iter()
-        .map(|(name, meta)| (*name, meta.is_some_and(|meta| !meta.lacks_quorum())))
+        .map(|(name, meta)| (*name, meta.is_some_and(|meta| meta.doubt().is_none())))
         .collect();
-    let without_quorum = backups
+    let doubtful = backups
         .iter()
-        .filter(|(_, meta)| meta.is_some_and(BackupMeta::lacks_quorum))
+        .filter(|(_, meta)| meta.and_then(BackupMeta::doubt).is_some())
         .map(|(name, _)| (*name, true))
         .collect();
-    let mut obsolete = &to_prune(&with_quorum, retention, now) | &to_prune(&without_quorum, retention, now);
+    let mut obsolete = &to_prune(&trusted, retention, now) | &to_prune(&doubtful, retention, now);
     let mut next: Option<&BackupMeta> = None;
     for (name, meta) in backups.iter().rev().filter_map(|(name, meta)| Some((name, (*meta)?))) {
         if next.is_none_or(|next| next.revision < meta.revision) {

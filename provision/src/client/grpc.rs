@@ -5,9 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dialer::Connector;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, SnapshotRequest, StatusRequest, alarm_request,
-};
+use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest, SnapshotRequest, StatusRequest, alarm_request};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{MemberAddress, TlsError};
@@ -16,9 +14,11 @@ use crate::command::Failure;
 use crate::config::ByteSize;
 use crate::exit_code::Exit;
 
+mod hash;
 mod log;
 mod queries;
 
+pub(crate) use hash::KeyHash;
 pub(crate) use log::LogPosition;
 
 /// The connection timeout. It can be short, because a host on the same network accepts a connection quickly or not at
@@ -232,18 +232,6 @@ impl MemberClient {
         let response = self.call("Maintenance.Alarm", self.read_timeout, call)?;
         let alarms = response.alarms.iter();
         Ok(alarms.map(|it| Alarm::from_proto(it.alarm)).collect())
-    }
-
-    /// Returns the hash of the key history up to a revision, and the revision of the last compaction (-1 if nothing was
-    /// compacted).
-    ///
-    /// # Errors
-    /// When the revision is compacted, or the call fails otherwise or exceeds `timeout`.
-    pub(crate) fn hash_kv(&mut self, revision: i64, timeout: Duration) -> Result<(u32, i64), MemberError> {
-        let mut maintenance = self.maintenance();
-        let call = maintenance.hash_kv(HashKvRequest { revision });
-        let response = self.call("Maintenance.HashKV", timeout, call)?;
-        Ok((response.hash, response.compact_revision))
     }
 
     /// Defragments the member, and waits until the defragmentation is complete.

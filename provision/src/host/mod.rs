@@ -43,8 +43,8 @@ pub(crate) use secret::read_secret;
 #[cfg(test)]
 pub(crate) use server_tool::tests::built as server_tool_built;
 pub(crate) use server_tool::{
-    CheckSummary, EffectiveSettings, EtcdProcess, HistoryQuery, KeyHash, LogSources, ReplaySummary, RestoreOptions,
-    ServerTool, ToolError,
+    CheckSummary, EffectiveSettings, EtcdProcess, HistoryQuery, LogSources, ReplaySummary, RestoreOptions, ServerTool,
+    ToolError,
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
 pub(crate) use signals::{catch_termination, ignore_hangup};

@@ -13,7 +13,7 @@ use provision_base::subprocess::{Subprocess, SubprocessError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::client::MemberAddress;
+use crate::client::{KeyHash, MemberAddress};
 
 /// The server's binary, run for its tools.
 #[derive(Clone, Debug)]
@@ -48,18 +48,6 @@ pub(crate) struct SnapshotStatus {
     /// The number of key-value pairs in all buckets.
     #[serde(rename = "totalKey")]
     pub(crate) pairs: u64,
-}
-
-/// The output of `holdfast hashkv`. Two databases with the same hash, revision and compact revision have the same keys
-/// and history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KeyHash {
-    pub(crate) hash: u32,
-    #[serde(alias = "hashRevision")]
-    pub(crate) revision: u64,
-    /// The compacted revision; -1 if nothing was compacted.
-    #[serde(alias = "compactRevision")]
-    pub(crate) compact_revision: i64,
 }
 
 /// The output of `holdfast check` for a valid data directory.
@@ -214,6 +202,15 @@ impl ServerTool {
             command: "holdfast check".to_owned(),
             printed,
         })
+    }
+
+    /// Runs the checks of a restore on a snapshot.
+    pub(crate) fn check_snapshot(&self, file: &Path, timeout: Duration) -> Result<(), ToolError> {
+        match self.child(timeout).arg("check").arg(file).run() {
+            // An upgrade verifies its backup with the previous release, which may check only data directories.
+            Ok(_) | Err(SubprocessError::Failed { code: Some(2), .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns the level of a running cluster, such as `3.7`. If `new` is given, sets the level first. The result is

@@ -3,8 +3,10 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
+use holdfast_tests::damage::{Bit, flip};
 use holdfast_tests::pki;
 use holdfast_tests::tools::holdfast;
+use nix::sys::signal::Signal;
 
 use crate::host::{Host, KEEP_ONE, flip_bit, run_command};
 use crate::member::{cluster, follower, single_member};
@@ -178,4 +180,37 @@ fn progress_bar_is_shown_only_on_a_terminal() {
     assert!(seen.contains(" % of "), "{seen}");
     let logged = run("sh", &["-c", script]);
     assert!(logged.contains("saved ") && !logged.contains("saving"), "{logged}");
+}
+
+#[test]
+fn backup_needs_the_hash_of_one_other_member() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut members = cluster(dir.path(), &["--scrub-interval=0"]);
+    members[0].put("limit", "replicas=1000");
+    members[0].compact();
+    members[0].stop(Signal::SIGTERM);
+    flip(&members[0].data.join("member/snap/db"), "replicas=1000", Bit::InText);
+    members[0].restart();
+    let host = Host::for_member(&members[0], "");
+    let save = |member: usize| host.backup("create", &["--endpoint", &members[member].url]);
+
+    save(0).expect(9).expect_text("its data differs from that of");
+    assert_eq!(host.names().len(), 0);
+    for healthy in [1, 2] {
+        assert_eq!(save(healthy).expect(0).result()["backup"]["is_confirmed"], true);
+    }
+}
+
+#[test]
+fn snapshot_that_a_restore_would_reject_is_no_backup() {
+    let (_dir, mut member) = single_member(0, 0);
+    member.put("first-key", "");
+    member.put("girst-key", "");
+    member.stop(Signal::SIGTERM);
+    // One key now has two first versions.
+    flip(&member.data.join("member/snap/db"), "girst-key", Bit::InText);
+    member.restart();
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(9).expect_text("expected version 2");
+    assert_eq!(host.names().len(), 0);
 }

@@ -193,12 +193,12 @@ fn save(
     if let Err(error) = ScratchDir::clear(&backup_job.dir.join(SCRATCH)) {
         output.progress(&format!("Files of an earlier test could not be removed: {error}"));
     }
-    let created = match backup::create(&mut client, &backup_job) {
+    let created = match backup::create_confirmed(spec, &mut client, &backup_job) {
         // The previous run may have stopped after its backup, before it removed older backups. So prune now, and retry
         // if any backup was removed.
         Err(error @ BackupError::InsufficientSpace { .. }) => match remove_old(backup_job.dir, spec, output)? {
             0 => return Err(error.into()),
-            _ => backup::create(&mut client, &backup_job)?,
+            _ => backup::create_confirmed(spec, &mut client, &backup_job)?,
         },
         created => created?,
     };
@@ -215,6 +215,10 @@ fn save(
     output.log(StepStatus::Changed, PHASE, &text, facts);
     if meta.lacks_quorum() {
         let text = "the member has no quorum, so the cluster may have newer data; this backup replaces no other";
+        output.log(StepStatus::Warning, PHASE, text, json!({}));
+    } else if meta.is_confirmed == Some(false) {
+        let text =
+            "no other member provided a hash to compare; this backup replaces no confirmed one. See: provision members";
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
     let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));

@@ -159,7 +159,13 @@ fn test_newest_backup(
                 }
             }
         }
-        Err(why) => drill.why = why,
+        Err(why) => {
+            drill.why = why;
+            if local_backups.iter().any(|backup| backup.name == meta.name) {
+                // This marks the backup if it is the cause. The drill has failed either way.
+                let _ = backup::verify(dir, &meta.name, &tool, deadline);
+            }
+        }
     }
     Ok(())
 }

@@ -279,7 +279,7 @@ fn summary(selected: &SelectedSnapshot) -> String {
     if let Some(base) = &selected.base {
         facts.extend(base.cluster_name.clone());
         facts.push(format!("backup of {}", base.time));
-        facts.extend(base.lacks_quorum().then(|| "made without a quorum".to_owned()));
+        facts.extend(base.doubt().map(str::to_owned));
     }
     facts.extend(selected.keys.map(|keys| pluralize(keys as usize, "key")));
     facts.push(format!("revision {}", selected.revision));

@@ -15,7 +15,8 @@ use super::meta::{BackupInfo, BackupMeta, META_SCHEMA};
 use super::prune::remove_leftovers;
 use super::verify::summarize_snapshot;
 use super::{CONFIG, META, PART, SNAPSHOT, SUMS, check_free_space, list, new_file, sums_text, write_private};
-use crate::client::MemberClient;
+use crate::backup::confirmation::Reference;
+use crate::client::{KeyHash, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::host::state::Sha256Hex;
 use crate::host::{ServerTool, chown_like, file_error, sync_parent};
@@ -54,7 +55,11 @@ pub(crate) struct CreatedBackup {
 /// # Errors
 /// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the
 /// directory contains only the old backups.
-pub(crate) fn create(client: &mut MemberClient, options: &BackupOptions<'_>) -> Result<CreatedBackup, BackupError> {
+pub(crate) fn create(
+    client: &mut MemberClient,
+    options: &BackupOptions<'_>,
+    reference: Reference,
+) -> Result<CreatedBackup, BackupError> {
     let started = clock::now();
     let dir = options.dir;
     // After this read the member has every acknowledged write, even if it was behind.
@@ -99,6 +104,14 @@ pub(crate) fn create(client: &mut MemberClient, options: &BackupOptions<'_>) -> 
                 summary.revision, name.revision
             )));
         }
+        let is_confirmed = match reference {
+            Reference::NotNeeded => None,
+            Reference::Hash(other) if has_quorum => {
+                compare(&snapshot, summary.key_hash, other, options)?;
+                Some(true)
+            }
+            Reference::Hash(_) | Reference::Unavailable => Some(false),
+        };
         let meta = BackupMeta {
             schema: META_SCHEMA,
             name: name.to_string(),
@@ -110,6 +123,7 @@ pub(crate) fn create(client: &mut MemberClient, options: &BackupOptions<'_>) -> 
             cluster_name: Some(options.cluster_name.to_owned()),
             keys: client.count_keys_at(summary.revision).ok(),
             has_quorum: Some(has_quorum),
+            is_confirmed,
             member_id: format!("{:x}", status.member_id),
             server_version: status.version.clone(),
             size,
@@ -143,6 +157,22 @@ pub(crate) fn create(client: &mut MemberClient, options: &BackupOptions<'_>) -> 
         meta,
         elapsed: started.elapsed(),
     })
+}
+
+/// Compares a snapshot, whose newest revision has the hash `own`, with an earlier hash of another member.
+fn compare(snapshot: &Path, mut own: KeyHash, other: KeyHash, options: &BackupOptions<'_>) -> Result<(), BackupError> {
+    if own.compact_revision.max(0) != other.compact_revision.max(0) {
+        return Err(BackupError::CompactedMeanwhile);
+    }
+    if own.revision > other.revision {
+        own = options
+            .tool
+            .key_hash(snapshot, Some(other.revision), options.deadline.remaining())?;
+    }
+    if (own.revision, own.hash) != (other.revision, other.hash) {
+        return Err(BackupError::SuspectSource("its hash differs".to_owned()));
+    }
+    Ok(())
 }
 
 fn create_private_dir(path: &Path) -> Result<(), BackupError> {

@@ -4,8 +4,8 @@ use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 
 use super::super::name::BackupName;
+use crate::client::KeyHash;
 use crate::config::ByteSize;
-use crate::host::KeyHash;
 use crate::host::state::Sha256Hex;
 
 /// The format version of `meta.json`. It is increased when a key changes its meaning.
@@ -39,6 +39,9 @@ pub(crate) struct BackupMeta {
     /// Whether a quorum has confirmed that the member was up to date.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) has_quorum: Option<bool>,
+    /// Whether another member had the same hash; absent for a single member, and from earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) is_confirmed: Option<bool>,
     pub(crate) member_id: String,
     pub(crate) server_version: String,
     /// Size of the snapshot file, including its trailer.
@@ -68,6 +71,14 @@ impl BackupMeta {
         self.has_quorum == Some(false)
     }
 
+    /// Why the backup may have old or wrong data, if it may.
+    pub(crate) fn doubt(&self) -> Option<&'static str> {
+        if self.lacks_quorum() {
+            return Some("made without a quorum");
+        }
+        (self.is_confirmed == Some(false)).then_some("not confirmed by another member")
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.keys == Some(0) || self.revision <= 1
     }
@@ -75,11 +86,7 @@ impl BackupMeta {
     /// The backup in words, for an operator who has to choose one.
     pub(crate) fn describe(&self) -> String {
         let keys = self.keys.map(|keys| format!(", {}", pluralize(keys as usize, "key")));
-        let warning = if self.lacks_quorum() {
-            ", made without a quorum"
-        } else {
-            ""
-        };
+        let warning = self.doubt().map(|doubt| format!(", {doubt}")).unwrap_or_default();
         format!(
             "{} from {}{}, {}{warning}",
             self.name,

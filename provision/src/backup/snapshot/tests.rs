@@ -21,10 +21,11 @@ use super::create::write_sidecar_files;
 use super::meta::META_SCHEMA;
 use super::prune::remove_leftovers;
 use super::*;
-use crate::client::{MemberAddress, MemberClient};
+use crate::backup::confirmation::Reference;
+use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::Deadline;
 use crate::config::Retention;
-use crate::host::{KeyHash, server_tool_built as built};
+use crate::host::server_tool_built as built;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -146,7 +147,7 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
         deadline: Deadline::within(TIMEOUT),
         bar: &crate::progress::ProgressLine::new("test", false),
     };
-    create(client, &options).expect_err("no backup")
+    create(client, &options, Reference::NotNeeded).expect_err("no backup")
 }
 
 /// Prunes all but one backup for each of the last `daily` days. Returns the names of the pruned backups.
@@ -176,6 +177,7 @@ pub(in crate::backup) fn meta(cluster: &str, name: &str) -> BackupMeta {
         cluster_name: None,
         keys: None,
         has_quorum: None,
+        is_confirmed: None,
         schema: META_SCHEMA,
         name: name.to_owned(),
         time: String::new(),

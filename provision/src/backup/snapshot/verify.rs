@@ -9,9 +9,10 @@ use sha2::{Digest, Sha256};
 use super::super::BackupError;
 use super::meta::BackupMeta;
 use super::{CONFIG, DAMAGED, META, SNAPSHOT, SUMS, write_private};
+use crate::client::KeyHash;
 use crate::clock::Deadline;
 use crate::host::state::Sha256Hex;
-use crate::host::{KeyHash, ServerTool, ToolError, file_error};
+use crate::host::{ServerTool, ToolError, file_error};
 
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
@@ -123,6 +124,8 @@ pub(super) fn summarize_snapshot(
 ) -> Result<SnapshotSummary, BackupError> {
     let status = tool
         .snapshot_status(snapshot, deadline.remaining())
+        .map_err(classify_tool_error)?;
+    tool.check_snapshot(snapshot, deadline.remaining())
         .map_err(classify_tool_error)?;
     let key_hash = tool
         .key_hash(snapshot, None, deadline.remaining())
