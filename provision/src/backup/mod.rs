@@ -26,6 +26,7 @@ pub(crate) use name::BackupName;
 pub(crate) use recovery::{MemberDirs, NewMember, copy_aside, force_new_cluster, restore_from_backup};
 pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 pub(crate) use snapshot::{
-    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, cluster_of_newest, create, hash_file, list, prune, verify,
+    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, check_free_space, cluster_of_newest, create, hash_file, list,
+    prune, verify,
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};

@@ -21,7 +21,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ),
     ("Image and package", &["image", "seeds", "package"]),
     ("Help", &["help", "man", "completion"]),
-    ("Unattended", &["first-boot", "grow-data", "metrics", "greet"]),
+    ("Unattended", &["first-boot", "grow-data", "repair", "metrics", "greet"]),
 ];
 
 /// clap adds the command `help` only when it parses.

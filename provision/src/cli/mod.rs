@@ -23,7 +23,7 @@ use crate::image::first_boot;
 use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
-use crate::setup::commands::{adopt, apply, bootstrap, join, plan, remove, render};
+use crate::setup::commands::{adopt, apply, bootstrap, join, plan, remove, render, repair};
 use crate::status::commands::{greet, metrics, report, status};
 
 /// Appended to the help.
@@ -68,6 +68,8 @@ enum Command {
     Join(join::JoinArguments),
     /// Replace a member that lost its data with this host; on another host, only remove it
     Replace(join::ReplaceArguments),
+    /// Replace this host's member if it has stopped because of damaged data; run by a unit
+    Repair,
     /// Remove a healthy member, provided the cluster keeps its quorum
     Remove(remove::RemoveArguments),
     /// Take over an etcd that runs on this host, with its data and settings
@@ -175,6 +177,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Bootstrap(arguments) => bootstrap::run(global, arguments, &output),
         Command::Join(arguments) => join::run_join(global, arguments, &output),
         Command::Replace(arguments) => join::run_replace(global, arguments, &output),
+        Command::Repair => repair::run(global, &output),
         Command::Remove(arguments) => remove::run(global, arguments, &output),
         Command::Adopt(arguments) => adopt::run(global, arguments, &output),
         Command::Members(arguments) => members::run(global, arguments, &output),

@@ -136,6 +136,7 @@ pub(crate) struct RawStorage {
     pub(crate) quota_guard: Option<bool>,
     pub(crate) min_history: Option<Spanned<TimeSpan>>,
     pub(crate) budgets: Option<Spanned<BTreeMap<String, ByteSize>>>,
+    pub(crate) auto_repair: Option<bool>,
     pub(crate) snapshot_count: Option<Spanned<u64>>,
 }
 

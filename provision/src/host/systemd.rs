@@ -171,6 +171,14 @@ pub(crate) fn unit_state(name: &str) -> Option<String> {
     Some(server_state(name).ok()?.active_state)
 }
 
+/// The damage that has stopped the server. The server leaves it in the status text of its unit.
+pub(crate) fn server_damage() -> Option<String> {
+    let state = server_state(crate::paths::SERVER_UNIT)
+        .ok()
+        .filter(|state| state.active_state == "failed")?;
+    state.status_text.strip_prefix("damaged: ").map(str::to_owned)
+}
+
 /// How a unit failed, with the last log line of its program; `None` if it did not fail.
 pub(crate) fn unit_failure(name: &str) -> Option<String> {
     let state = server_state(name).ok()?;

@@ -13,6 +13,7 @@ pub(crate) mod first_boot_state;
 pub(crate) mod membership;
 pub(crate) mod plan;
 pub(crate) mod planning;
+pub(crate) mod repair;
 mod rolling_apply;
 mod sandbox;
 pub(crate) mod wait_for_members;

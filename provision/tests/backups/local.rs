@@ -191,6 +191,7 @@ fn backup_needs_the_hash_of_one_other_member() {
     members[0].stop(Signal::SIGTERM);
     flip(&members[0].data.join("member/snap/db"), "replicas=1000", Bit::InText);
     members[0].restart();
+    members[0].wait_until_ready();
     let host = Host::for_member(&members[0], "");
     let save = |member: usize| host.backup("create", &["--endpoint", &members[member].url]);
 
@@ -210,6 +211,7 @@ fn snapshot_that_a_restore_would_reject_is_no_backup() {
     // One key now has two first versions.
     flip(&member.data.join("member/snap/db"), "girst-key", Bit::InText);
     member.restart();
+    member.wait_until_ready();
     let host = Host::for_member(&member, "");
     host.backup("create", &[]).expect(9).expect_text("expected version 2");
     assert_eq!(host.names().len(), 0);

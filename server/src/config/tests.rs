@@ -483,6 +483,8 @@ const REJECTED: &[(&str, &[&str])] = &[
             "grpc-keepalive-interval=soon",
             "watch-progress-notify-interval=often",
             "corrupt-check-time=often",
+            "scrub-interval=often",
+            "quota-min-history=long",
         ],
     ),
     (
@@ -499,11 +501,11 @@ const REJECTED: &[(&str, &[&str])] = &[
             "peer-skip-client-san-verification=perhaps",
             "space-return=maybe",
             "nospace-auto-disarm=maybe",
-            "prefix-budgets=/a/",
-            "prefix-budgets==5",
-            "prefix-budgets=/a/=1,/a/=2",
+            "quota-guard=maybe",
         ],
     ),
+    ("expected PREFIX=BYTES", &["prefix-budgets=/a/", "prefix-budgets==5"]),
+    ("has two budgets", &["prefix-budgets=/a/=1,/a/=2"]),
     (
         "KeyFile and CertFile must both be present",
         &["key-file=k", "cert-file=c", "peer-key-file=k", "peer-client-key-file=k"],

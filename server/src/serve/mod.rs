@@ -71,6 +71,17 @@ impl ServeError {
         move |source| ServeError::System { action, source }
     }
 
+    /// Whether this member's data is known to be damaged, so that a new copy helps.
+    fn is_damage(&self) -> bool {
+        match self {
+            ServeError::Start(StartError::Directory(error)) => error.is_damage(),
+            ServeError::Failure(NodeFailure::Storage(error)) => error.is_damage(),
+            ServeError::Failure(NodeFailure::State(error)) => error.is_damage(),
+            ServeError::Failure(NodeFailure::Outvoted(_)) => true,
+            _ => false,
+        }
+    }
+
     fn exit_code(&self) -> u8 {
         match self {
             ServeError::Start(StartError::Setting(_)) => crate::config::ConfigError::EXIT_CODE,
@@ -118,6 +129,13 @@ pub fn run(mut config: Config, signals: &Signals) -> ExitCode {
         }
         Err(error) => {
             tracing::error!(%error, hint = unknown_keys, "the member has stopped");
+            if error.is_damage()
+                && let Ok(notify) = ServiceNotify::from_env()
+            {
+                // `provision repair` reads this: the exit code also stands for a full disk, or data of a later version.
+                let text = error.to_string();
+                notify.status(&format!("damaged: {}", storage::without_advice(&text)));
+            }
             ExitCode::from(error.exit_code())
         }
     }

@@ -68,6 +68,8 @@ pub const DEFRAG_RUNS: &str = "/var/lib/provision/maintenance/defrag-runs.json";
 pub const BACKUP_RUNS: &str = "/var/lib/provision/maintenance/backup-runs.json";
 /// Result of the last restore drill.
 pub const DRILL_VERDICT: &str = "/var/lib/provision/maintenance/last_drill.json";
+/// The last automatic repair. It can make root replace the member, so the service must not be able to write it.
+pub const LAST_REPAIR: &str = "/var/lib/provision/last_repair.json";
 /// The state file that records how far the log archive lags behind.
 pub const ARCHIVE_STATE: &str = "/var/lib/provision/maintenance/archive.json";
 /// The lock file that a maintenance command holds while it works.

@@ -94,7 +94,7 @@ fn file_names(dir: &Path) -> Result<Vec<String>, BackupError> {
 }
 
 /// Checks that `size` plus a margin fits into the directory.
-pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), BackupError> {
+pub(crate) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), BackupError> {
     let found = nix::sys::statvfs::statvfs(dir).map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
     let available = ByteSize::from_bytes(found.blocks_available().saturating_mul(found.fragment_size()));
     let needed = size.plus(FREE_SPACE_MARGIN);

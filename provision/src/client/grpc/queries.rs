@@ -4,6 +4,8 @@ use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{AuthStatusRequest, Member, MemberListRequest, RangeRequest, ResponseHeader};
+use proto::holdfastpb::conditions_client::ConditionsClient;
+use proto::holdfastpb::{ConditionsRequest, ConditionsResponse};
 use tonic::Code;
 
 use super::{MemberClient, MemberError, READ_TIMEOUT};
@@ -37,6 +39,22 @@ impl MemberClient {
             is_learner: member.is_learner,
         };
         Ok(members.into_iter().map(convert).collect())
+    }
+
+    /// What needs attention on this member; nothing if it runs etcd or an earlier release.
+    pub(crate) fn conditions(&mut self) -> Result<ConditionsResponse, MemberError> {
+        let mut conditions = ConditionsClient::new(self.channel.clone());
+        match self.call(
+            "Conditions.Get",
+            self.read_timeout,
+            conditions.get(ConditionsRequest {}),
+        ) {
+            Err(MemberError::Refused {
+                code: Code::Unimplemented,
+                ..
+            }) => Ok(ConditionsResponse::default()),
+            result => result,
+        }
     }
 
     /// The header of a linearizable read, and whether authentication is enabled. Unlike `Status`, the call needs no

@@ -1,6 +1,6 @@
 //! The complete desired state of a host or directory tree.
 
-use super::{backup, monitoring, os_update, templates};
+use super::{backup, monitoring, os_update, repair, templates};
 use crate::command::Failure;
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::exit_code::Exit;
@@ -142,6 +142,9 @@ pub(crate) const DRILL_TIMER: &str = "holdfast-backup-drill.timer";
 pub(crate) const CHECK_TIMER: &str = "holdfast-check.timer";
 /// The timer that starts the maintenance window. It exists only if `os_updates.enabled` is set.
 pub(crate) const OS_UPDATE_TIMER: &str = "holdfast-os-update.timer";
+/// The service that rebuilds a damaged member, and the timer that retries it.
+pub(crate) const REPAIR_UNIT: &str = "holdfast-repair.service";
+pub(crate) const REPAIR_TIMER: &str = "holdfast-repair.timer";
 /// The host metrics timer.
 pub(crate) const METRICS_TIMER: &str = "holdfast-metrics.timer";
 
@@ -269,6 +272,8 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         unit(CHECK_TIMER, monitoring::check_timer(spec)?),
         unit("holdfast-metrics.service", monitoring::metrics_service(spec)?),
         unit(METRICS_TIMER, monitoring::metrics_timer()?),
+        unit(REPAIR_UNIT, repair::service()?),
+        unit(REPAIR_TIMER, repair::timer()?),
     ];
     if spec.backup.archive.enabled {
         files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));
@@ -317,6 +322,7 @@ fn units(spec: &Spec) -> Vec<DesiredUnit> {
         unit(DRILL_TIMER, spec.drill.enabled),
         unit(CHECK_TIMER, spec.checks.enabled),
         unit(METRICS_TIMER, spec.alerts.textfile_dir.is_some()),
+        unit(REPAIR_TIMER, spec.auto_repair),
     ];
     if spec.backup.archive.enabled {
         units.push(unit(ARCHIVE_UNIT, true));

@@ -236,7 +236,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
     let data_disk = if ["tls", "full", "fleet"].contains(&case) { 2 } else { 0 };
     let archive = usize::from(case == "full");
     let os_update = 2 * usize::from(case == "full");
-    let expected = 11 + renewal + data_disk + archive + os_update;
+    let expected = 13 + renewal + data_disk + archive + os_update;
     assert_eq!(paths.len(), expected, "server, services, timers");
     (dir, paths)
 }
@@ -269,6 +269,8 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
             .filter(|path| path.extension().is_some_and(|e| e == "service"))
             // Packages may change any part of the host, so their installation has no sandbox.
             .filter(|path| !path.ends_with("holdfast-os-update.service"))
+            // A replacement may write every file that `provision apply` does.
+            .filter(|path| !path.ends_with("holdfast-repair.service"))
         {
             let finished = Subprocess::new("systemd-analyze")
                 .args(["security", "--offline=true", EXPOSURE_MAX, "--no-pager"])

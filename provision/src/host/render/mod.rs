@@ -14,13 +14,15 @@ mod packaged;
 mod quote;
 #[cfg(test)]
 mod quoting_tests;
+mod repair;
 mod templates;
 
 #[cfg(test)]
 pub(crate) use desired::desired_for;
 pub(crate) use desired::{
     ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, DesiredFile,
-    DesiredState, DesiredUnit, FileRole, METRICS_TIMER, OS_UPDATE_TIMER, PKI_UNIT, RenderError, desired,
+    DesiredState, DesiredUnit, FileRole, METRICS_TIMER, OS_UPDATE_TIMER, PKI_UNIT, REPAIR_TIMER, REPAIR_UNIT,
+    RenderError, desired,
 };
 pub(crate) use os_update::reboot_unlock_service;
 pub(crate) use packaged::{PACKAGED, is_packaged_content};

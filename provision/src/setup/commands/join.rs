@@ -125,6 +125,19 @@ pub(crate) fn run_replace(
     run_steps(&mut environment, JoinMode::Replace)
 }
 
+/// Replaces this host's member without a question. The caller holds the host's lock and the cluster's `lock`.
+pub(super) fn replace_holding(
+    lock: ClusterLock,
+    global: &GlobalArguments,
+    prepared: PreparedTarget,
+    membership: &MembershipArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let mut environment = HostJoinEnvironment::new(global, prepared, membership, output)?;
+    environment.lock = Some(Some(lock));
+    run_steps(&mut environment, JoinMode::Replace)
+}
+
 fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Result<Exit, CommandError> {
     let taken = join_cluster(environment, mode)?;
     let state = environment.observe()?;

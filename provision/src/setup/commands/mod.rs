@@ -7,3 +7,4 @@ pub(crate) mod join;
 pub(crate) mod plan;
 pub(crate) mod remove;
 pub(crate) mod render;
+pub(crate) mod repair;

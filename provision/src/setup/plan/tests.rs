@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
 use crate::host::facts::Facts;
 use crate::host::fake::FakeHost;
-use crate::host::render::{BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, desired_for};
+use crate::host::render::{BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for};
 use crate::host::{Entry, FileAttributes, Host, Target};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::{ApplyError, execute};
@@ -65,7 +65,14 @@ fn edit(host: &mut FakeHost, path: &str, text: &str) {
 }
 
 /// The active units of a host with the default configuration.
-const UNITS: [&str; 5] = [SERVER_UNIT, DEFRAG_TIMER, BACKUP_TIMER, DRILL_TIMER, CHECK_TIMER];
+const UNITS: [&str; 6] = [
+    SERVER_UNIT,
+    DEFRAG_TIMER,
+    BACKUP_TIMER,
+    DRILL_TIMER,
+    CHECK_TIMER,
+    REPAIR_TIMER,
+];
 
 fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
@@ -262,8 +269,14 @@ fn changing_data_dir_without_moving_data_conflicts() {
 fn disabled_timer_is_stopped() {
     let mut host = serving(DEFAULT_CONFIG);
     apply(&mut host, "[backup]\nenabled = false\n", Goal::Configured).expect("apply");
-    assert_eq!(host.enabled, set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER]));
-    assert_eq!(host.active, set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER]));
+    assert_eq!(
+        host.enabled,
+        set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER, REPAIR_TIMER])
+    );
+    assert_eq!(
+        host.active,
+        set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER, REPAIR_TIMER])
+    );
 }
 
 #[test]

@@ -11,10 +11,11 @@ use crate::config::{AbsolutePath, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::prepare::{WhenMissing, configuration, prepare};
-use crate::host::{Ownership, replace_file};
+use crate::host::{Ownership, replace_file, server_damage};
 use crate::output::Output;
 use crate::setup::plan::Goal;
 use crate::setup::planning;
+use crate::setup::repair::LastRepair;
 use crate::status::metrics::{CollectedMetrics, Drift, MetricSources, ObservedState, collect};
 use crate::{checks, clock, paths};
 
@@ -60,6 +61,11 @@ fn observe(global: &GlobalArguments, spec: &Spec) -> ObservedState {
     ObservedState {
         drift: drift(global).map_err(|error| error.to_string()),
         alarms: alarms(spec).map_err(|error| error.to_string()),
+        conditions: MemberClient::connect(&MemberAddress::local(spec))
+            .and_then(|mut it| it.conditions())
+            .unwrap_or_default(),
+        is_damaged: server_damage().is_some(),
+        last_repair: LastRepair::read().ok().flatten(),
         clock: checks::clock_sync(),
         clock_offset: checks::clock_offset(),
     }

@@ -5,3 +5,4 @@ pub(crate) mod metrics;
 pub(crate) mod report;
 pub(crate) mod status;
 mod status_archive;
+mod status_conditions;

@@ -8,6 +8,7 @@ use provision_base::subprocess::Subprocess;
 use provision_base::text::pluralize;
 use serde_json::json;
 
+use super::status_conditions::{self, Severity};
 use crate::client::contact::other_peer_urls;
 use crate::client::{self, MemberAddress, MemberClient, MemberStatus, reach_member};
 use crate::cluster::fragmentation;
@@ -19,7 +20,7 @@ use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag}
 use crate::host::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use crate::host::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, METRICS_TIMER,
-    OS_UPDATE_TIMER,
+    OS_UPDATE_TIMER, REPAIR_TIMER,
 };
 use crate::host::{Host, HostError, maintenance, unit_failure};
 use crate::output::{Output, StepLine, StepStatus};
@@ -88,6 +89,7 @@ fn show_services(
     output: &Output,
 ) -> Exit {
     let healthy = show_member(spec, output);
+    let conditions_healthy = show_conditions(spec, output);
     let cluster_healthy = show_cluster(spec, &other_peer_urls(spec, record), output);
     let slow_disks = show_slow_disks(spec, output);
     show_backups(spec, output);
@@ -97,11 +99,12 @@ fn show_services(
         "in_sync": in_sync,
         "units": units,
         "healthy": healthy,
+        "conditions_healthy": conditions_healthy,
         "cluster_healthy": cluster_healthy,
         "archive_healthy": restorable,
         "slow_disks": slow_disks,
     }));
-    if !(healthy && cluster_healthy && restorable) || units == Some(false) {
+    if !(healthy && conditions_healthy && cluster_healthy && restorable) || units == Some(false) {
         Exit::Unhealthy
     } else if in_sync == Some(false) {
         Exit::ChangesPending
@@ -172,6 +175,7 @@ fn wanted_units(spec: &Spec) -> Vec<(&'static str, bool)> {
         (DRILL_TIMER, spec.drill.enabled),
         (CHECK_TIMER, spec.checks.enabled),
         (METRICS_TIMER, spec.alerts.textfile_dir.is_some()),
+        (REPAIR_TIMER, spec.auto_repair),
     ];
     if spec.backup.archive.enabled {
         wanted.push((ARCHIVE_UNIT, true));
@@ -204,6 +208,17 @@ fn show_archive(spec: &Spec, output: &Output) -> bool {
         show(output, row.is_ok(), name, text, json!({}));
     }
     rows.iter().all(|(_, row)| row.is_ok())
+}
+
+/// Returns whether clients are unaffected. If the member does not respond, its own row says so.
+fn show_conditions(spec: &Spec, output: &Output) -> bool {
+    let local = MemberClient::connect_for_probe(&MemberAddress::local(spec), QUERY_TIMEOUT);
+    let conditions = local.and_then(|mut it| it.conditions()).unwrap_or_default();
+    let rows = status_conditions::rows(&conditions, clock::unix_seconds());
+    for row in &rows {
+        show(output, row.severity == Severity::Good, row.phase, &row.text, json!({}));
+    }
+    rows.iter().all(|row| row.severity != Severity::Unhealthy)
 }
 
 fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {

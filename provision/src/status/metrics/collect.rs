@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use proto::holdfastpb::ConditionsResponse;
+
 use super::certificates::first_to_expire;
 use super::exposition::MetricsPage;
 use crate::checks::{self, ClockSync};
@@ -9,6 +11,7 @@ use crate::client::Alarm;
 use crate::config::Spec;
 use crate::host::maintenance;
 use crate::host::maintenance::RunHistory;
+use crate::setup::repair::LastRepair;
 use crate::{backup, paths};
 
 /// The inputs from which the metrics are collected.
@@ -29,6 +32,11 @@ pub(crate) struct MetricSources<'a> {
 pub(crate) struct ObservedState {
     pub(crate) drift: Result<Drift, String>,
     pub(crate) alarms: Result<Vec<Alarm>, String>,
+    /// Empty if the member does not respond, which `alarms` reports.
+    pub(crate) conditions: ConditionsResponse,
+    /// Whether damage has stopped the server.
+    pub(crate) is_damaged: bool,
+    pub(crate) last_repair: Option<LastRepair>,
     pub(crate) clock: ClockSync,
     /// How many seconds the clock is ahead, if known.
     pub(crate) clock_offset: Option<f64>,
@@ -62,6 +70,8 @@ pub(crate) struct CollectorError {
 pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> CollectedMetrics {
     let mut page = MetricsPage::default();
     let mut errors = certificates(sources, &mut page);
+    repair(observed, sources.now, &mut page);
+    prefixes(&observed.conditions, &mut page);
     let parts = [
         ("backup", backups(sources, &mut page)),
         ("archive", archive(sources, &mut page)),
@@ -238,6 +248,39 @@ fn alarms(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String
     Ok(())
 }
 
+fn repair(observed: &ObservedState, now: u64, page: &mut MetricsPage) {
+    let last = observed.last_repair.as_ref();
+    let is_damaged = observed.is_damaged || last.is_some_and(|last| last.is_in_progress(now));
+    page.set("holdfast_member_damaged", flag(is_damaged));
+    if let Some(finished) = last.and_then(|last| last.finished) {
+        page.set_integer("holdfast_repair_last_success_seconds", finished);
+    }
+}
+
+fn prefixes(conditions: &ConditionsResponse, page: &mut MetricsPage) {
+    for filling in &conditions.filling {
+        let prefix = filling.prefix.escape_ascii().to_string();
+        let labels = [
+            ("prefix", &*prefix),
+            ("cause", if filling.is_history { "history" } else { "keys" }),
+        ];
+        page.set_labelled(
+            "holdfast_filling_prefix_bytes_per_hour",
+            &labels,
+            filling.bytes_per_hour as f64,
+        );
+        if filling.seconds_left >= 0 {
+            let seconds = filling.seconds_left.max(i64::from(!filling.is_refused));
+            page.set_labelled("holdfast_filling_prefix_seconds_left", &labels, seconds as f64);
+        }
+    }
+    for usage in &conditions.budgets {
+        let prefix = usage.prefix.escape_ascii().to_string();
+        let ratio = usage.bytes as f64 / usage.budget.max(1) as f64;
+        page.set_labelled("holdfast_budget_used_ratio", &[("prefix", &prefix)], ratio);
+    }
+}
+
 fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
     let data_dir = sources.spec.data_dir.as_path();
     let database = data_dir.join("member/snap/db");
@@ -275,6 +318,8 @@ fn flag(is: bool) -> f64 {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use proto::holdfastpb::{BudgetUsage, FillingPrefix};
+
     use super::*;
     use crate::config;
     use crate::exit_code::Exit;
@@ -324,6 +369,9 @@ pub(super) mod tests {
                 dir,
                 spec,
                 observed: ObservedState {
+                    conditions: ConditionsResponse::default(),
+                    is_damaged: false,
+                    last_repair: None,
                     drift: Ok(Drift { files: 0, pending: 0 }),
                     alarms: Ok(Vec::new()),
                     clock: ClockSync::Synchronised,
@@ -398,6 +446,22 @@ pub(super) mod tests {
         let mut fixture = Fixture::full();
         fixture.observed.drift = Ok(Drift { files: 1, pending: 3 });
         fixture.observed.alarms = Ok(vec![Alarm::NoSpace]);
+        fixture.observed.last_repair = Some(LastRepair {
+            damage: String::new(),
+            member_id: 1,
+            started: 5,
+            finished: Some(7),
+        });
+        fixture.observed.conditions.filling.push(FillingPrefix {
+            prefix: "/a/".into(),
+            is_refused: true,
+            ..FillingPrefix::default()
+        });
+        fixture.observed.conditions.budgets.push(BudgetUsage {
+            prefix: "/b/".into(),
+            bytes: 1,
+            budget: 4,
+        });
         fixture.spec.backup.archive.enabled = true;
         let collected = fixture.collect();
         assert_eq!(collected.errors, []);
@@ -441,6 +505,8 @@ pub(super) mod tests {
         collected.assert_has(&format!("holdfast_cert_not_before_seconds{ca} 1577836800"));
         let server = format!("{{file=\"{}\",role=\"server\"}}", file("server.crt"));
         collected.assert_has(&format!("holdfast_cert_readable{server} 1"));
+        collected.assert_has(r#"holdfast_filling_prefix_seconds_left{prefix="/a/",cause="keys"} 0"#);
+        collected.assert_has(r#"holdfast_budget_used_ratio{prefix="/b/"} 0.25"#);
         let exported = METRICS
             .iter()
             .filter(|(name, _)| collected.text.contains(&format!("# TYPE {name} gauge\n")));

@@ -41,6 +41,10 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
     ),
     ("holdfast_backups", "Complete backups in the directory"),
     (
+        "holdfast_budget_used_ratio",
+        "The part of its budget that a prefix uses",
+    ),
+    (
         "holdfast_cert_not_after_seconds",
         "When the first certificate in the file expires",
     ),
@@ -93,10 +97,26 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
     ("holdfast_drill_last_run_seconds", "When the last restore drill ran"),
     ("holdfast_drill_verdict", "1 for the verdict of the last restore drill"),
     (
+        "holdfast_filling_prefix_bytes_per_hour",
+        "Growth of a prefix that fills the store",
+    ),
+    (
+        "holdfast_filling_prefix_seconds_left",
+        "Time until writes under that prefix are refused; 0 while they are",
+    ),
+    (
+        "holdfast_member_damaged",
+        "Whether damage has stopped the member, and it is not rebuilt yet",
+    ),
+    (
         "holdfast_metrics_collected",
         "Whether this part of the metrics could be collected",
     ),
     ("holdfast_metrics_written_seconds", "When this file was written"),
+    (
+        "holdfast_repair_last_success_seconds",
+        "When the member was last rebuilt automatically",
+    ),
 ];
 
 /// Samples of the metrics in [`METRICS`].

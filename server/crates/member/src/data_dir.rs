@@ -57,6 +57,18 @@ pub enum DataDirError {
     },
 }
 
+impl DataDirError {
+    /// Whether the data is invalid or incomplete.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            DataDirError::Storage(error) => error.is_damage(),
+            DataDirError::Database { source, .. } => source.is_damage(),
+            DataDirError::Unusable { what, .. } => what.contains(DAMAGE_ADVICE),
+        }
+    }
+}
+
 /// The paths in a data directory.
 #[derive(Debug, Clone)]
 pub struct DataDirPaths {

@@ -150,6 +150,17 @@ pub enum StateMachineError {
 }
 
 impl StateMachineError {
+    /// Whether the database is invalid. An entry that cannot be applied may come from a later version instead.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StateMachineError::Storage(error) | StateMachineError::Mvcc(mvcc::MvccError::Storage(error)) => {
+                error.is_damage()
+            }
+            StateMachineError::Mvcc(_) | StateMachineError::InvalidRecord { .. } => true,
+            StateMachineError::Entry { .. } | StateMachineError::AheadOfSnapshot { .. } => false,
+        }
+    }
+
     pub(crate) fn invalid_record(bucket: &str, key: &[u8], what: &dyn std::fmt::Display) -> StateMachineError {
         StateMachineError::InvalidRecord {
             bucket: bucket.to_owned(),

@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 pub const DAMAGE_ADVICE: &str =
     "replace this member (`provision replace`), or restore a backup if no other member has the data";
 
-/// An error message without [`DAMAGE_ADVICE`], for use within another one.
+/// An error message up to [`DAMAGE_ADVICE`], for use within another one.
 pub fn without_advice(message: &str) -> &str {
-    message.trim_end_matches(DAMAGE_ADVICE).trim_end_matches("; ")
+    message
+        .split_once(DAMAGE_ADVICE)
+        .map_or(message, |(before, _)| before.trim_end_matches([';', ':', ' ']))
 }
 
 /// The disk failed or holds invalid bytes. The caller must stop: a failed sync is never retried, and no attempt is made
@@ -47,6 +49,11 @@ impl StorageError {
     pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
         let path = path.to_owned();
         move |source| StorageError::Io { action, path, source }
+    }
+
+    /// Whether the data is invalid, as opposed to a disk that fails.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, StorageError::Damaged { .. })
     }
 
     /// Creates the error for damage in the file at `path`.

@@ -200,6 +200,14 @@ groups:
           summary: '{{ $labels.instance }}: the database has grown to {{ $value | humanize1024 }}B'
           description: 'The limit is alerts.database_critical in provision.toml, or a share of the quota.'
           runbook: 'Find the client that writes so much. provision status shows size, use and quota; provision defrag --plan shows how much space defragmentation reclaims.'
+      - alert: EtcdDataDiffers
+        expr: holdfast_scrub_damage{job=~"(.*etcd.*|holdfast)"} > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }}: the data is damaged, or differs from that of another member'
+          description: 'No majority has decided which member is right, so clients may read wrong data.'
+          runbook: 'provision status shows where. Start all members, so that a majority decides; otherwise follow the guide on damaged data.'
       - alert: EtcdQuotaAboveSuggestedMax
         expr: etcd_server_quota_backend_bytes{job=~"(.*etcd.*|holdfast)"} > 17179869184 or etcd_server_quota_backend_bytes{job=~"(.*etcd.*|holdfast)"} < 0
         labels: { severity: warning }
@@ -340,6 +348,42 @@ groups:
           summary: 'The alarm {{ $labels.alarm }} is raised'
           description: 'NOSPACE: all writes fail until the database is below its quota. CORRUPT: the data of the members differs.'
           runbook: 'provision status names the member. NOSPACE: delete keys, then provision defrag --now. CORRUPT: compare the hashes of etcdctl endpoint hashkv --cluster and replace the member that differs.'
+      - alert: EtcdMemberDamaged
+        expr: holdfast_member_damaged > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }}: the member is damaged and has not been rebuilt'
+          description: 'It has stopped, so the cluster tolerates one failure less.'
+          runbook: 'provision status shows the damage, and what prevents the repair. By hand: provision replace NAME.'
+      - alert: EtcdMemberRepaired
+        expr: time() - holdfast_repair_last_success_seconds < 86400
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }}: the member was damaged, and has been rebuilt'
+          description: 'The disk or the memory of this host may be faulty. A second repair within a day needs an operator.'
+          runbook: 'provision status shows the damage. Check the hardware, then remove the old data that journalctl -u holdfast-repair names.'
+      - alert: EtcdPrefixFillingStore
+        expr: min without (instance) (holdfast_filling_prefix_seconds_left) > 0 < 86400
+        labels: { severity: warning }
+        annotations:
+          summary: '"{{ $labels.prefix }}" is filling the store'
+          description: 'It grows by {{ with printf "max(holdfast_filling_prefix_bytes_per_hour{prefix=%q})" $labels.prefix | query }}{{ . | first | value | humanize1024 }}B an hour{{ end }}, and its writes will be refused in {{ $value | humanizeDuration }}.'
+          runbook: 'holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
+      - alert: EtcdPrefixRefused
+        expr: min without (instance) (holdfast_filling_prefix_seconds_left) == 0
+        labels: { severity: critical }
+        annotations:
+          summary: 'Writes under "{{ $labels.prefix }}" are refused'
+          description: 'The store is nearly full. The prefix grew by {{ with printf "max(holdfast_filling_prefix_bytes_per_hour{prefix=%q})" $labels.prefix | query }}{{ . | first | value | humanize1024 }}B an hour{{ end }}.'
+          runbook: 'holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
+      - alert: EtcdPrefixBudgetLow
+        expr: max without (instance) (holdfast_budget_used_ratio) > 0.9
+        labels: { severity: warning }
+        annotations:
+          summary: '"{{ $labels.prefix }}" has used {{ $value | humanizePercentage }} of its budget'
+          description: 'Writes that exceed the budget are refused.'
+          runbook: 'Delete keys under the prefix, or raise it in storage.budgets.'
       - alert: EtcdDefragFailed
         expr: holdfast_defrag_result != 0
         labels: { severity: warning }

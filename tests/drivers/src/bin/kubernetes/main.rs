@@ -10,6 +10,8 @@
 //! `tests/tools/build-kubernetes` builds kube-apiserver and `tests/kubernetes/load.go`, which writes the objects and
 //! checks that nothing was lost and that each event was seen once.
 
+mod runaway;
+
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::Path;
@@ -64,6 +66,8 @@ async fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     for release in &options.releases {
+        println!("kube-apiserver {release} with a client that fills the store");
+        failed |= !runaway::run(release).await;
         for members in &options.members {
             println!("kube-apiserver {release} on {members} member(s), seed {}", options.seed);
             failed |= !run(release, *members, &options).await;

@@ -1,0 +1,152 @@
+//! When a damaged member may be rebuilt without an operator, and the record of the last repair.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::membership::ClusterError;
+use crate::client::{ClusterView, KeyHash, MemberClient, MemberError, MemberHealth};
+use crate::config::quorum;
+use crate::host::HostError;
+use crate::host::maintenance::runs::{read_history, write_history};
+use crate::paths;
+
+/// Damage that comes back this soon is in the hardware, and each repair leaves a copy of the data.
+const PAUSE_SECONDS: u64 = 24 * 3600;
+const HASH_TIMEOUT: Duration = Duration::from_secs(600);
+/// A compaction makes two hashes incomparable.
+const HASH_ATTEMPTS: usize = 5;
+
+/// Times are in seconds since 1970.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LastRepair {
+    pub(crate) damage: String,
+    /// The damaged member.
+    pub(crate) member_id: u64,
+    pub(crate) started: u64,
+    pub(crate) finished: Option<u64>,
+}
+
+impl LastRepair {
+    pub(crate) fn read() -> Result<Option<LastRepair>, HostError> {
+        read_history(Path::new(paths::LAST_REPAIR))
+    }
+
+    pub(crate) fn write(&self) -> Result<(), HostError> {
+        write_history(Path::new(paths::LAST_REPAIR), self)
+    }
+
+    pub(crate) fn is_recent(&self, now: u64) -> bool {
+        now.abs_diff(self.started) < PAUSE_SECONDS
+    }
+
+    /// After a day it is not resumed: an operator may have decided otherwise by then.
+    pub(crate) fn is_in_progress(&self, now: u64) -> bool {
+        self.finished.is_none() && self.is_recent(now)
+    }
+}
+
+/// Checks that a majority is healthy without the member `damaged`, and that all healthy members have the same data.
+/// The new member gets the data of whichever of them leads.
+pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Result<(), ClusterError> {
+    let others = || view.members.iter().filter(|it| it.listed.id != damaged);
+    if let Some(learner) = others().find(|it| it.listed.is_learner) {
+        return Err(ClusterError::Busy(format!(
+            "{} is a learner; promote or remove it",
+            learner.name()
+        )));
+    }
+    let healthy: Vec<_> = others()
+        .filter(|it| it.health() == MemberHealth::Healthy)
+        .filter_map(|it| Some((it.name(), it.address.as_ref()?)))
+        .collect();
+    let needed = quorum(view.voters()).max(2);
+    if healthy.len() < needed {
+        return Err(ClusterError::NoQuorum(format!(
+            "{} of the other members are healthy, but {needed} must agree; see: provision members",
+            healthy.len()
+        )));
+    }
+    let (first_name, first) = &healthy[0];
+    let mut first = MemberClient::connect(first)?;
+    for (name, address) in &healthy[1..] {
+        match have_same_data(&mut first, &mut MemberClient::connect(address)?)? {
+            Some(true) => {}
+            Some(false) => {
+                return Err(ClusterError::Unsafe(format!(
+                    "the data of {first_name} and {name} differs too, so nothing was changed"
+                )));
+            }
+            None => {
+                return Err(ClusterError::Busy(
+                    "compactions prevent a comparison of the members".to_owned(),
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// `None` if their hashes were never comparable.
+fn have_same_data(first: &mut MemberClient, second: &mut MemberClient) -> Result<Option<bool>, MemberError> {
+    for _ in 0..HASH_ATTEMPTS {
+        let expected = first.current_hash(HASH_TIMEOUT)?;
+        let revision = expected.revision.cast_signed();
+        let found = if revision == expected.compact_revision {
+            second.current_hash(HASH_TIMEOUT)?
+        } else {
+            second.check_linearizable_read()?;
+            match second.hash_kv(revision, HASH_TIMEOUT) {
+                Ok((hash, compact_revision)) => KeyHash {
+                    hash,
+                    compact_revision,
+                    ..expected
+                },
+                Err(MemberError::Refused { message, .. }) if message.contains("compacted") => continue,
+                Err(error) => return Err(error),
+            }
+        };
+        if (found.revision, found.compact_revision) == (expected.revision, expected.compact_revision) {
+            return Ok(Some(found.hash == expected.hash));
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_tests::cluster::retry;
+    use holdfast_tests::damage::{Bit, flip};
+    use holdfast_tests::fixture::{PRODUCTION, block_on};
+    use holdfast_tests::member::Product;
+
+    use super::*;
+    use crate::client::test_server::spec_of;
+    use crate::client::{MemberAddress, inspect_cluster};
+
+    #[test]
+    fn repair_needs_two_healthy_members_with_the_same_data() {
+        let mut cluster = block_on(PRODUCTION.cluster(&[Product::Holdfast; 3], &["--scrub-interval=0"]));
+        let (healthy, damaged) = block_on(async {
+            retry(async || cluster.members[2].client().put("limit", "replicas=1000").await).await;
+            cluster.members[2].terminate();
+            flip(&cluster.members[2].dir().database(), "replicas=1000", Bit::InText);
+            cluster.members[2].launch();
+            cluster.wait_until_ready().await;
+            (cluster.members[0].id().await, cluster.members[2].id().await)
+        });
+        let spec = spec_of(&cluster.members[0]);
+        let mut view = inspect_cluster(&spec, &MemberAddress::local(&spec)).expect("a quorum");
+        require_agreeing_majority(&view, damaged).expect("the others agree");
+        assert!(matches!(
+            require_agreeing_majority(&view, healthy),
+            Err(ClusterError::Unsafe(_))
+        ));
+        view.members.retain(|member| member.listed.id != healthy);
+        assert!(matches!(
+            require_agreeing_majority(&view, damaged),
+            Err(ClusterError::NoQuorum(_))
+        ));
+    }
+}
