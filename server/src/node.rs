@@ -43,6 +43,7 @@ use crate::startup::data_dir::{self, OpenedDataDir, data_paths};
 use crate::startup::ext4_fast_commit;
 use crate::startup::peer_query::NetworkQuerier;
 use crate::startup::start_error::StartError;
+use crate::sys::memory_budget::MemoryBudget;
 use crate::sys::read_pool::ReadPools;
 use crate::sys::{clock, memory, random};
 use crate::telemetry::metrics::Metrics;
@@ -325,6 +326,10 @@ impl Node {
             metrics,
             revision_log,
             space,
+            watcher_memory: MemoryBudget::new(
+                "watchers",
+                usize::try_from(memory::available_bytes() / 4).unwrap_or(usize::MAX),
+            ),
             scrub: ScrubState::default(),
             stopping: AtomicBool::new(false),
             wal_location: WalLocation {

@@ -161,6 +161,11 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> ReportResult {
             more = true;
             break;
         }
+        let value = if name == schema::AUTH_USERS {
+            without_password(value)
+        } else {
+            value
+        };
         let described = match name {
             schema::KEY => describe_record(&key, &value),
             schema::META => meta_value(&key, &value),
@@ -175,6 +180,13 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> ReportResult {
     }
     let json = json!({ "exists": true, "pairs": pairs, "more": more });
     Ok(Report { text, json })
+}
+
+/// The record of a user without its password hash.
+fn without_password(record: bytes::Bytes) -> bytes::Bytes {
+    let mut user = proto::authpb::User::decode(record).unwrap_or_default();
+    user.password.clear();
+    user.encode_to_vec().into()
 }
 
 fn bucket_list(committed: &Committed) -> Result<String, StorageError> {
@@ -311,6 +323,16 @@ fn describe_entry(entry: &storage::wal::Entry) -> String {
     if let Some(txn) = &request.txn {
         let (compares, success, failure) = (txn.compare.len(), txn.success.len(), txn.failure.len());
         return format!("txn compares {compares} success {success} failure {failure}");
+    }
+    // These have a token, a password or its hash.
+    let user = (request.authenticate.as_ref().map(|it| ("authenticate", &it.name)))
+        .or(request.auth_user_add.as_ref().map(|it| ("user_add", &it.name)))
+        .or(request
+            .auth_user_change_password
+            .as_ref()
+            .map(|it| ("user_change_password", &it.name)));
+    if let Some((kind, name)) = user {
+        return format!("{kind} {}", escape_prefix(name.as_bytes()));
     }
     if let Some(compaction) = &request.compaction {
         return format!("compaction {}", compaction.revision);

@@ -1,5 +1,6 @@
-//! The auth service. Passwords and tokens are written neither to the write-ahead log nor to the server's log.
+//! The auth service. Passwords are written neither to the write-ahead log nor to the server's log.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -20,11 +21,13 @@ use state_machine::{PasswordCheck, ROOT, RequestError};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
+use super::audit::{Audit, describe_permission, describe_range, log_failed_login};
 use crate::auth::{self, SimpleTokens, TokenProvider};
 use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::{BadRequest, from_request_error, run_blocking};
+use crate::http::remote_address;
 use crate::threads::requests::SubmitError;
 use crate::threads::views::AppliedState;
 
@@ -39,14 +42,14 @@ const CONCURRENT_HASHES_MAX: usize = 2;
 
 pub(super) struct AuthService {
     member: Arc<LocalMember>,
-    hashes: Semaphore,
+    hashes: Arc<Semaphore>,
 }
 
 impl AuthService {
     pub(super) fn new(member: Arc<LocalMember>) -> AuthService {
         AuthService {
             member,
-            hashes: Semaphore::new(CONCURRENT_HASHES_MAX),
+            hashes: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
         }
     }
 
@@ -55,12 +58,21 @@ impl AuthService {
     async fn change<T>(
         &self,
         request: Request<T>,
+        action: &'static str,
+        target: fn(&T) -> String,
         field: fn(&mut InternalRaftRequest) -> &mut Option<T>,
     ) -> Result<Option<ResponseHeader>, Status> {
         let caller = self.member.caller(&request)?;
+        // Entries check this too, but a caller without permission must not fill the log.
+        let mut allowed = caller.require_root(&self.member.state());
+        if allowed.is_err() {
+            allowed = caller.require_root(&*self.member.linearizable_state().await?);
+        }
+        let mut audit = Audit::begin(&request, &caller, action, &target(request.get_ref()));
+        audit.check(allowed)?;
         let mut raft_request = InternalRaftRequest::default();
         *field(&mut raft_request) = Some(request.into_inner());
-        let (_, revision) = self.member.submit(&caller, raft_request).await?;
+        let (_, revision) = audit.finish(self.member.submit(&caller, raft_request).await)?;
         Ok(self.member.header(revision))
     }
 
@@ -77,8 +89,13 @@ impl AuthService {
     /// Runs CPU-heavy work on a blocking thread, so that it does not delay other requests.
     async fn run_hashing<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
         let stopped = |_| Status::from(SubmitError::Stopped);
-        let _permit = self.hashes.acquire().await.map_err(stopped)?;
-        run_blocking(work).await
+        let permit = self.hashes.clone().acquire_owned().await.map_err(stopped)?;
+        run_blocking(move || {
+            // The work continues if the call is cancelled, so it owns the permit.
+            let _permit = permit;
+            work()
+        })
+        .await
     }
 
     /// Refuses passwords while the cluster version is below 3.5: an etcd 3.4 member would not see the hash and
@@ -109,7 +126,16 @@ impl AuthService {
     }
 
     /// Authenticates a user; returns the token and the response header.
-    async fn login(&self, name: &str, password: &str) -> Result<(String, Option<ResponseHeader>), Status> {
+    async fn login(
+        &self,
+        name: &str,
+        password: &str,
+        from: Option<SocketAddr>,
+    ) -> Result<(String, Option<ResponseHeader>), Status> {
+        let failed = |why, status| {
+            log_failed_login(name, from, why);
+            Err(status)
+        };
         loop {
             // 1. Check the password against the current state.
             let state = self.member.linearizable_state().await?;
@@ -117,14 +143,14 @@ impl AuthService {
                 return Err(from_request_error(RequestError::AuthNotEnabled));
             }
             let hash = match state.auth.password_check(name) {
-                PasswordCheck::NoUser => return Err(from_request_error(RequestError::AuthFailed)),
-                PasswordCheck::NoPassword => return Err(Status::unknown(NO_PASSWORD)),
+                PasswordCheck::NoUser => return failed("no such user", from_request_error(RequestError::AuthFailed)),
+                PasswordCheck::NoPassword => return failed("the user has no password", Status::unknown(NO_PASSWORD)),
                 PasswordCheck::Hash(hash) => hash,
             };
             let password = password.to_owned();
             let matches = self.run_hashing(move || auth::matches(&password, &hash));
             if !matches.await? {
-                return Err(from_request_error(RequestError::AuthFailed));
+                return failed("wrong password", from_request_error(RequestError::AuthFailed));
             }
 
             // 2. Submit the log entry from which all members learn the token.
@@ -174,7 +200,14 @@ impl AuthService {
 #[async_trait]
 impl auth_server::Auth for AuthService {
     async fn auth_enable(&self, request: Request<AuthEnableRequest>) -> Result<Response<AuthEnableResponse>, Status> {
-        let header = self.change(request, |raft| &mut raft.auth_enable).await?;
+        let header = self
+            .change(
+                request,
+                "enable authentication",
+                |_| String::new(),
+                |raft| &mut raft.auth_enable,
+            )
+            .await?;
         Ok(Response::new(AuthEnableResponse { header }))
     }
 
@@ -182,7 +215,14 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthDisableRequest>,
     ) -> Result<Response<AuthDisableResponse>, Status> {
-        let header = self.change(request, |raft| &mut raft.auth_disable).await?;
+        let header = self
+            .change(
+                request,
+                "disable authentication",
+                |_| String::new(),
+                |raft| &mut raft.auth_disable,
+            )
+            .await?;
         Ok(Response::new(AuthDisableResponse { header }))
     }
 
@@ -200,8 +240,9 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
+        let from = remote_address(request.extensions());
         let AuthenticateRequest { name, password } = request.into_inner();
-        let (token, header) = self.login(&name, &password).await?;
+        let (token, header) = self.login(&name, &password, from).await?;
         Ok(Response::new(AuthenticateResponse { header, token }))
     }
 
@@ -219,7 +260,14 @@ impl auth_server::Auth for AuthService {
             let hash = self.hash_password(&request, &name, password).await?;
             request.get_mut().hashed_password = hash;
         }
-        let header = self.change(request, |raft| &mut raft.auth_user_add).await?;
+        let header = self
+            .change(
+                request,
+                "add a user",
+                |it| it.name.clone(),
+                |raft| &mut raft.auth_user_add,
+            )
+            .await?;
         Ok(Response::new(AuthUserAddResponse { header }))
     }
 
@@ -254,7 +302,14 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserDeleteRequest>,
     ) -> Result<Response<AuthUserDeleteResponse>, Status> {
-        let header = self.change(request, |raft| &mut raft.auth_user_delete).await?;
+        let header = self
+            .change(
+                request,
+                "delete a user",
+                |it| it.name.clone(),
+                |raft| &mut raft.auth_user_delete,
+            )
+            .await?;
         Ok(Response::new(AuthUserDeleteResponse { header }))
     }
 
@@ -272,7 +327,14 @@ impl auth_server::Auth for AuthService {
         } else if !is_hash(&change.hashed_password) {
             return Err(Status::unknown(NO_PASSWORD));
         }
-        let header = self.change(request, |raft| &mut raft.auth_user_change_password).await?;
+        let header = self
+            .change(
+                request,
+                "change a password",
+                |it| it.name.clone(),
+                |raft| &mut raft.auth_user_change_password,
+            )
+            .await?;
         Ok(Response::new(AuthUserChangePasswordResponse { header }))
     }
 
@@ -280,7 +342,14 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserGrantRoleRequest>,
     ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
-        let header = self.change(request, |raft| &mut raft.auth_user_grant_role).await?;
+        let header = self
+            .change(
+                request,
+                "grant a role",
+                |it| format!("{} to {}", it.role, it.user),
+                |raft| &mut raft.auth_user_grant_role,
+            )
+            .await?;
         Ok(Response::new(AuthUserGrantRoleResponse { header }))
     }
 
@@ -288,12 +357,26 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserRevokeRoleRequest>,
     ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
-        let header = self.change(request, |raft| &mut raft.auth_user_revoke_role).await?;
+        let header = self
+            .change(
+                request,
+                "revoke a role",
+                |it| format!("{} from {}", it.role, it.name),
+                |raft| &mut raft.auth_user_revoke_role,
+            )
+            .await?;
         Ok(Response::new(AuthUserRevokeRoleResponse { header }))
     }
 
     async fn role_add(&self, request: Request<AuthRoleAddRequest>) -> Result<Response<AuthRoleAddResponse>, Status> {
-        let header = self.change(request, |raft| &mut raft.auth_role_add).await?;
+        let header = self
+            .change(
+                request,
+                "add a role",
+                |it| it.name.clone(),
+                |raft| &mut raft.auth_role_add,
+            )
+            .await?;
         Ok(Response::new(AuthRoleAddResponse { header }))
     }
 
@@ -332,7 +415,14 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthRoleDeleteRequest>,
     ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
-        let header = self.change(request, |raft| &mut raft.auth_role_delete).await?;
+        let header = self
+            .change(
+                request,
+                "delete a role",
+                |it| it.role.clone(),
+                |raft| &mut raft.auth_role_delete,
+            )
+            .await?;
         Ok(Response::new(AuthRoleDeleteResponse { header }))
     }
 
@@ -341,7 +431,18 @@ impl auth_server::Auth for AuthService {
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
         let header = self
-            .change(request, |raft| &mut raft.auth_role_grant_permission)
+            .change(
+                request,
+                "grant a permission",
+                |it| {
+                    format!(
+                        "{}: {}",
+                        it.name,
+                        it.perm.as_ref().map(describe_permission).unwrap_or_default()
+                    )
+                },
+                |raft| &mut raft.auth_role_grant_permission,
+            )
             .await?;
         Ok(Response::new(AuthRoleGrantPermissionResponse { header }))
     }
@@ -351,7 +452,12 @@ impl auth_server::Auth for AuthService {
         request: Request<AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
         let header = self
-            .change(request, |raft| &mut raft.auth_role_revoke_permission)
+            .change(
+                request,
+                "revoke a permission",
+                |it| format!("{}: {}", it.role, describe_range(&it.key, &it.range_end)),
+                |raft| &mut raft.auth_role_revoke_permission,
+            )
             .await?;
         Ok(Response::new(AuthRoleRevokePermissionResponse { header }))
     }

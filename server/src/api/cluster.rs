@@ -17,6 +17,7 @@ use proto::etcdserverpb::{
 use state_machine::{Member, MemberChange, MemberId, Members, RequestError};
 use tonic::{Request, Response, Status, async_trait};
 
+use super::audit::Audit;
 use crate::config::PeerUrl;
 use crate::config::identity::member_id;
 use crate::handle::local_member::LocalMember;
@@ -172,14 +173,13 @@ impl cluster_server::Cluster for ClusterService {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
         let mut peer_urls = peer_urls(&request.get_ref().peer_urls)?;
         let caller = self.member.caller(&request)?;
-        let request = request.into_inner();
         caller.require_root(&self.member.state())?;
         peer_urls.sort_unstable();
         let seconds = clock::since_unix_epoch().as_secs();
         let added = Member {
             id: member_id(&peer_urls, &seconds.to_string()),
             peer_urls,
-            learner: request.is_learner,
+            learner: request.get_ref().is_learner,
             name: String::new(),
             client_urls: Vec::new(),
         };
@@ -193,7 +193,13 @@ impl cluster_server::Cluster for ClusterService {
             ConfigurationChangeKind::AddNode
         };
         let context = serde_json::to_string(&added).expect("a member is plain data");
-        let members = self.change(kind, added.id, Some(context)).await?;
+        let audit = Audit::begin(
+            &request,
+            &caller,
+            "add a member",
+            &format!("{} at {}", added.id, added.peer_urls.join(",")),
+        );
+        let members = audit.finish(self.change(kind, added.id, Some(context)).await)?;
         Ok(Response::new(MemberAddResponse {
             header: self.header(),
             member: Some(message(&added)),
@@ -206,7 +212,7 @@ impl cluster_server::Cluster for ClusterService {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let caller = self.member.caller(&request)?;
-        let id = MemberId(request.into_inner().id);
+        let id = MemberId(request.get_ref().id);
         let state = self.member.state();
         caller.require_root(&state)?;
         let leaving = state.members.get(id);
@@ -221,7 +227,8 @@ impl cluster_server::Cluster for ClusterService {
             state.members.check(&removal).map_err(from_request_error)?;
         }
         let kind = ConfigurationChangeKind::RemoveNode;
-        let members = self.change(kind, id, None).await?;
+        let audit = Audit::begin(&request, &caller, "remove a member", &id.to_string());
+        let members = audit.finish(self.change(kind, id, None).await)?;
         Ok(Response::new(MemberRemoveResponse {
             header: self.header(),
             members,
@@ -233,13 +240,12 @@ impl cluster_server::Cluster for ClusterService {
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let caller = self.member.caller(&request)?;
-        let request = request.into_inner();
         let state = self.member.state();
         caller.require_root(&state)?;
-        let id = MemberId(request.id);
+        let id = MemberId(request.get_ref().id);
         let updated = Member {
             id,
-            peer_urls: request.peer_urls,
+            peer_urls: request.get_ref().peer_urls.clone(),
             // Keep the learner flag. etcd takes the flag from this change, and would never be able to promote a learner
             // that it had recorded as a voter.
             learner: state.members.get(id).is_some_and(|member| member.learner),
@@ -248,7 +254,13 @@ impl cluster_server::Cluster for ClusterService {
         };
         let kind = ConfigurationChangeKind::UpdateNode;
         let context = serde_json::to_string(&updated).expect("a member is plain data");
-        let members = self.change(kind, updated.id, Some(context)).await?;
+        let audit = Audit::begin(
+            &request,
+            &caller,
+            "update a member",
+            &format!("{id} at {}", updated.peer_urls.join(",")),
+        );
+        let members = audit.finish(self.change(kind, updated.id, Some(context)).await)?;
         Ok(Response::new(MemberUpdateResponse {
             header: self.header(),
             members,
@@ -262,12 +274,13 @@ impl cluster_server::Cluster for ClusterService {
         let caller = self.member.caller(&request)?;
         let id = MemberId(request.get_ref().id);
         caller.require_root(&self.member.state())?;
+        let audit = Audit::begin(&request, &caller, "promote a member", &id.to_string());
         let members = if self.member.is_leader() {
-            self.promote_as_leader(id).await?
+            audit.finish(self.promote_as_leader(id).await)?
         } else {
             let token = request.metadata().get("token");
             let token = token.and_then(|token| token.to_str().ok());
-            self.member.forward_promotion(id, token).await?;
+            audit.finish(self.member.forward_promotion(id, token).await)?;
             messages(&self.member.state().members)
         };
         Ok(Response::new(MemberPromoteResponse {

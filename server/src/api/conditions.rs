@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use proto::holdfastpb::{BudgetUsage, ConditionsRequest, ConditionsResponse, FillingPrefix, conditions_server};
+use proto::holdfastpb::{
+    BudgetUsage, ClientCertificate, ConditionsRequest, ConditionsResponse, FillingPrefix, conditions_server,
+};
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::handle::local_member::LocalMember;
 use crate::space::{Cause, used_bytes};
+use crate::sys::clock;
 
 pub(super) struct ConditionsService {
     pub(super) member: Arc<LocalMember>,
@@ -35,12 +38,20 @@ impl conditions_server::Conditions for ConditionsService {
             bytes,
             budget: budget.bytes,
         });
+        let earliest = member.metrics.client_certificates.earliest(clock::monotonic());
+        let certificates = earliest.into_iter().map(|(name, (validity, from))| ClientCertificate {
+            name,
+            address: from.map(|ip| ip.to_string()).unwrap_or_default(),
+            not_before: validity.not_before,
+            not_after: validity.not_after,
+        });
         Ok(Response::new(ConditionsResponse {
             header: member.header(state.view.revision()),
             damage: member.scrub.damage.load().as_deref().cloned().unwrap_or_default(),
             scrubbed: member.metrics.scrub.last_success.get(),
             filling: filling.collect(),
             budgets: budgets.collect(),
+            certificates: certificates.collect(),
         }))
     }
 }

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::stream::unfold;
+use prost::Message;
+use proto::etcdserverpb::InternalRaftRequest;
 use proto::holdfastpb::{PastEntry, PastLogRequest, PastLogResponse, PastMoment};
 use storage::wal::{self, EntryKind, SnapshotPoint, TailError, Term, WalTailer};
 use timespec::timeline::ClockReading;
@@ -172,8 +175,29 @@ fn to_wire(entry: wal::Entry) -> PastEntry {
             EntryKind::ConfChange => 1,
             EntryKind::ConfChangeV2 => 2,
         },
-        data: entry.data,
+        data: without_login_secrets(entry.data),
     }
+}
+
+/// Overwrites the token of a login, and the password that old versions of etcd log. A restore needs neither. The entry
+/// is not encoded again, which would drop unknown fields.
+fn without_login_secrets(data: Bytes) -> Bytes {
+    let Some(login) = InternalRaftRequest::decode(data.clone())
+        .ok()
+        .and_then(|it| it.authenticate)
+    else {
+        return data;
+    };
+    let mut data = data.to_vec();
+    for (field, secret) in [(2, login.password), (3, login.simple_token)] {
+        let mut encoded = Vec::new();
+        prost::encoding::string::encode(field, &secret, &mut encoded);
+        if let Some(at) = data.windows(encoded.len()).rposition(|window| window == encoded) {
+            let end = at + encoded.len();
+            data[end - secret.len()..end].fill(b'-');
+        }
+    }
+    data.into()
 }
 
 fn tail_error_status(error: &TailError) -> Status {

@@ -182,7 +182,7 @@ impl StatusProvider for MemberPages {
             .collect();
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
         let members = [
-            ("cmdline", json!(arguments)),
+            ("cmdline", json!(without_passwords(arguments))),
             ("file_descriptor_limit", json!(files)),
             ("memstats", json!({})),
             ("raft.status", status),
@@ -202,4 +202,20 @@ impl StatusProvider for MemberPages {
             storage: version,
         }
     }
+}
+
+/// Hides the values of the flags that can have a password.
+fn without_passwords(mut arguments: Vec<String>) -> Vec<String> {
+    const HIDDEN: &str = "[hidden]";
+    let is_secret = |flag: &str| matches!(flag.trim_start_matches('-'), "discovery-password" | "discovery-user");
+    let mut follows_flag = false;
+    for argument in &mut arguments {
+        let is_value = std::mem::replace(&mut follows_flag, is_secret(argument));
+        match argument.split_once('=') {
+            _ if is_value => HIDDEN.clone_into(argument),
+            Some((flag, _)) if is_secret(flag) => *argument = format!("{flag}={HIDDEN}"),
+            _ => {}
+        }
+    }
+    arguments
 }

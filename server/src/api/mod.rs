@@ -2,6 +2,7 @@
 //!
 //! Unknown services and methods return `Unimplemented`.
 
+mod audit;
 mod auth;
 mod changes;
 mod check;
@@ -22,8 +23,8 @@ mod past;
 pub(crate) mod peer_handler;
 mod renewal_batches;
 mod renewals;
-mod require_leader;
 mod space;
+mod stream_end;
 mod unary;
 mod watch;
 
@@ -55,7 +56,6 @@ use crate::handle::status::BadRequest;
 use crate::http::CallBody;
 use crate::rpc::methods::{self, RpcMethod};
 use crate::threads::requests::SubmitError;
-use require_leader::RequireLeaderBody;
 
 /// Dispatches each gRPC call to its service.
 #[derive(Clone)]
@@ -139,6 +139,7 @@ impl Api {
         let credentials = metadata.credentials(request.extensions().get());
         let is_token_ahead = self.member.is_token_ahead(&credentials);
         let start = move |api: &mut Api, mut request: Request<CallBody>| {
+            let end = stream_end::for_call(&api.member, call, requires_leader, &credentials);
             if is_long_lived(call) {
                 request.extensions_mut().insert(api.member.pin_login(credentials));
             }
@@ -151,10 +152,9 @@ impl Api {
                 headers.remove("grpc-accept-encoding");
             }
             let response = api.dispatch(call, request);
-            if requires_leader && call.is_stream() {
-                api.until_no_leader(response)
-            } else {
-                response
+            match end {
+                None => response,
+                Some(end) => Box::pin(async move { Ok(stream_end::wrap(response.await?, end)) }),
             }
         };
         if !is_token_ahead {
@@ -167,15 +167,6 @@ impl Api {
                 Err(status) => Ok(status.into_http()),
             }
         }))
-    }
-
-    fn until_no_leader(&self, response: ResponseFuture) -> ResponseFuture {
-        let leaders = self.member.consensus.watch_leader();
-        let election_timeout = self.member.limits().election_timeout;
-        Box::pin(async move {
-            let response = response.await?;
-            Ok(RequireLeaderBody::wrap(response, leaders, election_timeout))
-        })
     }
 
     fn dispatch(&mut self, call: &'static RpcMethod, request: Request<CallBody>) -> ResponseFuture {

@@ -1,23 +1,20 @@
 //! The fast path: calls that are handled on their connection's thread, without a task of their own. These are KV calls,
 //! watches and lease renewals.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use tonic::{Request, Status};
+use tonic::Request;
 
 use super::kv::inline::KvHandler;
 use super::lease::LeaseService;
 use super::renewals::RenewalStream;
-use super::require_leader::await_leader_loss;
 use super::watch::InlineWatch;
-use super::{Api, admit};
+use super::{Api, admit, stream_end};
 use crate::handle::credentials::{CallMetadata, Credentials};
 use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::{self, CallHead, FastPathService, StreamHandler, StreamSetup};
 use crate::rpc::methods::RpcMethod;
 use crate::rpc::response_memory::MemoryPermit;
-use crate::threads::requests::SubmitError;
 
 impl FastPathService for Api {
     fn accepts(&self, call: &'static RpcMethod) -> bool {
@@ -33,15 +30,7 @@ impl FastPathService for Api {
 
     fn open_stream(&self, head: &CallHead<'_>) -> Option<StreamSetup> {
         let (metadata, credentials) = admit_inline(&self.member, head)?;
-        let end = metadata.requires_leader().then(|| {
-            let leaders = self.member.consensus.watch_leader();
-            let lost = await_leader_loss(leaders, self.member.limits().election_timeout);
-            let end: Pin<Box<dyn Future<Output = Status> + Send>> = Box::pin(async move {
-                lost.await;
-                SubmitError::NoLeader.into()
-            });
-            end
-        });
+        let end = stream_end::for_call(&self.member, head.call, metadata.requires_leader(), &credentials);
         let member = self.member.clone();
         let mut request = Request::new(());
         request.extensions_mut().insert(member.pin_login(credentials));

@@ -3,11 +3,12 @@
 use std::borrow::Cow;
 
 use http::HeaderMap;
-use state_machine::{Identity, PasswordCheck};
+use state_machine::{Identity, PasswordCheck, RequestError};
 use tonic::{Request, Status};
 
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
+use crate::handle::status::from_request_error;
 use crate::http::ClientCertificate;
 use crate::threads::views::AppliedState;
 
@@ -114,8 +115,12 @@ impl LocalMember {
                 Some(current(user))
             }
             (Some(token), _) => {
-                let invalid = |_| Status::unauthenticated("etcdserver: invalid auth token");
-                Some(self.tokens.identity(token, auth).map_err(invalid)?)
+                let identity = self.tokens.identity(token, auth).map_err(|_| invalid_token())?;
+                // etcd compares the revision only for keys, so that an old token of root could still change users.
+                if auth.predates_password(&identity) {
+                    return Err(from_request_error(RequestError::AuthOldRevision));
+                }
+                Some(identity)
             }
             (None, _) => credentials.certificate.as_ref().map(|it| current(&it.common_name)),
         };
@@ -137,6 +142,35 @@ impl LocalMember {
         Credentials { login, ..credentials }
     }
 
+    /// Completes when the user of a stream is deleted, or when the password with which it has logged in is replaced.
+    /// `None` for a stream without a user.
+    pub(crate) fn logout(&self, credentials: &Credentials) -> Option<impl Future<Output = Status> + Send + use<>> {
+        let mut changes = self.views.watch_auth();
+        let auth = changes.borrow_and_update().clone();
+        let has_token = credentials.token.is_some();
+        let user = match &credentials.token {
+            Some(token) => self.tokens.identity(token, &auth).ok()?.user,
+            None => credentials.certificate.as_ref()?.common_name.clone(),
+        };
+        let mut password = auth.password_check(&user);
+        Some(async move {
+            while changes.changed().await.is_ok() {
+                let auth = changes.borrow_and_update().clone();
+                let before = std::mem::replace(&mut password, auth.password_check(&user));
+                if !auth.is_enabled() || before == password {
+                    continue;
+                }
+                if has_token {
+                    return invalid_token();
+                }
+                if password == PasswordCheck::NoUser {
+                    return from_request_error(RequestError::PermissionDenied);
+                }
+            }
+            std::future::pending().await
+        })
+    }
+
     /// Whether the token may come from a log entry that this member has not applied yet.
     pub(crate) fn is_token_ahead(&self, credentials: &Credentials) -> bool {
         credentials.token.as_ref().is_some_and(|token| {
@@ -153,4 +187,8 @@ impl LocalMember {
             _ => Ok(()),
         }
     }
+}
+
+fn invalid_token() -> Status {
+    Status::unauthenticated("etcdserver: invalid auth token")
 }

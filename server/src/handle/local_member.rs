@@ -28,6 +28,7 @@ use crate::revision_log::RevisionLog;
 use crate::rpc::response_memory::{MemoryPermit, ResponseMemory};
 use crate::space::SpaceGuard;
 use crate::sys::clock;
+use crate::sys::memory_budget::MemoryBudget;
 use crate::sys::read_pool::ReadPools;
 use crate::telemetry::logging::format_size;
 use crate::telemetry::metrics::Metrics;
@@ -115,6 +116,7 @@ pub(crate) struct LocalMember {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) revision_log: Arc<RevisionLog>,
     pub(crate) space: Arc<SpaceGuard>,
+    pub(crate) watcher_memory: MemoryBudget,
     pub(crate) scrub: ScrubState,
     pub(crate) stopping: AtomicBool,
     pub(crate) wal_location: WalLocation,

@@ -35,9 +35,11 @@ use super::pending_connections::PendingConnections;
 use super::protocol_detection::SniffedStream;
 use super::request_body::RequestBody;
 use super::tls::Tls;
+use super::upgrade::UpgradeTask;
 use super::write_timeout::WriteTimeout;
 use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
 use crate::sys::clock;
+use crate::sys::memory_budget::MemoryBudget;
 
 /// Maximum size of the headers of a request. The largest headers are authentication tokens.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
@@ -47,6 +49,7 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that calls in flight are given to finish at shutdown. A limit is needed because streams never end on their
 /// own.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The maximum number of refused connections that a listener closes gracefully at a time, and the time limit for
@@ -77,6 +80,17 @@ pub(crate) enum Encryption {
     Optional(Arc<Tls>),
     /// Clients must use TLS.
     Required(Arc<Tls>),
+}
+
+impl Encryption {
+    /// Reloads changed TLS files after a pause. A new connection does so too, but open ones must not depend on that.
+    async fn reload_later(&self) {
+        let (Encryption::Optional(tls) | Encryption::Required(tls)) = self else {
+            return std::future::pending().await;
+        };
+        tokio::time::sleep(TLS_RELOAD_INTERVAL).await;
+        tls.acceptor();
+    }
 }
 
 /// Marks a request that was received over TLS.
@@ -132,6 +146,7 @@ pub(crate) async fn accept_all<H, R, B>(
         let accepted = tokio::select! {
             () = &mut shutdown => break,
             accepted = listener.accept() => accepted,
+            () = encryption.reload_later() => continue,
         };
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
@@ -165,6 +180,7 @@ pub(crate) async fn accept_all<H, R, B>(
             encryption: encryption.clone(),
             stop: stopped.clone(),
             workers: workers.clone(),
+            request_memory: slots.request_memory(),
         };
         let served = serve_socket(stream, context, limits, handle.clone(), unary.clone());
         tasks.spawn(async move {
@@ -196,6 +212,7 @@ async fn close_gracefully(mut stream: Connection, _slot: OwnedSemaphorePermit) {
 
 /// The context of a connection during its handshake.
 struct HandshakeContext {
+    request_memory: MemoryBudget,
     from: Option<SocketAddr>,
     pending: PendingConnections,
     encryption: Encryption,
@@ -222,6 +239,7 @@ impl HandshakeContext {
 
     fn accepted(self, certificate: Option<ClientCertificate>) -> ConnectionContext {
         ConnectionContext {
+            request_memory: self.request_memory,
             stop: self.stop,
             client: http2::ClientInfo {
                 remote: self.from,
@@ -235,6 +253,7 @@ impl HandshakeContext {
 
 /// The context of a connection after its handshake.
 struct ConnectionContext {
+    request_memory: MemoryBudget,
     stop: watch::Receiver<bool>,
     client: http2::ClientInfo,
     /// The runtime for gRPC calls that have their own task.
@@ -278,16 +297,20 @@ async fn serve_socket<H, R, B>(
     };
     let from = context.from;
     let handshake = async {
-        let stream = tls.acceptor().accept(stream).await?;
+        let (acceptor, loaded) = tls.acceptor();
+        let stream = acceptor.accept(stream).await?;
         let (_, session) = stream.get_ref();
         let client = tls
             .authorize_client(session.peer_certificates(), from)
             .await
             .map_err(io::Error::other)?;
+        let trusted = tls
+            .trusted_client(session, loaded, from)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         let stream = SniffedStream::new(stream).detect_http_version().await?;
-        Ok::<_, io::Error>((client, stream))
+        Ok::<_, io::Error>((client, trusted, stream))
     };
-    let (client, mut stream) = match context.finish(handshake).await {
+    let (client, trusted, mut stream) = match context.finish(handshake).await {
         Some(Ok(handshake)) => handshake,
         Some(Err(error)) => {
             tls.log_rejection(from, &error);
@@ -306,9 +329,22 @@ async fn serve_socket<H, R, B>(
     let workers = context.workers_for(stream.first_bytes());
     let (encrypted, _) = stream.get_mut().get_mut();
     let slot = assign_worker(workers, encrypted.get_mut());
+    let (stop, own_stop) = watch::channel(false);
+    let mut listener_stop = std::mem::replace(&mut context.stop, own_stop);
     let accepted = context.accepted(certificate);
     let served = serve_connection(stream, limits, accepted, handle, unary);
-    run_on_worker(slot, Box::pin(served)).await;
+    let mut served = pin!(run_on_worker(slot, Box::pin(served)));
+    tokio::select! {
+        () = &mut served => return,
+        () = stopped(&mut listener_stop) => {}
+        error = trusted.distrusted() => {
+            let from = from.map(|from| from.to_string());
+            tracing::warn!("remote-addr" = from, %error, "closing a connection whose certificate is no longer trusted");
+        }
+    }
+    // Calls in flight may finish, so a client that already has a new certificate reconnects without an error.
+    stop.send_replace(true);
+    let _ = timeout(DRAIN_TIMEOUT, served).await;
 }
 
 fn assign_worker(workers: Option<&ConnectionWorkers>, connection: &mut Connection) -> Option<WorkerSlot> {
@@ -340,6 +376,7 @@ async fn serve_connection<S, H, R, B>(
     B::Error: Into<BoxError>,
 {
     let ConnectionContext {
+        request_memory,
         mut stop,
         client,
         runtime,
@@ -353,6 +390,7 @@ async fn serve_connection<S, H, R, B>(
         if let Some(from) = from {
             request.extensions_mut().insert(from);
         }
+        request.extensions_mut().insert(request_memory.clone());
         // Box the future: it is kilobytes large, and every wrapping future would hold and move a copy.
         let (response, connection) = (Box::pin(handle(request)), connection.clone());
         let throttle = throttle.clone();
@@ -389,7 +427,10 @@ async fn serve_connection<S, H, R, B>(
         }
         let half_close = stream.half_close.clone();
         let request_half_close = half_close.clone();
+        let upgrade = UpgradeTask::default();
+        let request_upgrade = upgrade.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(request_upgrade.clone());
             request_half_close.start_request(&mut request);
             let response = respond(request.map(RequestBody::Http1));
             async move { Ok::<_, Infallible>(response.await) }
@@ -402,7 +443,13 @@ async fn serve_connection<S, H, R, B>(
             .with_upgrades();
         let mut connection = pin!(connection);
         tokio::select! {
-            ended = connection.as_mut() => return ended.map_err(BoxError::from),
+            ended = connection.as_mut() => {
+                ended?;
+                tokio::select! {
+                    () = upgrade.join() => return Ok(()),
+                    () = stopped(&mut stop) => return Ok(()),
+                }
+            }
             () = stopped(&mut stop) => {}
             () = half_close.wait_for_eof() => {}
         }

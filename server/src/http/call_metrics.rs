@@ -21,6 +21,7 @@ use super::{BoxBody, BoxError};
 use crate::rpc::methods::{self, RpcMethod, StreamingMode};
 use crate::rpc::response_memory::MemoryPermit;
 use crate::sys::clock;
+use crate::sys::memory_budget::{MemoryBudget, Reservation};
 use crate::telemetry::metrics::{CallMetrics, Counter, RequestMetrics, code_name};
 use crate::telemetry::slow_request;
 use crate::telemetry::trace::{self, Trace};
@@ -43,6 +44,8 @@ pub(crate) struct CallBody {
     call: Option<&'static RpcMethod>,
     /// When the current message must be complete.
     deadline: Option<Pin<Box<Sleep>>>,
+    /// The size of the current message; `None` for the gateway, which counts its JSON.
+    memory: Option<Reservation>,
 }
 
 /// The source of a request.
@@ -75,13 +78,13 @@ impl<B> CallResponse<B> {
 pub(super) struct RemoteAddress(pub(super) SocketAddr);
 
 /// The remote address of a request.
-pub(super) fn remote(extensions: &Extensions) -> Option<SocketAddr> {
+pub(crate) fn remote_address(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get().map(|RemoteAddress(address)| *address)
 }
 
 /// Wraps the body of a request and starts counting the call.
 pub(super) fn start(
-    request: Request<BodySource>,
+    mut request: Request<BodySource>,
     remote: Option<SocketAddr>,
     provider: &dyn StatusProvider,
 ) -> (Request<CallBody>, StartedCall) {
@@ -107,6 +110,10 @@ pub(super) fn start(
         counts.map(|counts| counts.messages_sent.clone()),
         usize::MAX,
     );
+    let memory = request.extensions().get().map(MemoryBudget::reservation);
+    if let Some(remote) = remote {
+        request.extensions_mut().insert(RemoteAddress(remote));
+    }
     let trace = Arc::new(Trace::for_client(clock::monotonic(), remote));
     let completion = CompletionGuard::new(call, counts.cloned(), remote, provider, &limits, trace);
     (
@@ -115,6 +122,7 @@ pub(super) fn start(
             counter: received,
             call,
             deadline: None,
+            memory,
         }),
         StartedCall { sent, completion },
     )
@@ -515,6 +523,16 @@ impl Body for CallBody {
             this.counter.count(data);
             if this.is_stream() && this.counter.started_messages > before {
                 this.deadline = None;
+            }
+            // The decoder allocates the announced size at once.
+            if let Some(memory) = &mut this.memory
+                && this.counter.too_large.is_none()
+                && (this.counter.started_messages > before || this.counter.remaining == 0)
+            {
+                memory.clear();
+                if let Err(status) = memory.grow(this.counter.remaining + data.len()) {
+                    return Poll::Ready(Some(Err(status.into())));
+                }
             }
             if let Some(bytes) = this.counter.too_large {
                 let limit = this.counter.limit;

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::sys::memory;
+use crate::sys::memory_budget::MemoryBudget;
+
 /// File descriptors that the member reserves for its log, snapshots and database, and for connections to other members.
 const RESERVED_FILES: u64 = 150;
 /// Upper limit for the number of connections. Each connection costs tens of kilobytes, and no legitimate use needs more
@@ -16,6 +19,9 @@ const SHARE_DIVISOR: u64 = 16;
 const PEER_CONNECTIONS_MIN: u64 = 128;
 /// Minimum slots for metrics: enough for a supervisor, a load balancer and some scrapers.
 const METRICS_CONNECTIONS_MIN: u64 = 16;
+/// Requests that have not arrived completely may take this fraction (1/n) of the memory, and this much per connection.
+const REQUEST_MEMORY_DIVISOR: u64 = 8;
+const CONNECTION_REQUEST_BYTES_MAX: usize = 256 << 20;
 
 /// The file descriptor limit is too low to accept any client.
 #[derive(Debug, thiserror::Error)]
@@ -65,14 +71,23 @@ impl ConnectionBudget {
 pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,
     total: usize,
+    request_memory: MemoryBudget,
 }
 
 impl ConnectionSlots {
     pub(crate) fn new(slots: usize) -> ConnectionSlots {
+        let share = usize::try_from(memory::available_bytes() / REQUEST_MEMORY_DIVISOR).unwrap_or(usize::MAX);
         ConnectionSlots {
+            request_memory: MemoryBudget::new("unfinished requests", share),
             free: Arc::new(Semaphore::new(slots)),
             total: slots,
         }
+    }
+
+    /// The memory for the unfinished requests of a new connection.
+    pub(super) fn request_memory(&self) -> MemoryBudget {
+        self.request_memory
+            .part("unfinished requests on this connection", CONNECTION_REQUEST_BYTES_MAX)
     }
 
     /// The total number of slots, free or taken.

@@ -21,6 +21,8 @@ mod serve;
 pub(crate) mod sockets;
 mod status_page;
 mod tls;
+mod trusted_client;
+mod upgrade;
 mod write_timeout;
 
 use bytes::Bytes;
@@ -28,7 +30,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 
 pub(crate) use accept::{ConnectionLimits, Encryption, ListenerConfig, accept_all};
-pub(crate) use call_metrics::{CallBody, PREFIX_BYTES};
+pub(crate) use call_metrics::{CallBody, PREFIX_BYTES, remote_address};
 pub(crate) use client_certificate::ClientCertificate;
 pub(crate) use connection_workers::ConnectionWorkers;
 pub(crate) use connections::{ConnectionBudget, ConnectionSlots};

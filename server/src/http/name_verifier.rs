@@ -1,6 +1,8 @@
 //! Rejects certificates without an allowed name during the TLS handshake, as etcd does. The resulting TLS alert tells
 //! the client that its certificate is the cause.
 
+use std::sync::Arc;
+
 use certificates::CertVerifier;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -12,13 +14,13 @@ use crate::config::TlsSettings;
 /// Verifies the chain first, then the names.
 #[derive(Debug)]
 pub(super) struct AllowedNameVerifier {
-    pub(super) verifier: CertVerifier,
+    pub(super) verifier: Arc<CertVerifier>,
     pub(super) settings: TlsSettings,
 }
 
 impl AllowedNameVerifier {
     fn chain_verifier(&self) -> &dyn ClientCertVerifier {
-        &self.verifier
+        &*self.verifier
     }
 }
 

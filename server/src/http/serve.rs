@@ -133,7 +133,7 @@ where
     if let Some(rejection) = malformed_call(&request) {
         return rejection.map(ResponseBody::Page);
     }
-    let remote = call_metrics::remote(request.extensions());
+    let remote = call_metrics::remote_address(request.extensions());
     let (request, started) = call_metrics::start(request.map(BodySource::Client), remote, &*provider);
     let Ok(()) = std::future::poll_fn(|context| grpc.poll_ready(context)).await;
     let Ok(response) = started.traced(grpc.call(request)).await;

@@ -14,14 +14,17 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use rustls::{ServerConfig, SupportedCipherSuite};
+use rustls::{HandshakeKind, ServerConfig, ServerConnection, SupportedCipherSuite};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::client_certificate::ClientCertificate;
 use super::name_verifier::AllowedNameVerifier;
 use super::peer_address_check;
+use super::trusted_client::{LoadedVerifier, TrustedClient};
 use crate::config::{TlsSettings, cipher_suite};
+use crate::telemetry::client_certificates::{ClientCertificates, Validity};
 
 /// The ALPN protocols that a listener offers. gRPC needs `h2`.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -43,6 +46,8 @@ pub(crate) struct Tls {
     is_peer_listener: bool,
     verify_remote_address: bool,
     current: Mutex<LoadedConfig>,
+    verifier: watch::Sender<Option<Arc<CertVerifier>>>,
+    client_certificates: Option<Arc<ClientCertificates>>,
 }
 
 struct LoadedConfig {
@@ -58,12 +63,14 @@ impl Tls {
     /// Loads all TLS files that `settings` names.
     pub(crate) fn new(settings: TlsSettings) -> Result<Tls, TlsError> {
         let stamps = settings.stamps();
-        let config = settings.load()?;
+        let (config, verifier) = settings.load()?;
         Ok(Tls {
             settings,
             is_peer_listener: false,
             verify_remote_address: false,
             current: Mutex::new(LoadedConfig { config, stamps }),
+            verifier: watch::Sender::new(verifier),
+            client_certificates: None,
         })
     }
 
@@ -86,8 +93,17 @@ impl Tls {
         }
     }
 
+    /// Makes the listener record the expiry of its clients' certificates.
+    #[must_use]
+    pub(crate) fn recording_in(self, certificates: Arc<ClientCertificates>) -> Tls {
+        Tls {
+            client_certificates: Some(certificates),
+            ..self
+        }
+    }
+
     /// Returns the acceptor for the next connection, after reloading any files that have changed.
-    pub(super) fn acceptor(&self) -> TlsAcceptor {
+    pub(super) fn acceptor(&self) -> (TlsAcceptor, LoadedVerifier) {
         let stamps = self.settings.stamps();
         // The state is consistent even after a panic, so a poisoned lock can be used.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
@@ -95,7 +111,8 @@ impl Tls {
             // Store the new stamps even if the reload fails, so that it is retried only after a file changes again.
             current.stamps = stamps;
             match self.settings.load() {
-                Ok(config) => {
+                Ok((config, verifier)) => {
+                    self.verifier.send_replace(verifier);
                     current.config = config;
                     tracing::info!(
                         certificate = %self.settings.certificate.display(),
@@ -108,7 +125,7 @@ impl Tls {
                 ),
             }
         }
-        TlsAcceptor::from(current.config.clone())
+        (TlsAcceptor::from(current.config.clone()), self.verifier.subscribe())
     }
 
     /// The identity in the certificate of a client at the address `from`, or why the client is rejected.
@@ -124,6 +141,31 @@ impl Tls {
             peer_address_check::check(leaf, from.ip()).await?;
         }
         self.settings.check_allowed_names(leaf)
+    }
+
+    /// Takes over the certificate of a completed handshake. `verifier` is the one that came with its acceptor.
+    pub(super) fn trusted_client(
+        &self,
+        session: &ServerConnection,
+        verifier: LoadedVerifier,
+        from: Option<SocketAddr>,
+    ) -> Result<TrustedClient, rustls::Error> {
+        let chain = session.peer_certificates().unwrap_or_default();
+        let mut client = TrustedClient::new(chain, verifier);
+        // rustls does not verify the certificate of a resumed session, which may have expired since.
+        if session.handshake_kind() == Some(HandshakeKind::Resumed) {
+            client.verify()?;
+        }
+        if let Some(certificates) = &self.client_certificates
+            && let Some(Ok((_, leaf))) = chain.first().map(|leaf| X509Certificate::from_der(leaf))
+        {
+            let validity = Validity {
+                not_before: leaf.validity().not_before.timestamp(),
+                not_after: leaf.validity().not_after.timestamp(),
+            };
+            client.record = Some(certificates.record(common_name(&leaf), from.map(|from| from.ip()), validity));
+        }
+        Ok(client)
     }
 
     /// Logs a rejected connection, as etcd does. A client that only disconnected is logged at debug level.
@@ -157,13 +199,7 @@ impl TlsSettings {
         }
         let (_, parsed) =
             X509Certificate::from_der(leaf).map_err(|error| format!("cannot parse the certificate: {error}"))?;
-        // If there are several common names, the last one wins, as in etcd.
-        let common_name = parsed
-            .subject()
-            .iter_common_name()
-            .last()
-            .and_then(|name| name.as_str().ok())
-            .unwrap_or("");
+        let common_name = common_name(&parsed);
         if !allowed.is_empty() && !allowed.iter().any(|name| name == common_name) {
             return Err(format!(
                 "the common name {common_name:?} of the certificate is not allowed"
@@ -193,7 +229,7 @@ impl TlsSettings {
         files.into_iter().flatten().map(stamp).collect()
     }
 
-    fn load(&self) -> Result<Arc<ServerConfig>, TlsError> {
+    fn load(&self) -> Result<(Arc<ServerConfig>, Option<Arc<CertVerifier>>), TlsError> {
         // 1. The server's certificate.
         let pair = certificates::load_key_pair(&self.certificate, &self.key)?;
 
@@ -212,9 +248,13 @@ impl TlsSettings {
             .map_err(|error| TlsError::Settings(error.to_string()))?;
 
         // 3. Client certificates.
-        let builder = if self.requires_client_cert() {
+        let verifier = self
+            .requires_client_cert()
+            .then(|| self.verifier().map(Arc::new))
+            .transpose()?;
+        let builder = if let Some(verifier) = verifier.clone() {
             builder.with_client_cert_verifier(Arc::new(AllowedNameVerifier {
-                verifier: self.verifier()?,
+                verifier,
                 settings: self.clone(),
             }))
         } else {
@@ -222,7 +262,7 @@ impl TlsSettings {
         };
         let mut config = builder.with_cert_resolver(pair);
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
-        Ok(Arc::new(config))
+        Ok((Arc::new(config), verifier))
     }
 
     /// Whether client certificates are required. As in etcd, setting CA certificates is enough: the operator expects
@@ -273,6 +313,12 @@ impl TlsSettings {
             Err(error) => Err(FileError::content(path, format!("not a revocation list: {error}")).into()),
         }
     }
+}
+
+/// If there are several common names, the last one wins, as in etcd.
+fn common_name<'c>(certificate: &'c X509Certificate<'_>) -> &'c str {
+    let last = certificate.subject().iter_common_name().last();
+    last.and_then(|name| name.as_str().ok()).unwrap_or("")
 }
 
 /// Generates a self-signed certificate for `hosts` as `cert.pem` and `key.pem` in `dir`, unless the certificate already

@@ -111,7 +111,7 @@ pub(super) async fn listen_and_publish(
 ) -> Result<(), ServeError> {
     let workers = ConnectionWorkers::start(runtimes.calls.clone());
     let options = SocketOptions {
-        tls: client_tls(config)?,
+        tls: client_tls(config, member.metrics())?,
         reuse_port: config.socket_reuse_port,
         slots: budget.clients.clone(),
         limits: connection_limits(config),

@@ -6,16 +6,18 @@ use super::ServeError;
 use crate::config::{Config, ListenTls, TlsSettings};
 use crate::http::{self, Tls};
 use crate::startup::start_error::StartError;
+use crate::telemetry::metrics::Metrics;
 
 /// The configured TLS for clients, if any.
-pub(super) fn client_tls(config: &Config) -> Result<Option<Arc<Tls>>, ServeError> {
+pub(super) fn client_tls(config: &Config, metrics: &Metrics) -> Result<Option<Arc<Tls>>, ServeError> {
     let hosts = config
         .listen_client_urls
         .iter()
         .chain(&config.advertise_client_urls)
         .map(|url| url.host().to_owned())
         .collect();
-    Ok(load_tls(config, config.tls.as_ref(), "client", hosts)?.map(Arc::new))
+    Ok(load_tls(config, config.tls.as_ref(), "client", hosts)?
+        .map(|tls| Arc::new(tls.recording_in(metrics.client_certificates.clone()))))
 }
 
 /// The configured TLS for other members, if any.

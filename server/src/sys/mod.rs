@@ -4,6 +4,7 @@ pub mod clock;
 pub mod console;
 pub(crate) mod inbox;
 pub(crate) mod memory;
+pub(crate) mod memory_budget;
 pub(crate) mod own_address;
 pub(crate) mod random;
 pub(crate) mod read_pool;

@@ -1,5 +1,6 @@
 //! Logs, metrics and request traces.
 
+pub(crate) mod client_certificates;
 mod log_queue;
 pub(crate) mod logging;
 pub(crate) mod metrics;

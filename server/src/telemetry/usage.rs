@@ -5,6 +5,9 @@ use std::ops::Bound;
 
 use mvcc::{MvccError, Revision, View};
 
+/// Each split copies a prefix and visits all directories, and a key may have a million levels.
+const SPLITS_MAX: usize = 16;
+
 /// The combined usage of a set of keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyUsage {
@@ -92,7 +95,7 @@ impl UsageByDir {
             let is_dominant = |usage: &KeyUsage| usage.all_bytes() * 5 > all.all_bytes() * 4;
             let largest = rows.iter().find(|(_, usage)| is_dominant(usage));
             match largest.map(|(prefix, _)| prefix.clone()) {
-                Some(prefix) if was_split.insert(prefix.clone()) => {
+                Some(prefix) if was_split.len() < SPLITS_MAX && was_split.insert(prefix.clone()) => {
                     rows.remove(&prefix);
                     rows.extend(self.children(&prefix));
                 }

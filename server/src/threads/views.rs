@@ -70,6 +70,8 @@ pub(crate) struct Views {
     latest: ArcSwap<AppliedState>,
     /// Notifies callers that wait for an entry to be applied.
     progress: watch::Sender<ApplyProgress>,
+    /// Notifies streams of changed users.
+    auth: watch::Sender<Arc<Auth>>,
     /// Set while the disk keeps this member from following the log.
     is_refusing: AtomicBool,
 }
@@ -90,6 +92,7 @@ impl Views {
         };
         Views {
             progress: watch::Sender::new(progress),
+            auth: watch::Sender::new(state.auth.clone()),
             latest: ArcSwap::from_pointee(state),
             is_refusing: AtomicBool::new(false),
         }
@@ -103,6 +106,10 @@ impl Views {
     /// The latest state, to be kept for longer.
     pub(crate) fn load_full(&self) -> Arc<AppliedState> {
         self.latest.load_full()
+    }
+
+    pub(crate) fn watch_auth(&self) -> watch::Receiver<Arc<Auth>> {
+        self.auth.subscribe()
     }
 
     /// Waits for a state in which the entry at `index` is applied. Fails if no such state will be published soon.
@@ -140,6 +147,9 @@ impl Views {
 
     pub(crate) fn publish(&self, state: AppliedState) {
         let applied = state.applied.index;
+        if state.auth.revision() != self.load().auth.revision() {
+            self.auth.send_replace(state.auth.clone());
+        }
         self.latest.store(Arc::new(state));
         self.progress
             .send_if_modified(|before| replace(&mut before.applied, applied) != applied);

@@ -253,16 +253,25 @@ fn redact_secrets(line: &str) -> String {
     const HIDDEN: &str = "[hidden]";
     // ASCII lowercasing preserves byte offsets, so positions in the lowercase copy are valid in `line`.
     let lowercase = line.to_ascii_lowercase();
-    let name = ["password", "passwd", "secret", "private key"]
+    let names = [
+        "password",
+        "passwd",
+        "secret",
+        "private key",
+        "discovery-user",
+        "discovery_user",
+    ];
+    let signs = names
         .into_iter()
-        .filter_map(|word| lowercase.find(word).map(|at| at + word.len()));
-    for end in name {
-        let rest = line[end..].find(|c: char| !c.is_alphanumeric() && !"_-\"'".contains(c));
-        if let Some(sign) = rest.map(|rest| end + rest)
-            && line[sign..].starts_with(['=', ':'])
-        {
-            return format!("{}{HIDDEN}", &line[..=sign]);
-        }
+        .flat_map(|name| lowercase.match_indices(name))
+        .filter_map(|(at, name)| {
+            let after_name =
+                line[at + name.len()..].trim_start_matches(|c: char| c.is_alphanumeric() || "_-\"'".contains(c));
+            let rest = after_name.trim_start();
+            rest.starts_with(['=', ':']).then(|| line.len() - rest.len())
+        });
+    if let Some(sign) = signs.min() {
+        return format!("{}{HIDDEN}", &line[..=sign]);
     }
     let mut shown = String::new();
     let mut rest = line;
@@ -288,6 +297,10 @@ mod tests {
 
     #[test]
     fn passwords_are_redacted_in_settings_and_urls() {
+        assert_eq!(
+            redact_secrets(r#"flags = { discovery-user = "a:b", discovery-password = "c" }"#),
+            "flags = { discovery-user =[hidden]"
+        );
         let cases = [
             (
                 "Environment=STORE_SECRET_KEY=abc",

@@ -94,8 +94,8 @@ impl CertVerifier {
         if let Some(name) = name {
             certificate.verify_is_valid_for_subject_name(name)?;
         }
+        self.check_revocation(&certificate)?;
         if let Some(info) = self.trust_store.find(end_entity) {
-            self.check_revocation(&certificate)?;
             return info.check(usage, time);
         }
         let algorithms: Vec<OriginalBytesVerifier<'_>> = self
@@ -138,11 +138,10 @@ impl CertVerifier {
             .map(|_| ())
     }
 
-    /// Checks the revocation of a directly trusted certificate, whose chain is not verified.
+    /// As in etcd, a serial number counts whichever CA has issued the list.
     fn check_revocation(&self, certificate: &EndEntityCert<'_>) -> Result<(), webpki::Error> {
         for list in &self.crls {
-            let is_listed = list.find_serial(certificate.serial())?.is_some();
-            if is_listed && list.issuer() == certificate.issuer() {
+            if list.find_serial(certificate.serial())?.is_some() {
                 return Err(webpki::Error::CertRevoked);
             }
         }

@@ -18,6 +18,10 @@ use storage::{Batch, Committed, wal};
 
 use crate::membership::rebuild_members;
 
+/// A raft snapshot is due after this much, however few the entries. With the default count, large ones would take
+/// 15 GB, also if they all fail.
+const LOG_BYTES_MAX: usize = 512 << 20;
+
 /// When to commit, and how fast to compact.
 #[derive(Debug, Clone, Copy)]
 pub struct ApplyOptions {
@@ -75,6 +79,8 @@ pub struct ApplyLoop<W> {
     snapshot_index: u64,
     /// The last entry that was applied since the start.
     last_entry: Index,
+    /// The size of the entries after the last raft snapshot.
+    log_bytes: usize,
     /// The cluster version after the last batch of entries.
     version: Option<(u64, u64)>,
     /// Whether the log after the last raft snapshot has entries that another version of etcd cannot read.
@@ -206,6 +212,7 @@ impl<W> ApplyLoop<W> {
             configuration,
             snapshot_index,
             last_entry: Index(0),
+            log_bytes: 0,
             truncation,
             commit_due: None,
             // An interrupted compaction resumes at once instead of waiting for the next input, which may be hours away.
@@ -256,6 +263,7 @@ impl<W> ApplyLoop<W> {
             term: entry.term.0,
         };
         self.last_entry = entry.index;
+        self.log_bytes += entry.data.len();
         let entry_error = |source| StateMachineError::Entry {
             index: position.index,
             source,
@@ -418,6 +426,7 @@ impl<W> ApplyLoop<W> {
         let snapshot = self.is_snapshot_due(position).then(|| {
             assert!(position.index > self.snapshot_index, "raft snapshots advance");
             self.snapshot_index = position.index;
+            self.log_bytes = 0;
             RaftSnapshot {
                 index: wal::Index(position.index),
                 term: wal::Term(position.term),
@@ -444,7 +453,8 @@ impl<W> ApplyLoop<W> {
 
     /// Whether the log after the last raft snapshot is longer than it should be.
     fn is_log_long(&self, position: LogPosition) -> bool {
-        position.index.saturating_sub(self.snapshot_index) > self.options.snapshot_count
+        let entries = position.index.saturating_sub(self.snapshot_index);
+        entries > self.options.snapshot_count || entries > 0 && self.log_bytes > LOG_BYTES_MAX
     }
 
     fn is_snapshot_due(&mut self, position: LogPosition) -> bool {
@@ -564,6 +574,7 @@ impl<W> ApplyLoop<W> {
         assert!(mark.index > self.last_entry, "a snapshot never undoes an entry");
         self.configuration = mark.conf_state.clone();
         self.snapshot_index = mark.index.0;
+        self.log_bytes = 0;
         self.version = self.machine.members().version_numbers();
         self.truncation = LogTruncation::Unneeded;
         self.commit_due = None;

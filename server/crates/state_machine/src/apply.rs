@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use storage::{Batch, Committed};
 
 use crate::alarm::{AlarmKind, Alarms};
-use crate::auth::{Auth, AuthChange};
+use crate::auth::{Auth, AuthChange, MEMBER_AUTH_REVISION};
 use crate::command::{AlarmRequest, AuthRequest, Command, Identity, Operation, Request, RequestId, Txn};
 use crate::error::{ApplyError, RequestError, StateMachineError};
 use crate::kv::KvWriter;
@@ -299,7 +299,7 @@ impl StateMachine {
         std::mem::take(&mut self.changes)
     }
 
-    /// The users who changed keys since the last call, by ascending revision. Lease revocations have no author.
+    /// The users who changed keys since the last call, by ascending revision. The expiry of a lease has no author.
     pub fn take_authors(&mut self) -> Vec<AuthoredRevisions> {
         std::mem::take(&mut self.authors)
     }
@@ -343,7 +343,7 @@ impl StateMachine {
             Err(ApplyError::Rejected(error)) => Err(error),
             Err(ApplyError::Fatal(error)) => return Err(error),
         };
-        if let Some(identity) = command.identity {
+        if let Some(identity) = command.identity.filter(|it| it.auth_revision != MEMBER_AUTH_REVISION) {
             self.record_author(before, identity.user);
         }
         Ok(Some(AppliedEntry {

@@ -112,15 +112,18 @@ impl KvHandler {
         trace: &Arc<Trace>,
     ) -> Result<UnaryReply, Status> {
         let (member, cost) = (&*self.kv.member, request.cost());
-        if !member.has_space_for(cost) || request.txn_to_precheck().is_some() {
-            // The quota alarm must be raised or the transaction prechecked before anything is proposed, so take the
-            // slow path.
+        let is_plain = member.has_space_for(cost) && request.txn_to_precheck().is_none();
+        let caller = is_plain
+            .then(|| write::admit(member, &credentials, &request))
+            .transpose()?;
+        let Some(caller) = caller.filter(|caller| caller.require_user(&member.views.load()).is_ok()) else {
+            // The quota alarm must be raised, the transaction prechecked or the user looked up in a current state
+            // before anything is proposed, so take the slow path.
             let kv = self.kv.clone();
             return Ok(UnaryReply::Pending(Box::pin(async move {
                 kv.write(credentials, request).await
             })));
-        }
-        let caller = write::admit(member, &credentials, &request)?;
+        };
         let submitted = clock::monotonic();
         let entry = EncodedRequest::from(&request);
         let proposal = member.requests.prepare(caller.identity(), entry, trace.clone())?;

@@ -16,7 +16,7 @@ pub(super) mod write;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{RangeQuery, Revision, View};
+use mvcc::{KeyRange, RangeQuery, Revision, View};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
@@ -29,7 +29,7 @@ use self::write::WriteRequest;
 use super::check;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
-use crate::handle::status::BadRequest;
+use crate::handle::status::{BadRequest, from_request_error};
 use crate::http::UnaryResponse;
 use crate::rpc::range_encoding::HeaderCache;
 use crate::rpc::wire;
@@ -171,7 +171,19 @@ impl KvService {
     ) -> Result<UnaryResponse, Status> {
         let cost = request.cost();
         self.member.check_quota(cost).await?;
-        let caller = write::admit(&self.member, &credentials, &request)?;
+        let mut caller = write::admit(&self.member, &credentials, &request)?;
+        if caller.require_user(&self.member.state()).is_err() {
+            // Such a write must not fill the log. But this member may be behind, and the user new.
+            let state = self.member.linearizable_state().await?;
+            caller = self.member.caller_in(&state, &credentials)?;
+            // Each error is the one that applying the write would give.
+            if caller.require_user(&state).is_err() {
+                state
+                    .auth
+                    .check_write(caller.identity(), &KeyRange::All)
+                    .map_err(from_request_error)?;
+            }
+        }
         if let Some(txn) = request.txn_to_precheck() {
             self.precheck(credentials, to_txn(txn)?).await?;
         }

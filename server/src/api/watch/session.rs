@@ -3,6 +3,7 @@
 //! [`watchers::WatcherStream`] decides which events each watcher gets. A session never blocks: the owner of the
 //! connection polls it (see [`super`]).
 
+use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -25,8 +26,13 @@ use crate::handle::status::{from_join_error, from_request_error};
 use crate::http::ResponseSink;
 use crate::rpc::response_memory::MemoryPermit;
 use crate::sys::clock;
+use crate::sys::memory_budget::Reservation;
 use crate::sys::random;
 use crate::threads::requests::SubmitError;
+
+/// The measured memory of an idle stream, and of a watcher without its keys.
+const STREAM_BYTES: usize = 3000;
+const WATCHER_BYTES: usize = 1400;
 
 /// A watch stream.
 pub(super) struct WatchSession {
@@ -45,6 +51,10 @@ pub(super) struct WatchSession {
     permit: MemoryPermit,
     /// Ticks whenever idle watchers are due for a progress notification.
     ticks: Interval,
+    /// The memory of the stream and its watchers, or the error that ends a stream that got none.
+    memory: Result<Reservation, Status>,
+    /// The part of each watcher, by id.
+    watcher_bytes: HashMap<i64, usize>,
 }
 
 impl WatchSession {
@@ -53,7 +63,10 @@ impl WatchSession {
         member.metrics().watch.streams.inc();
         let ticks = jittered_interval(member.limits().progress_interval);
         let identity = member.identity();
+        let mut memory = member.watcher_memory.reservation();
         WatchSession {
+            memory: memory.grow(STREAM_BYTES).map(|()| memory),
+            watcher_bytes: HashMap::new(),
             ids: frames::encode_ids(identity.cluster.0, identity.member.0),
             member,
             head,
@@ -75,6 +88,7 @@ impl WatchSession {
     }
 
     fn drive(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Result<(), Status> {
+        self.memory.as_ref().map_err(Status::clone)?;
         while !sink.is_full() {
             if self.stream.has_unsent() {
                 // The client has read the earlier responses, so restart its read deadline.
@@ -236,10 +250,7 @@ impl WatchSession {
         self.member
             .caller(&self.head)
             .and_then(|caller| caller.require_read(state, &key, &request.range_end))
-            .map_err(|status| {
-                let (code, message) = (status.code(), status.message());
-                format!("rpc error: code = {code:?} desc = {message}")
-            })?;
+            .map_err(|status| cancel_reason(&status))?;
         let keys = key_range(key, request.range_end.clone());
         if is_empty_range(&keys) {
             return Err("mvcc: watcher range is empty".to_owned());
@@ -253,6 +264,10 @@ impl WatchSession {
         let Some(id) = self.stream.allocate_id(request.watch_id) else {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         };
+        let bytes = WATCHER_BYTES + request.key.len() + request.range_end.len();
+        let memory = self.memory.as_mut().map_err(|status| cancel_reason(status))?;
+        memory.grow(bytes).map_err(|status| cancel_reason(&status))?;
+        self.watcher_bytes.insert(id, bytes);
         let filtered = |kind: FilterType| request.filters.contains(&kind.into());
         let interest = WatchFilter {
             keys,
@@ -267,6 +282,9 @@ impl WatchSession {
     fn cancel(&mut self, id: i64, sink: &mut dyn ResponseSink) {
         if !self.stream.cancel(id) {
             return;
+        }
+        if let (Ok(memory), Some(bytes)) = (&mut self.memory, self.watcher_bytes.remove(&id)) {
+            memory.shrink(bytes);
         }
         self.member.metrics().watch.watchers.dec();
         let revision = self.member.state().view.revision();
@@ -297,6 +315,10 @@ impl Drop for WatchSession {
         metrics.watchers.dec_by(to_gauge(self.stream.watcher_count()));
         metrics.slow.dec_by(to_gauge(self.slow));
     }
+}
+
+fn cancel_reason(status: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 fn to_gauge(count: usize) -> i64 {

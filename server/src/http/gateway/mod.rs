@@ -2,6 +2,7 @@
 //! descriptors, passes them to the same service that gRPC clients call, and translates the responses back.
 
 mod messages;
+mod value_ends;
 mod websocket;
 
 use std::convert::Infallible;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
+use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Body, Frame};
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tokio::sync::mpsc;
@@ -21,12 +22,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 use tower_service::Service;
 
+use self::value_ends::ValueEnds;
 use super::call_metrics::{self, BodySource, CallBody};
 use super::client_certificate::ClientCertificate;
 use super::endpoints::StatusProvider;
 use super::request_body::RequestBody;
 use super::{BoxBody, BoxError, full_body};
 use crate::rpc::methods;
+use crate::sys::memory_budget::{MemoryBudget, Reservation};
 use messages::FrameDecoder;
 
 /// How many times larger than the message size limit a JSON request may be. Base64 adds a third to the size, and field
@@ -120,13 +123,18 @@ where
     let (head, body) = request.into_parts();
     let call = GatewayCall::new(&head, method);
     let bytes_max = JSON_BYTES_PER_BYTE * provider.call_limits().message_bytes;
+    let mut memory = head
+        .extensions
+        .get()
+        .map(MemoryBudget::reservation)
+        .expect("every connection has a budget");
     if call.method.is_client_streaming() {
         let (sender, frames) = mpsc::channel(BUFFERED_REQUESTS_MAX);
         let kind = call.method.input();
-        tokio::spawn(translate_all(body, bytes_max, kind, sender));
+        tokio::spawn(translate_all(body, bytes_max, memory, kind, sender));
         return call.execute(grpc, provider, request_body(frames)).await;
     }
-    let json = match read_body(body, bytes_max).await {
+    let json = match read_body(body, bytes_max, &mut memory).await {
         Ok(json) => json,
         Err(status) => return error_response(&status, http_status(status.code())),
     };
@@ -153,17 +161,25 @@ pub(super) fn task_failure_response(_: JoinError) -> Response<BoxBody> {
 }
 
 /// Reads the whole body of a request. If the announced size is too large, the body is rejected without being read.
-async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
+async fn read_body(mut body: RequestBody, bytes_max: usize, memory: &mut Reservation) -> Result<Bytes, Status> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
-    let reading = Limited::new(body, bytes_max).collect();
-    match tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, reading).await {
-        Ok(Ok(read)) => Ok(read.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(bytes_max)),
-        Ok(Err(error)) => Err(Status::invalid_argument(error.to_string())),
-        Err(_) => Err(Status::deadline_exceeded(TIMEOUT_MESSAGE)),
-    }
+    let reading = async {
+        let mut json = BytesMut::new();
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let data = frame.into_data().unwrap_or_default();
+            if json.len() + data.len() > bytes_max {
+                return Err(too_large(bytes_max));
+            }
+            memory.grow(data.len())?;
+            json.extend_from_slice(&data);
+        }
+        Ok(json.freeze())
+    };
+    let read = tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, reading).await;
+    read.map_err(|_| Status::deadline_exceeded(TIMEOUT_MESSAGE))?
 }
 
 /// The method of a request, or the error response if the request is not allowed.
@@ -232,7 +248,7 @@ impl GatewayCall {
                 .headers
                 .get("grpc-timeout")
                 .and_then(|value| call_metrics::parse_timeout(value.as_bytes())),
-            remote: call_metrics::remote(&head.extensions),
+            remote: call_metrics::remote_address(&head.extensions),
         }
     }
 
@@ -390,41 +406,51 @@ fn error_json(status: &Status) -> Vec<u8> {
     json.to_string().into_bytes()
 }
 
-/// Translates the JSON values of a body as they arrive, until the body ends. If a value is incomplete or too large, the
-/// service receives an error and the stream ends.
+/// Translates the JSON values of a body as they arrive, until the body ends or has an invalid value. If a value is
+/// overdue or too large, the service receives an error and the stream ends.
 async fn translate_all(
     mut body: RequestBody,
     bytes_max: usize,
+    mut memory: Reservation,
     kind: MessageDescriptor,
     frames: mpsc::Sender<Result<Bytes, Status>>,
 ) {
-    let mut json = BytesMut::new();
-    loop {
-        let is_eof = match next_chunk(&mut body, is_blank(&json)).await {
-            Ok(Some(data)) => {
-                json.extend_from_slice(&data);
-                false
+    let translate = async {
+        let (mut json, mut ends) = (BytesMut::new(), ValueEnds::default());
+        loop {
+            let chunk = next_chunk(&mut body, json.is_empty()).await?;
+            let (is_eof, chunk) = (chunk.is_none(), chunk.unwrap_or_default());
+            memory.grow(chunk.len())?;
+            json.extend_from_slice(&chunk);
+            let may_parse = ends.scan(&chunk) || is_eof;
+            loop {
+                let blanks = json.len() - json.trim_ascii_start().len();
+                memory.shrink(json.split_to(blanks).len());
+                if !may_parse || json.is_empty() {
+                    break;
+                }
+                let (frame, consumed) = match messages::to_frame(&json, is_eof, &kind) {
+                    Ok(Some(value)) => value,
+                    Ok(None) => break,
+                    // As in etcd, the earlier requests stay in effect.
+                    Err(_) => return Ok(()),
+                };
+                memory.shrink(json.split_to(consumed).len());
+                if frames.send(Ok(frame)).await.is_err() {
+                    return Ok(());
+                }
             }
-            Ok(None) => true,
-            Err(status) => {
-                // Sending fails if the service has already finished, and then nobody needs the error.
-                let _ = frames.send(Err(status)).await;
-                return;
+            if is_eof {
+                return Ok(());
             }
-        };
-        while let Ok(Some((frame, consumed))) = messages::to_frame(&json, is_eof && !is_blank(&json), &kind) {
-            let _ = json.split_to(consumed);
-            if frames.send(Ok(frame)).await.is_err() {
-                return;
+            if json.len() > bytes_max {
+                return Err(too_large(bytes_max));
             }
         }
-        if is_eof {
-            return;
-        }
-        if json.len() > bytes_max {
-            let _ = frames.send(Err(too_large(bytes_max))).await;
-            return;
-        }
+    };
+    if let Err(status) = translate.await {
+        // Sending fails if the service has already finished, and then nobody needs the error.
+        let _ = frames.send(Err(status)).await;
     }
 }
 
@@ -446,10 +472,6 @@ async fn next_chunk(body: &mut RequestBody, is_between: bool) -> Result<Option<B
 fn too_large(bytes_max: usize) -> Status {
     let text = format!("the request is larger than {bytes_max} bytes of JSON");
     Status::resource_exhausted(text)
-}
-
-fn is_blank(json: &[u8]) -> bool {
-    json.iter().all(u8::is_ascii_whitespace)
 }
 
 fn request_body(frames: mpsc::Receiver<Result<Bytes, Status>>) -> BoxBody {

@@ -21,6 +21,10 @@ use super::{
     BUFFERED_REQUESTS_MAX, BUFFERED_RESPONSES_MAX, BoxBody, BoxError, CallBody, GatewayCall, SEC_WEBSOCKET_PROTOCOL,
     StatusProvider, UPGRADE, full_body, messages, send_lines, stream_body, text_response,
 };
+use crate::http::upgrade::UpgradeTask;
+
+/// Each WebSocket has such a buffer, also while it is idle.
+const READ_BYTES: usize = 8 << 10;
 
 /// Whether a request asks for an upgrade to a WebSocket.
 pub(super) fn is_upgrade_request(headers: &HeaderMap) -> bool {
@@ -69,15 +73,19 @@ where
         let text = "the header Sec-WebSocket-Key is missing";
         return text_response(StatusCode::BAD_REQUEST, text);
     };
+    let Some(task) = head.extensions.get::<UpgradeTask>() else {
+        return text_response(StatusCode::BAD_REQUEST, "a WebSocket needs HTTP/1.1");
+    };
     let accept = derive_accept_key(key.as_bytes());
     let bytes_max = Some(super::JSON_BYTES_PER_BYTE * provider.call_limits().message_bytes);
     let limits = WebSocketConfig::default()
+        .read_buffer_size(READ_BYTES)
         .max_message_size(bytes_max)
         .max_frame_size(bytes_max);
     let (requests, frames) = mpsc::channel(BUFFERED_REQUESTS_MAX);
     let prepared = call.prepare(provider, stream_body(frames));
     let method = call.method;
-    tokio::spawn(async move {
+    task.spawn(async move {
         // The client disconnected before the upgrade.
         let Ok(upgraded) = upgrade.await else {
             return;

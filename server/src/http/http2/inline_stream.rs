@@ -179,6 +179,13 @@ impl InlineStream {
         self.stream_waker.is_scheduled.store(false, Ordering::Release);
         let waker = self.waker.clone();
         let mut context = Context::from_waker(&waker);
+        // This comes first, so that a deleted user gets no later events.
+        if self.stream_waker.is_end_due.swap(false, Ordering::AcqRel)
+            && let Some(end) = &mut self.setup.end
+            && let Poll::Ready(status) = end.as_mut().poll(&mut Context::from_waker(&self.end_waker))
+        {
+            return self.end(connection, &status);
+        }
         self.deliver_messages(connection);
         loop {
             let mut sink = ConnectionSink {
@@ -202,12 +209,6 @@ impl InlineStream {
         // Copy the remainder, so that it does not keep the whole read buffer alive.
         let left = std::mem::take(&mut self.new_input);
         self.input.extend_from_slice(&left);
-        if self.stream_waker.is_end_due.swap(false, Ordering::AcqRel)
-            && let Some(end) = &mut self.setup.end
-            && let Poll::Ready(status) = end.as_mut().poll(&mut Context::from_waker(&self.end_waker))
-        {
-            return self.end(connection, &status);
-        }
         if self.is_overdue(connection, &mut context) {
             let status = Status::deadline_exceeded("timed out while receiving the request");
             return self.end(connection, &status);

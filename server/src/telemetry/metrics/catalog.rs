@@ -11,6 +11,7 @@ use prometheus_client::registry::{Metric, Registry};
 use state_machine::AppliedOperation;
 
 use super::calls::GrpcMetrics;
+use super::client_certificates::CertificateCollector;
 use super::compaction::CompactionMetrics;
 use super::durations::DurationHistogram;
 use super::exposition;
@@ -22,6 +23,7 @@ use super::scrub::ScrubMetrics;
 use super::sharded::Counter;
 use super::watch::WatchMetrics;
 use crate::config::{ETCD_VERSION, MetricsDetail};
+use crate::telemetry::client_certificates::ClientCertificates;
 
 pub(super) type Labels = Vec<(&'static str, String)>;
 type SecondsCounter = prometheus_client::metrics::counter::Counter<f64>;
@@ -50,6 +52,8 @@ pub(crate) struct Metrics {
     pub scrub: ScrubMetrics,
     /// Bytes to and from clients.
     pub network: NetworkMetrics,
+    /// When the certificates of clients expire.
+    pub client_certificates: Arc<ClientCertificates>,
     /// Other members.
     pub peers: PeerMetrics,
     /// Calls by method.
@@ -80,12 +84,14 @@ impl Metrics {
             space: SpaceMetrics::new(&mut registry),
             scrub: ScrubMetrics::new(&mut registry),
             network: NetworkMetrics::new(&mut registry),
+            client_certificates: Arc::default(),
             peers: PeerMetrics::new(&mut registry),
             grpc: GrpcMetrics::new(&mut registry, detail),
             requests: Arc::new(RequestMetrics::new(&mut registry)),
             registry: Registry::default(),
         };
         registry.register_collector(Box::new(ProcessCollector));
+        registry.register_collector(Box::new(CertificateCollector(metrics.client_certificates.clone())));
         Metrics { registry, ..metrics }
     }
 

@@ -2,6 +2,7 @@
 
 mod calls;
 mod catalog;
+mod client_certificates;
 mod compaction;
 mod durations;
 mod exposition;

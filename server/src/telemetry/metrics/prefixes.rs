@@ -42,7 +42,7 @@ pub(crate) fn prefix_metrics(sizes: &[(Vec<u8>, KeyUsage)]) -> String {
 
 /// Escapes control characters and invalid UTF-8 as `\xNN`. Backslashes are escaped too, so that no two prefixes share a
 /// label.
-fn label(prefix: &[u8]) -> String {
+pub(super) fn label(prefix: &[u8]) -> String {
     let escape = |label: &mut String, bytes: &[u8]| {
         label.extend(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
     };

@@ -26,6 +26,8 @@ use key_set::KeySet;
 pub const ROOT: &str = "root";
 /// The protobuf message name of a user record.
 const USER: &str = ".authpb.User";
+/// Marks a request that a member makes as root. etcd accepts any revision that is not older than its own.
+pub(crate) const MEMBER_AUTH_REVISION: u64 = u64::MAX;
 /// Auth revision of a new store.
 const FIRST_REVISION: u64 = 1;
 /// The bcrypt cost for plain-text passwords, which etcd before 3.5 writes to the log.
@@ -38,6 +40,10 @@ pub struct Auth {
     revision: u64,
     users: HashMap<String, Arc<User>>,
     roles: HashMap<String, Arc<Role>>,
+    /// The revision at which each user was created or got its password, if that was after `loaded_revision`. Members
+    /// differ in both, so they must not affect how an entry is applied.
+    password_revisions: HashMap<String, u64>,
+    loaded_revision: u64,
 }
 
 /// A user.
@@ -119,6 +125,8 @@ impl Auth {
             revision: FIRST_REVISION,
             users: HashMap::new(),
             roles: HashMap::new(),
+            password_revisions: HashMap::new(),
+            loaded_revision: 0,
         };
         if let Some(bucket) = committed.bucket(schema::AUTH)? {
             let enabled = bucket.get(schema::AUTH_ENABLED)?;
@@ -156,6 +164,7 @@ impl Auth {
                 auth.users.insert(non_utf8::escape(&key), Arc::new(user));
             }
         }
+        auth.loaded_revision = auth.revision;
         Ok(auth)
     }
 
@@ -212,6 +221,15 @@ impl Auth {
         crc32c::crc32c(&items.concat())
     }
 
+    /// Whether the user may have got another password since a token with this identity was issued.
+    pub fn predates_password(&self, identity: &Identity) -> bool {
+        identity.auth_revision
+            < *self
+                .password_revisions
+                .get(&identity.user)
+                .unwrap_or(&self.loaded_revision)
+    }
+
     /// How to check the password of a user.
     pub fn password_check(&self, name: &str) -> PasswordCheck {
         match self.users.get(name) {
@@ -225,7 +243,7 @@ impl Auth {
     pub fn root_identity(&self) -> Option<Identity> {
         self.enabled.then(|| Identity {
             user: ROOT.to_owned(),
-            auth_revision: self.revision,
+            auth_revision: MEMBER_AUTH_REVISION,
         })
     }
 
@@ -431,6 +449,7 @@ impl Auth {
                 }
                 let hash = hash.into_hash(index)?;
                 let user = self.build_user(hash, no_password, Vec::new());
+                self.password_revisions.insert(name.clone(), self.revision + 1);
                 self.store_user(name, user, batch);
                 self.bump_revision(batch);
                 Ok(())
@@ -438,6 +457,7 @@ impl Auth {
             AuthRequest::UserDelete(name) => {
                 self.protect_root(name == ROOT)?;
                 self.users.remove(&name).ok_or(RequestError::UserNotFound)?;
+                self.password_revisions.remove(&name);
                 batch.delete(schema::AUTH_USERS, stored_name(&name));
                 changes.push(AuthChange::UserTokensRevoked(name));
                 self.bump_revision(batch);
@@ -453,6 +473,7 @@ impl Auth {
                 };
                 let user = self.build_user(hash, no_password, roles);
                 self.store_user(name.clone(), user, batch);
+                self.password_revisions.insert(name.clone(), self.revision + 1);
                 changes.push(AuthChange::UserTokensRevoked(name));
                 self.bump_revision(batch);
                 Ok(())

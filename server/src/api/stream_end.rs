@@ -1,5 +1,4 @@
-//! Ends streams that require a leader once this member has no leader, so that their clients can switch to a member that
-//! has a leader.
+//! Ends a stream from outside: when it requires a leader and has none, or when its user is gone.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,44 +6,55 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::select_all;
 use http::{HeaderMap, Response};
 use hyper::body::{Body as HttpBody, Frame};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::handle::credentials::Credentials;
+use crate::handle::local_member::LocalMember;
+use crate::rpc::methods::RpcMethod;
 use crate::threads::requests::SubmitError;
 
 /// A stream ends after this many election timeouts without a leader, as in etcd.
 const ELECTIONS_MAX: u32 = 3;
 
-/// The response body of a stream that requires a leader.
-pub(super) struct RequireLeaderBody {
-    body: Body,
-    leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-}
+/// Completes with the status that ends a stream.
+pub(super) type StreamEnd = Pin<Box<dyn Future<Output = Status> + Send>>;
 
-impl RequireLeaderBody {
-    /// Wraps `response` so that it ends with etcd's "no leader" status once there has been no leader for a while.
-    /// `leaders` holds the leader's id, or 0 if there is no leader.
-    pub(super) fn wrap(
-        response: Response<Body>,
-        leaders: watch::Receiver<u64>,
-        election_timeout: Duration,
-    ) -> Response<Body> {
-        response.map(|body| {
-            let lost = await_leader_loss(leaders, election_timeout);
-            Body::new(RequireLeaderBody {
-                body,
-                leader_lost: Some(Box::pin(lost)),
-            })
-        })
+/// The reasons for which this call must end early, if there are any.
+pub(super) fn for_call(
+    member: &LocalMember,
+    call: &RpcMethod,
+    requires_leader: bool,
+    credentials: &Credentials,
+) -> Option<StreamEnd> {
+    let mut ends: Vec<StreamEnd> = Vec::new();
+    if requires_leader && call.is_stream() {
+        let lost = leaderless_for(
+            member.consensus.watch_leader(),
+            member.limits().election_timeout * ELECTIONS_MAX,
+        );
+        ends.push(lost.map(|()| SubmitError::NoLeader.into()).boxed());
     }
+    // The other streams check their permissions for each message.
+    if matches!(call.method.as_str(), "Watch" | "Observe" | "Log" | "Snapshot") {
+        ends.extend(member.logout(credentials).map(FutureExt::boxed));
+    }
+    (!ends.is_empty()).then(|| select_all(ends).map(|(status, ..)| status).boxed())
 }
 
-/// Returns once there has been no leader for so long that a stream should end.
-pub(super) async fn await_leader_loss(leaders: watch::Receiver<u64>, election_timeout: Duration) {
-    leaderless_for(leaders, election_timeout * ELECTIONS_MAX).await;
+/// Makes `response` end with `end`.
+pub(super) fn wrap(response: Response<Body>, end: StreamEnd) -> Response<Body> {
+    response.map(|body| Body::new(EndingBody { body, end: Some(end) }))
+}
+
+struct EndingBody {
+    body: Body,
+    end: Option<StreamEnd>,
 }
 
 /// Returns once there has been no leader for `timeout`.
@@ -61,17 +71,17 @@ async fn leaderless_for(mut leaders: watch::Receiver<u64>, timeout: Duration) {
     }
 }
 
-impl HttpBody for RequireLeaderBody {
+impl HttpBody for EndingBody {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(lost) = &mut self.leader_lost else {
+        let Some(end) = &mut self.end else {
             return Poll::Ready(None);
         };
-        if lost.as_mut().poll(context).is_ready() {
-            self.leader_lost = None;
-            let status = Status::from(SubmitError::NoLeader);
+        if let Poll::Ready(status) = end.as_mut().poll(context) {
+            self.end = None;
+
             let mut trailers = HeaderMap::new();
             let encoded = status.add_header(&mut trailers);
             return Poll::Ready(Some(encoded.map(|()| Frame::trailers(trailers))));
@@ -80,7 +90,7 @@ impl HttpBody for RequireLeaderBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.leader_lost.is_none() || self.body.is_end_stream()
+        self.end.is_none() || self.body.is_end_stream()
     }
 }
 
@@ -92,13 +102,13 @@ mod tests {
 
     use super::*;
 
-    fn stream(leaders: &watch::Sender<u64>) -> RequireLeaderBody {
+    fn stream(leaders: &watch::Sender<u64>) -> EndingBody {
         let lost = leaderless_for(leaders.subscribe(), Duration::from_secs(3));
-        RequireLeaderBody {
+        EndingBody {
             body: Body::new(http_body_util::StreamBody::new(tokio_stream::pending::<
                 Result<Frame<Bytes>, Infallible>,
             >())),
-            leader_lost: Some(Box::pin(lost)),
+            end: Some(lost.map(|()| SubmitError::NoLeader.into()).boxed()),
         }
     }
 
