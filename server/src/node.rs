@@ -20,7 +20,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use consensus::{ConfState, Node as Consensus, NodeId};
-use member::{ApplyLoop, ApplyOptions, CheckpointFile, DamageMarker, Journal, RaftLoop, ReadBatcher, RetentionOptions};
+use member::{
+    ApplyLoop, ApplyOptions, CheckpointFile, CopyMarker, DamageMarker, Journal, RaftLoop, ReadBatcher, RetentionOptions,
+};
 use state_machine::StateMachine;
 use storage::DAMAGE_ADVICE;
 use storage::disk::Disk;
@@ -189,6 +191,7 @@ impl Node {
         }
 
         // 3. The threads.
+        let copy_marker = Arc::new(CopyMarker::in_dir(disk.clone(), &paths.data));
         let checkpoint_file = CheckpointFile::in_dir(disk, &paths.data);
         let (checkpoints, checkpoint_thread) = checkpoints(checkpoint_file.clone(), checkpoint, apply.clone());
         let commit_thread = CommitThread {
@@ -224,6 +227,7 @@ impl Node {
             lessor: lessor.clone(),
             watches: watches.clone(),
             space: space.clone(),
+            copy_marker: copy_marker.clone(),
             tokens: tokens.clone(),
             metrics: metrics.clone(),
             revision_log: revision_log.clone(),
@@ -330,7 +334,7 @@ impl Node {
                 "watchers",
                 usize::try_from(memory::available_bytes() / 4).unwrap_or(usize::MAX),
             ),
-            scrub: ScrubState::default(),
+            scrub: ScrubState::new(copy_marker),
             stopping: AtomicBool::new(false),
             wal_location: WalLocation {
                 disk: disk.clone(),

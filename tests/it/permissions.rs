@@ -239,6 +239,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("holdfastpb.Space/Usage", json!({"prefix": encode_key("k/")}), ENTITLED),
         ("holdfastpb.Space/Usage", json!({}), ROOT),
         ("holdfastpb.Conditions/Get", json!({}), ROOT),
+        ("holdfastpb.Conditions/Scrub", json!({}), ROOT),
         ("grpc.health.v1.Health/Check", json!({}), EVERYBODY),
         ("grpc.health.v1.Health/List", json!({}), EVERYBODY),
         ("grpc.health.v1.Health/Watch", json!({}), EVERYBODY),

@@ -88,7 +88,7 @@ async fn only_the_filling_prefix_is_refused_until_its_keys_are_deleted() {
     .await;
 
     // The largest prefix may still grow. This also takes the store well beyond the threshold.
-    for number in 0..4 {
+    for number in 0..6 {
         assert!(accepts(&client, &format!("/registry/pods/web/new-{number}"), VALUE_BYTES).await);
     }
     assert!(accepts(&client, "/registry/x.io/reports/ci/0", VALUE_BYTES + 30).await);

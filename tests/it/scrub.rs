@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::cluster::{Cluster, retry};
+use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry};
 use holdfast_tests::damage::{Bit, flip};
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::{http, offline_tool};
 use proto::etcdserverpb::{AuthRoleAddRequest, HashRequest};
+use proto::holdfastpb::ScrubRequest;
 use tonic::Status;
 
 const FREQUENT: [&str; 1] = ["--scrub-interval=500ms"];
@@ -133,6 +134,40 @@ async fn verdict_waits_for_the_third_member() {
     cluster.members[2].launch();
     cluster.members[2].wait_until_ready().await;
     assert_stops(&mut cluster, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
+    let mut cluster = filled(3, &[&SMALL_LOG[..], &FREQUENT].concat()).await;
+    cluster.members[2].terminate();
+    let client = cluster.members[0].client();
+    for _ in 0..200 {
+        retry(async || client.put("later", "").await).await;
+    }
+    flush(&cluster.members[..2]).await;
+    let status = client.status().await;
+    let leader = usize::from(status.header.expect("a header").member_id != status.leader);
+    flip(&cluster.members[leader].dir().database(), "value-042", Bit::InText);
+    cluster.members[2].launch();
+    cluster.members[2].wait_for_log_line(KEEPS_RUNNING, 0).await;
+    cluster.members[2].restart().await;
+    // Several more scrubs.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    for member in &mut cluster.members {
+        member.wait_for_log_line(KEEPS_RUNNING, 0).await;
+        assert_eq!(member.exited(), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scrub_starts_on_request() {
+    let mut cluster = filled(3, &[]).await;
+    let member = &cluster.members[2];
+    member.wait_for_log_line("finished a scrub", 0).await;
+    flip(&member.dir().database(), "value-042", Bit::InText);
+    // The member may stop before it responds.
+    let _ = member.client().conditions.scrub(ScrubRequest {}).await;
+    assert_stops(&mut cluster, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

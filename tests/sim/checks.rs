@@ -80,7 +80,7 @@ impl Checks {
             let last = view.revision().0;
             let records = [view.history_floor().0, last].map(|floor| DataPart::Records { first: 1, last, floor });
             let hashes = entry.insert(Vec::new());
-            for part in records.into_iter().chain(DataPart::last_compaction(view)) {
+            for part in records.into_iter().chain(DataPart::compactions(view).pop()) {
                 hashes.push((part, hash(part)?.expect("the view has the part")));
             }
         }

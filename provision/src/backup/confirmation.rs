@@ -25,10 +25,17 @@ pub(crate) fn create_confirmed(
     options: &BackupOptions<'_>,
 ) -> Result<CreatedBackup, BackupError> {
     let own = source.status()?;
-    if own.raised_alarms().contains(&(own.member_id, Alarm::Corrupt)) {
-        return Err(BackupError::SuspectSource("the alarm CORRUPT names it".to_owned()));
-    }
     let mut others = source.members()?;
+    let listed = others.iter().find(|member| member.id == own.member_id);
+    let name = listed.map_or_else(|| format!("{:x}", own.member_id), |member| member.name.clone());
+    let suspect = |why: String| Err(BackupError::SuspectSource { name, why });
+    if own.raised_alarms().contains(&(own.member_id, Alarm::Corrupt)) {
+        return suspect("the alarm CORRUPT names it".to_owned());
+    }
+    let damage = source.conditions()?.damage;
+    if !damage.is_empty() {
+        return suspect(damage);
+    }
     others.retain(|member| member.id != own.member_id && !member.is_learner);
     if others.is_empty() {
         return create(source, options, Reference::NotNeeded);
@@ -46,7 +53,10 @@ pub(crate) fn create_confirmed(
             };
             match create(source, options, Reference::Hash(hash)) {
                 Err(BackupError::CompactedMeanwhile) => {}
-                Err(BackupError::SuspectSource(_)) => {
+                Err(BackupError::HashDiffers) => {
+                    // The damaged one of the two then stops. Members that run etcd have no scrub.
+                    let _ = source.start_scrub();
+                    let _ = reached.client.start_scrub();
                     differing.push(other.name);
                     break;
                 }
@@ -57,8 +67,5 @@ pub(crate) fn create_confirmed(
     if differing.is_empty() {
         return create(source, options, Reference::Unavailable);
     }
-    Err(BackupError::SuspectSource(format!(
-        "its data differs from that of {}",
-        differing.join(" and ")
-    )))
+    suspect(format!("its data differs from that of {}", differing.join(" and ")))
 }

@@ -203,6 +203,26 @@ fn backup_needs_the_hash_of_one_other_member() {
 }
 
 #[test]
+fn member_with_disputed_data_is_not_saved_when_it_is_alone() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut members = cluster(dir.path(), &["--scrub-interval=200ms"]);
+    members[0].put("limit", "replicas=1000");
+    members[0].compact();
+    members[2].stop(Signal::SIGTERM);
+    members[0].stop(Signal::SIGTERM);
+    flip(&members[0].data.join("member/snap/db"), "replicas=1000", Bit::InText);
+    members[0].restart();
+    members[0].wait_for_log("the scrub found damage");
+    members[1].stop(Signal::SIGKILL);
+
+    let host = Host::for_member(&members[0], "");
+    host.backup("create", &["--endpoint", &members[0].url])
+        .expect(9)
+        .expect_text("the data differs from that of another member");
+    assert_eq!(host.names().len(), 0);
+}
+
+#[test]
 fn snapshot_that_a_restore_would_reject_is_no_backup() {
     let (_dir, mut member) = single_member(0, 0);
     member.put("first-key", "");

@@ -109,6 +109,10 @@ impl Member {
         block_on(self.server.wait_until_ready());
     }
 
+    pub(crate) fn wait_for_log(&self, text: &str) {
+        block_on(self.server.wait_for_log_line(text, 0));
+    }
+
     pub(crate) fn restart_with(&mut self, flags: &[&str]) {
         self.server.terminate();
         self.server.add_flags(flags);

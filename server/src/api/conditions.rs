@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use proto::holdfastpb::{
-    BudgetUsage, ClientCertificate, ConditionsRequest, ConditionsResponse, FillingPrefix, conditions_server,
+    BudgetUsage, ClientCertificate, ConditionsRequest, ConditionsResponse, FillingPrefix, ScrubRequest, ScrubResponse,
+    conditions_server,
 };
 use tonic::{Request, Response, Status, async_trait};
 
@@ -52,6 +53,15 @@ impl conditions_server::Conditions for ConditionsService {
             filling: filling.collect(),
             budgets: budgets.collect(),
             certificates: certificates.collect(),
+        }))
+    }
+
+    async fn scrub(&self, request: Request<ScrubRequest>) -> Result<Response<ScrubResponse>, Status> {
+        let state = self.member.state();
+        self.member.caller(&request)?.require_root(&state)?;
+        self.member.scrub.request.notify_one();
+        Ok(Response::new(ScrubResponse {
+            header: self.member.header(state.view.revision()),
         }))
     }
 }

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwapOption, Guard};
 use consensus::{NodeId, Progress, Term};
+use member::CopyMarker;
 use mvcc::Revision;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, CompactionRequest, InternalRaftRequest, Request as V2Request, ResponseHeader};
 use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId, RequestError};
 use storage::disk::Disk;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio_util::task::TaskTracker;
 use tonic::{Response, Status};
 
@@ -87,12 +88,25 @@ pub(crate) struct WalLocation {
 }
 
 /// The state that the scrub shares with the services.
-#[derive(Default)]
 pub(crate) struct ScrubState {
     /// Damage that the scrub has found, and that has not stopped the member.
     pub(crate) damage: ArcSwapOption<String>,
     /// Set while this member may be about to stop, so that it does not vote on the data of others.
     pub(crate) is_abstaining: AtomicBool,
+    pub(crate) copy_marker: Arc<CopyMarker>,
+    /// Starts a scrub at once.
+    pub(crate) request: Notify,
+}
+
+impl ScrubState {
+    pub(crate) fn new(copy_marker: Arc<CopyMarker>) -> ScrubState {
+        ScrubState {
+            damage: ArcSwapOption::empty(),
+            is_abstaining: AtomicBool::new(false),
+            copy_marker,
+            request: Notify::new(),
+        }
+    }
 }
 
 /// The interfaces to this member's threads, and its identity.

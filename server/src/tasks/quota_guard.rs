@@ -51,7 +51,9 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
         let _ = tokio::time::timeout(POLL_INTERVAL, space.has_grown.notified()).await;
         let used = used_bytes(&member.state().view);
         let position = (member.state().view.revision(), used);
-        let is_outdated = |it: &Measurement| it.last != position && clock::monotonic() >= it.not_before;
+        // The rate of growth also changes while nothing is written.
+        let has_rate = space.filling.load().iter().any(|it| it.bytes_per_second > 0.0);
+        let is_outdated = |it: &Measurement| (it.last != position || has_rate) && clock::monotonic() >= it.not_before;
         if used < start {
             measurement = measurement.filter(|_| used >= percent(quota, FORGET_PERCENT));
             space.filling.store(Arc::default());
@@ -115,15 +117,19 @@ fn log_changes(member: &LocalMember, quota: u64, logged: &mut BTreeSet<(Vec<u8>,
         let entry = (filling.prefix.clone(), filling.cause, is_refused);
         if !before.contains(&entry) {
             let message = match filling.cause {
+                Cause::Keys if is_refused && filling.prefix.is_empty() => {
+                    "the store is nearly full; refusing all growth"
+                }
                 Cause::Keys if is_refused => "the store is nearly full; refusing growth under a prefix",
                 Cause::History if is_refused => "the store is nearly full; refusing puts under a prefix",
                 Cause::Keys => "a prefix is filling the store",
                 Cause::History => "the history of a prefix is filling the store",
             };
+            let per_minute = (filling.bytes_per_second * 60.0) as u64;
             tracing::warn!(
                 prefix = %filling.prefix.escape_ascii(),
                 size = format_size(filling.bytes),
-                "growth-per-minute" = format_size((filling.bytes_per_second * 60.0) as u64),
+                "growth-per-minute" = (per_minute > 0).then(|| format_size(per_minute)),
                 "seconds-left" = filling.time_left(used, quota).map(|left| left.as_secs()),
                 "{message}"
             );

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use consensus::{Entry, SnapshotReceived};
 use member::{
-    AfterCommit, AppliedChanges, ApplyLoop, ApplyOutcome, CompactionAction, CompactionProgress, PendingChange,
-    PendingCommit, ReplacedState,
+    AfterCommit, AppliedChanges, ApplyLoop, ApplyOutcome, CompactionAction, CompactionProgress, CopyMarker,
+    PendingChange, PendingCommit, ReplacedState,
 };
 use mvcc::{CompactionStep, EventKind, RevisionEvents, ScanResult};
 use state_machine::{AlarmKind, AppliedEntry, AuthChange, MemberId, StateMachineError};
@@ -75,6 +75,7 @@ pub(crate) struct ApplyThread {
     watches: Arc<WatchHub>,
     tokens: Arc<TokenProvider>,
     space: Arc<SpaceGuard>,
+    copy_marker: Arc<CopyMarker>,
     metrics: Arc<Metrics>,
     revision_log: Arc<RevisionLog>,
     transport: Transport,
@@ -137,6 +138,7 @@ pub(crate) struct ApplyChannels {
     pub watches: Arc<WatchHub>,
     /// Has the sizes of the prefixes with a budget.
     pub space: Arc<SpaceGuard>,
+    pub copy_marker: Arc<CopyMarker>,
     /// The valid auth tokens.
     pub tokens: Arc<TokenProvider>,
     pub metrics: Arc<Metrics>,
@@ -178,6 +180,7 @@ impl ApplyThread {
             watches: channels.watches,
             tokens: channels.tokens,
             space: channels.space,
+            copy_marker: channels.copy_marker,
             revision_log: channels.revision_log,
             members: MemberChanges::new(id, channels.transport.clone(), channels.failure),
             transport: channels.transport,
@@ -426,6 +429,7 @@ impl ApplyThread {
             // replaced.
             let _ = self.compaction_results.recv();
         }
+        self.copy_marker.write(mark.index.0)?;
         let name = member::snapshot_db_name(mark.index);
         let database = self.snapshot_dir.join(name);
         self.start(CommitJob::Replace(database), RunningJob::Replace);

@@ -161,8 +161,8 @@ fn save(
     let spec = &configuration.spec;
     let SnapshotSource {
         mut client,
-        address,
-        why,
+        mut address,
+        mut why,
     } = match &arguments.endpoint {
         Some(url) => {
             let address = MemberAddress::new(spec, url.clone());
@@ -200,6 +200,15 @@ fn save(
             0 => return Err(error.into()),
             _ => backup::create_confirmed(spec, &mut client, &backup_job)?,
         },
+        Err(BackupError::SuspectSource { name, why: damage })
+            if arguments.endpoint.is_none() && address.to_string() != endpoint.to_string() =>
+        {
+            let text = format!("the member {name} may be damaged: {damage}");
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+            address = endpoint.clone();
+            why = "the follower may be damaged";
+            backup::create_confirmed(spec, &mut backup::connect(endpoint)?, &backup_job)?
+        }
         created => created?,
     };
     let CreatedBackup { path, meta, elapsed } = created;

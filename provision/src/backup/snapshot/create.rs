@@ -170,7 +170,7 @@ fn compare(snapshot: &Path, mut own: KeyHash, other: KeyHash, options: &BackupOp
             .key_hash(snapshot, Some(other.revision), options.deadline.remaining())?;
     }
     if (own.revision, own.hash) != (other.revision, other.hash) {
-        return Err(BackupError::SuspectSource("its hash differs".to_owned()));
+        return Err(BackupError::HashDiffers);
     }
     Ok(())
 }

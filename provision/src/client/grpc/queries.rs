@@ -5,7 +5,7 @@ use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{AuthStatusRequest, Member, MemberListRequest, RangeRequest, ResponseHeader};
 use proto::holdfastpb::conditions_client::ConditionsClient;
-use proto::holdfastpb::{ConditionsRequest, ConditionsResponse};
+use proto::holdfastpb::{ConditionsRequest, ConditionsResponse, ScrubRequest};
 use tonic::Code;
 
 use super::{MemberClient, MemberError, READ_TIMEOUT};
@@ -39,6 +39,12 @@ impl MemberClient {
             is_learner: member.is_learner,
         };
         Ok(members.into_iter().map(convert).collect())
+    }
+
+    pub(crate) fn start_scrub(&mut self) -> Result<(), MemberError> {
+        let mut conditions = ConditionsClient::new(self.channel.clone());
+        self.call("Conditions.Scrub", self.read_timeout, conditions.scrub(ScrubRequest {}))
+            .map(drop)
     }
 
     /// What needs attention on this member; nothing if it runs etcd or an earlier release.

@@ -35,7 +35,10 @@ fn repair(now: u64) -> Option<Row> {
     let in_progress = last.as_ref().filter(|last| last.is_in_progress(now));
     let (severity, text) = if let Some(damage) = server_damage().or(in_progress.map(|it| it.damage.clone())) {
         let state = unit_failure(REPAIR_UNIT).unwrap_or_else(|| "see journalctl -u holdfast-repair".to_owned());
-        (Severity::Unhealthy, format!("{damage}. Its repair: {state}"))
+        (
+            Severity::Unhealthy,
+            format!("{damage}. Its repair is tried every five minutes: {state}"),
+        )
     } else {
         let last = last?;
         let text = format!(

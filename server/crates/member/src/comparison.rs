@@ -65,13 +65,16 @@ impl DataPart {
         })
     }
 
-    /// The last compaction of `view` that has left a hash.
+    /// The compactions whose hashes `view` has, oldest first.
     #[must_use]
-    pub fn last_compaction(view: &View) -> Option<DataPart> {
-        view.compaction_hashes().last().map(|it| DataPart::Compaction {
-            revision: it.revision.0,
-            previous: it.compact_revision.map(|revision| revision.0),
-        })
+    pub fn compactions(view: &View) -> Vec<DataPart> {
+        view.compaction_hashes()
+            .iter()
+            .map(|it| DataPart::Compaction {
+                revision: it.revision.0,
+                previous: it.compact_revision.map(|revision| revision.0),
+            })
+            .collect()
     }
 }
 
@@ -93,8 +96,12 @@ pub struct Ballot {
     pub own: Option<u64>,
     /// Whether this member is a voter.
     pub is_voter: bool,
-    /// The hashes of other voters.
+    /// Whether this member has a [`CopyMarker`](crate::CopyMarker).
+    pub is_copy: bool,
+    /// The hashes of other voters without that marker.
     pub others: Vec<u64>,
+    /// The hashes of other voters with it.
+    pub copies: Vec<u64>,
     /// The number of all voters, including those without a hash.
     pub voters: usize,
 }
@@ -113,26 +120,39 @@ pub enum Verdict {
 }
 
 impl Ballot {
-    /// Counts the votes.
+    /// Counts the votes. A copy repeats the damage of its source, so copies count only while no hashes differ.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let majority = self.voters / 2 + 1;
-        let votes = |hash: u64| self.others.iter().filter(|other| **other == hash).count();
-        if self
-            .own
-            .is_some_and(|own| votes(own) + usize::from(self.is_voter) >= majority)
-        {
+        let is_unanimous = self.is_unanimous();
+        let counted = self.others.iter().chain(self.copies.iter().filter(|_| is_unanimous));
+        let votes = |hash: u64| counted.clone().filter(|other| **other == hash).count();
+        let own_vote = usize::from(self.is_voter && (is_unanimous || !self.is_copy));
+        if self.own.is_some_and(|own| votes(own) + own_vote >= majority) {
             return Verdict::Confirmed;
         }
         // The only voter does not outvote a learner: either could be damaged.
-        if self.others.iter().any(|other| votes(*other) >= majority.max(2)) {
+        if counted.clone().any(|other| votes(*other) >= majority.max(2)) {
             return Verdict::Outvoted;
         }
-        if self.own.is_some_and(|own| votes(own) == self.others.len()) {
+        if self.own.is_some() && is_unanimous {
             Verdict::Unconfirmed
         } else {
             Verdict::Disputed
         }
+    }
+
+    /// Whether every voter has provided the same hash as this member.
+    #[must_use]
+    pub fn is_confirmed_by_all(&self) -> bool {
+        let present = self.others.len() + self.copies.len() + usize::from(self.is_voter);
+        self.own.is_some() && self.is_unanimous() && present == self.voters
+    }
+
+    fn is_unanimous(&self) -> bool {
+        let mut hashes = self.own.iter().chain(&self.others).chain(&self.copies);
+        let first = hashes.next();
+        hashes.all(|hash| Some(hash) == first)
     }
 }
 
@@ -164,7 +184,9 @@ mod tests {
             let ballot = Ballot {
                 own,
                 is_voter,
+                is_copy: false,
                 others,
+                copies: Vec::new(),
                 voters,
             };
             assert_eq!(ballot.verdict(), expected, "{ballot:?}");
@@ -193,6 +215,29 @@ mod tests {
             (DataPart::Auth { revision: 1 }, r#"{"auth":{"revision":1}}"#),
         ] {
             assert_eq!(serde_json::to_string(&part).unwrap(), json);
+        }
+    }
+
+    #[test]
+    fn copies_decide_no_difference() {
+        for (own, is_copy, others, copies, expected) in [
+            (Some(7), false, vec![8], vec![8], Disputed),
+            (Some(8), false, vec![7], vec![8], Disputed),
+            (Some(8), true, vec![7, 8], vec![], Disputed),
+            (Some(8), true, vec![7, 7], vec![], Outvoted),
+            (Some(7), false, vec![7], vec![8], Confirmed),
+            (Some(7), true, vec![7], vec![7], Confirmed),
+            (None, false, vec![7], vec![7], Outvoted),
+        ] {
+            let ballot = Ballot {
+                own,
+                is_voter: true,
+                is_copy,
+                others,
+                copies,
+                voters: 3,
+            };
+            assert_eq!(ballot.verdict(), expected, "{ballot:?}");
         }
     }
 }

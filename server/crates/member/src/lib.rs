@@ -19,6 +19,7 @@
 mod apply_loop;
 mod checkpoint_file;
 mod comparison;
+mod copy_marker;
 mod damage_marker;
 mod data_dir;
 mod disk_monitor;
@@ -37,6 +38,7 @@ pub use apply_loop::{
 };
 pub use checkpoint_file::{CheckpointFile, UnusableCheckpoint};
 pub use comparison::{Ballot, DataPart, Verdict};
+pub use copy_marker::CopyMarker;
 pub use damage_marker::DamageMarker;
 pub use data_dir::{
     CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, SMALL_DATABASE_BYTES, StartupNotice, create,

@@ -28,6 +28,8 @@ pub(crate) struct RecentRecords {
     /// Number of records in all segments.
     length: usize,
     bytes: usize,
+    /// The part of `bytes` that is in the file too, and remains only because it shares a segment with newer records.
+    committed_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -51,6 +53,11 @@ impl RecentRecords {
     /// The records from `position` on, in order.
     pub(crate) fn iter_from(&self, position: ChangePosition) -> impl Iterator<Item = &RecentRecord> {
         (self.lower_bound(position)..self.length).map_while(|at| self.record(at))
+    }
+
+    /// Size of the records that are newer than the last [`RecentRecords::drop_up_to`].
+    pub(crate) fn uncommitted_bytes(&self) -> usize {
+        self.bytes - self.committed_bytes
     }
 
     /// Appends a record, which must be later than all others.
@@ -82,6 +89,11 @@ impl RecentRecords {
         let old = (0..full)
             .take_while(|segment| self.record_is_old(Some((segment + 1) * SEGMENT_RECORDS - 1), revision))
             .count();
+        self.committed_bytes = (old * SEGMENT_RECORDS..self.length)
+            .filter_map(|at| self.record(at))
+            .take_while(|record| record.key.position.revision <= revision)
+            .map(|record| held_bytes(&record.record))
+            .sum();
         if old == 0 {
             return;
         }
@@ -156,6 +168,9 @@ mod tests {
                 snapshots.push((recent.clone(), written, dropped_up_to));
                 dropped_up_to = dropped_up_to.max(position(drop_at.min(written)).revision);
                 recent.drop_up_to(dropped_up_to);
+                let newer = (0..written).filter(|number| position(*number).revision > dropped_up_to);
+                let uncommitted: usize = newer.map(|number| held_bytes(&record(number))).sum();
+                prop_assert_eq!(recent.uncommitted_bytes(), uncommitted);
                 snapshots.push((recent.clone(), written, dropped_up_to));
             }
             for (snapshot, length, dropped) in snapshots {

@@ -29,7 +29,7 @@ pub struct StoredRecord<'a> {
 impl View {
     /// The size of the records that are not in the file yet.
     pub fn uncommitted_bytes(&self) -> u64 {
-        self.state.recent.bytes() as u64
+        self.state.recent.uncommitted_bytes() as u64
     }
 
     /// The size of a key and its current value, if it exists.

@@ -1,8 +1,8 @@
 //! The scrub: reads all of this member's data, and compares it with that of the other members.
 //!
-//! Each member judges only itself, so a damaged member cannot stop a healthy one. A scrub runs after every start and
-//! once in each interval. The hashes of compactions cost nothing, and are compared as well. A difference in them only
-//! starts a scrub, because the compaction may have deleted the damaged record.
+//! Each member judges only itself, so a damaged member cannot stop a healthy one. A scrub runs after every start or
+//! snapshot, and once in each interval. The hashes of compactions cost nothing, and are compared as well. A difference
+//! in them only starts a scrub, because the compaction may have deleted the damaged record.
 
 mod steps;
 pub(crate) mod votes;
@@ -50,17 +50,24 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     let mut compared = None;
     loop {
         let scheduled = async {
-            sleep(delay.min(interval)).await;
+            let _ = tokio::time::timeout(delay.min(interval), new_copy(&member)).await;
             (clock::monotonic(), scrub(&member, interval, PAUSE_FACTOR).await)
         };
         let (started, outcome) = tokio::select! {
-            finished = scheduled => finished,
-            part = differing_compaction(&member, &mut compared) => {
-                tracing::warn!(%part, "the members' hashes differ; starting a scrub");
-                (clock::monotonic(), scrub(&member, interval, URGENT_PAUSE_FACTOR).await)
-            }
-        };
+                    finished = scheduled => finished,
+                    () = member.scrub.request.notified() => {
+        (clock::monotonic(), scrub(&member, interval, URGENT_PAUSE_FACTOR).await)
+        }
+                    part = differing_compaction(&member, &mut compared) => {
+                        tracing::warn!(%part, "the members' hashes differ; starting a scrub");
+                        (clock::monotonic(), scrub(&member, interval, URGENT_PAUSE_FACTOR).await)
+                    }
+                };
         delay = match outcome {
+            Outcome::Confirmed if member.scrub.copy_marker.exists() => {
+                record_success(&member);
+                RETRY_UNCONFIRMED
+            }
             Outcome::Confirmed => {
                 record_success(&member);
                 interval.saturating_sub(clock::monotonic() - started)
@@ -89,6 +96,18 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     }
 }
 
+/// Waits until a snapshot has replaced confirmed data, and the member has settled.
+async fn new_copy(member: &LocalMember) {
+    let marker = &member.scrub.copy_marker;
+    if marker.exists() {
+        return std::future::pending().await;
+    }
+    while !marker.exists() {
+        sleep(START_DELAY).await;
+    }
+    sleep(START_DELAY).await;
+}
+
 /// Runs all steps, up to the first damage.
 async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> Outcome {
     // Small records make up to five times as many steps as the size suggests. On a slow disk, the pauses then still
@@ -96,9 +115,17 @@ async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> O
     let steps = member.state().size_in_use / STEP_BYTES as u64 + 1;
     let pause_max = interval / u32::try_from(steps * 10).unwrap_or(u32::MAX);
     let mut outcome = Outcome::Confirmed;
+    let applied = member.state().applied.index;
+    let mut have_all_confirmed = true;
     let mut next = Some(Step::first(&member.state().view));
     while let Some(step) = next {
-        let Some(Judged { result, verdict, took }) = judge(member, step).await else {
+        let Some(Judged {
+            result,
+            verdict,
+            is_confirmed_by_all,
+            took,
+        }) = judge(member, step).await
+        else {
             return Outcome::Unconfirmed;
         };
         let damage = |others: &str| match &result.hash {
@@ -112,9 +139,16 @@ async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> O
             Verdict::Unconfirmed if matches!(step, Step::Records { .. }) => outcome = Outcome::Unconfirmed,
             Verdict::Unconfirmed | Verdict::Confirmed => {}
         }
+        have_all_confirmed &= is_confirmed_by_all || !matches!(step, Step::Records { .. });
         next = result.next;
         if next.is_some() {
             sleep((took * pause_factor).min(pause_max)).await;
+        }
+    }
+    if have_all_confirmed {
+        let marker = member.scrub.copy_marker.clone();
+        if let Ok(Err(error)) = run_blocking(move || marker.remove(applied)).await {
+            tracing::warn!(%error, "cannot record that the data is confirmed");
         }
     }
     outcome
@@ -123,6 +157,7 @@ async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> O
 struct Judged {
     result: StepResult,
     verdict: Verdict,
+    is_confirmed_by_all: bool,
     took: Duration,
 }
 
@@ -165,8 +200,13 @@ async fn vote_on(member: &LocalMember, step: Step, skips_history: bool) -> Optio
     };
     let (result, took) = run_blocking(timed).await.ok()?;
     member.metrics.scrub.seconds.inc_by(took.as_secs_f64());
-    let verdict = votes::collect(member, result.part, result.hash.as_ref().ok().copied()).await;
-    Some(Judged { result, verdict, took })
+    let ballot = votes::collect(member, result.part, result.hash.as_ref().ok().copied()).await;
+    Some(Judged {
+        result,
+        verdict: ballot.verdict(),
+        is_confirmed_by_all: ballot.is_confirmed_by_all(),
+        took,
+    })
 }
 
 /// Waits for a compaction whose hash differs from another member's. `compared` is the last one that is settled.
@@ -174,15 +214,18 @@ async fn differing_compaction(member: &LocalMember, compared: &mut Option<DataPa
     let mut attempts = 0;
     loop {
         // The wait gives the others time to finish the same compaction.
-        let newest = DataPart::last_compaction(&member.state().view);
+        let finished = DataPart::compactions(&member.state().view).pop();
         sleep(COMPACTION_POLL).await;
+        // Only the last few hashes are kept. If compactions are very frequent, the others have those in the middle.
+        let kept = DataPart::compactions(&member.state().view);
+        let newest = finished.max(kept.get(kept.len() / 2).copied());
         let Some(part) = newest.filter(|_| newest != *compared) else {
             continue;
         };
         let Ok(Some(hash)) = part.hash(&member.state().view, 0) else {
             continue;
         };
-        let verdict = votes::collect(member, part, Some(hash)).await;
+        let verdict = votes::collect(member, part, Some(hash)).await.verdict();
         attempts += 1;
         if verdict != Verdict::Unconfirmed || attempts == COMPACTION_ATTEMPTS {
             *compared = newest;
@@ -210,7 +253,7 @@ fn record_damage(member: &LocalMember, damage: &str) {
     if member.scrub.damage.swap(Some(Arc::new(damage.to_owned()))).is_none() {
         tracing::error!(
             damage,
-            advice = "compare the members with `etcdctl endpoint hashkv --cluster`, and replace the damaged one; \
+            advice = "start all members; if none stops, compare their values and replace the damaged ones; \
                       restore a backup if there is no healthy member",
             "the scrub found damage; this member keeps running"
         );

@@ -14,7 +14,7 @@ use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::sys::clock;
 
-/// The peer route. It takes a [`HashRequest`], and returns a number or `null`.
+/// The peer route. It takes a [`HashRequest`], and returns a [`Vote`] or `null`.
 pub(crate) const HASH_ROUTE: &str = "/holdfast/hash";
 /// A member that is further behind than this abstains.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,8 +29,14 @@ pub(crate) struct HashRequest {
     part: DataPart,
 }
 
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Vote {
+    hash: u64,
+    is_copy: bool,
+}
+
 /// This member's hash for another member; `None` to abstain.
-pub(crate) async fn respond(member: &LocalMember, request: HashRequest) -> Option<u64> {
+pub(crate) async fn respond(member: &LocalMember, request: HashRequest) -> Option<Vote> {
     if request.member != member.identity.member.0 {
         return None;
     }
@@ -47,33 +53,43 @@ pub(crate) async fn respond(member: &LocalMember, request: HashRequest) -> Optio
         return None;
     }
     // Damage is left to this member's own scrub.
-    hash.ok()?.ok()?
+    Some(Vote {
+        hash: hash.ok()?.ok()??,
+        is_copy: member.scrub.copy_marker.exists(),
+    })
 }
 
-/// Requests the hashes of other voters, one after the other, until a majority is known.
-pub(super) async fn collect(member: &LocalMember, part: DataPart, own: Option<u64>) -> Verdict {
+/// Requests the hashes of other voters, one after the other, until a majority without copies is known.
+pub(super) async fn collect(member: &LocalMember, part: DataPart, own: Option<u64>) -> Ballot {
     let members = member.state().members.clone();
     let own_id = member.identity.member;
     let voters: Vec<&Member> = members.iter().filter(|it| !it.learner).collect();
     let mut ballot = Ballot {
         own,
         is_voter: voters.iter().any(|it| it.id == own_id),
+        is_copy: member.scrub.copy_marker.exists(),
         others: Vec::new(),
+        copies: Vec::new(),
         voters: voters.len(),
     };
     for other in voters {
         if other.id == own_id || member.transport.active_for(NodeId(other.id.0)).is_none() {
             continue;
         }
-        ballot.others.extend(request_hash(member, other, part).await);
-        if matches!(ballot.verdict(), Verdict::Confirmed | Verdict::Outvoted) {
+        match request_hash(member, other, part).await {
+            Some(vote) if vote.is_copy => ballot.copies.push(vote.hash),
+            Some(vote) => ballot.others.push(vote.hash),
+            None => {}
+        }
+        let has_copy = ballot.is_copy || !ballot.copies.is_empty();
+        if !has_copy && matches!(ballot.verdict(), Verdict::Confirmed | Verdict::Outvoted) {
             break;
         }
     }
-    ballot.verdict()
+    ballot
 }
 
-async fn request_hash(member: &LocalMember, other: &Member, part: DataPart) -> Option<u64> {
+async fn request_hash(member: &LocalMember, other: &Member, part: DataPart) -> Option<Vote> {
     let request = HashRequest {
         member: other.id.0,
         applied: member.state().applied.index,

@@ -117,6 +117,7 @@ impl Fixture {
             compaction_steps: sync_channel(1).0,
             compaction_results: channel().1,
             checkpoints,
+            copy_marker: Arc::new(member::CopyMarker::in_dir(shared.clone(), &data_paths(&config).data)),
             requests: Arc::new(RequestTracker::new(
                 raft,
                 1,
