@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
+use holdfast_tests::cluster::retry;
 use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
@@ -215,4 +216,27 @@ async fn history_diff_and_undo_show_the_author() {
         let sizes = run_as_ann(&["du", "/a/"]);
         assert_contains(&sizes, "written in the last minute by: ann 2, root 1\n");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expiry_of_a_lease_has_no_author() {
+    let member = PRODUCTION.start(Product::Holdfast).await;
+    let client = member.client();
+    retry(async || {
+        client
+            .put_with_lease("leased", "", client.grant_lease(0, 2).await?.id)
+            .await
+    })
+    .await;
+    retry(async || {
+        client
+            .value_of("leased")
+            .await
+            .map_or(Ok(()), |_| Err(tonic::Status::unknown("not expired")))
+    })
+    .await;
+    assert_contains(
+        &without_times(&run_tool(&member, &["history", "leased"]).success()),
+        "TIME  deleted",
+    );
 }

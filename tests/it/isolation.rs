@@ -66,12 +66,11 @@ async fn health_probes_are_not_blocked_by_queued_client_requests() {
 }
 
 /// A connection that has received a response; `None` if the server has refused or closed it.
-fn served_connection(endpoint: &str) -> Option<TcpStream> {
+fn served_connection(endpoint: &str, request: &str) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(endpoint).ok()?;
     let timeout = Some(Duration::from_secs(60));
     stream.set_read_timeout(timeout).expect("a socket option");
-    let request = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n";
-    stream.write_all(request).ok()?;
+    stream.write_all(request.as_bytes()).ok()?;
     let read = stream.read_exact(&mut [0]).map_err(|error| error.kind());
     assert_ne!(read, Err(ErrorKind::WouldBlock), "neither served nor refused");
     read.ok().map(|()| stream)
@@ -80,6 +79,18 @@ fn served_connection(endpoint: &str) -> Option<TcpStream> {
 /// [GR-9]
 #[test]
 fn connection_limit_refuses_clients_but_not_peers_or_monitoring() {
+    exceed_connection_limit("GET /version HTTP/1.1\r\nHost: x\r\n\r\n");
+}
+
+#[test]
+fn websockets_count_as_connections() {
+    exceed_connection_limit(
+        "GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n",
+    );
+}
+
+fn exceed_connection_limit(request: &str) {
     const FILES: usize = 200;
     let dir = MemberDir::new();
     let [client, peer, metrics] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
@@ -99,7 +110,7 @@ fn connection_limit_refuses_clients_but_not_peers_or_monitoring() {
     let logged = || fs::read_to_string(&log).expect("a log");
     let mut wait_until_served = || {
         loop {
-            if let Some(stream) = served_connection(&client) {
+            if let Some(stream) = served_connection(&client, request) {
                 return stream;
             }
             let ended = server.0.try_wait().expect("the exit status of a child");
@@ -109,7 +120,7 @@ fn connection_limit_refuses_clients_but_not_peers_or_monitoring() {
     };
 
     let mut held = vec![wait_until_served()];
-    held.extend((0..FILES).filter_map(|_| served_connection(&client)));
+    held.extend((0..FILES).filter_map(|_| served_connection(&client, request)));
     assert!(held.len() < FILES / 2, "{} connections", held.len());
     for _ in 0..3 {
         assert_eq!(http::request("GET", &metrics, "/livez").status, 200);

@@ -1,12 +1,14 @@
 //! Tests of whole servers, with a module for each feature.
 
 mod access_control;
+mod audit;
 mod auth;
 mod bad_input;
 mod certificate_kinds;
 mod change_times;
 mod chaos;
 mod checkpoint;
+mod client_certificates;
 mod clients;
 mod cluster;
 mod cluster_faults;

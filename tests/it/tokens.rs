@@ -1,20 +1,24 @@
-//! Auth tokens on lagging members, and on streams that outlive their token.
+//! Auth tokens: on lagging members, on streams that outlive them, and where they must not appear.
 
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::Product;
-use holdfast_tests::requests;
+use holdfast_tests::pki::Identity;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
+use holdfast_tests::{http, offline_tool, requests};
 use nix::sys::signal::Signal;
 use prerequisites::require;
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGrantRoleRequest,
     AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest,
 };
+use proto::holdfastpb::PastLogRequest;
+use proto::holdfastpb::past_client::PastClient;
 use tempfile::NamedTempFile;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
@@ -163,9 +167,85 @@ async fn outlive_token(flag: &str) {
     };
     let change = with_token(change, &login(&client).await);
     client.auth.user_change_password(change).await.expect("a new password");
-    watching.create(watch("c", "", 0));
-    assert!(watching.next().await.cancel_reason.contains(INVALID_TOKEN), "{flag}");
+    assert_eq!(
+        watching.try_next().await.expect_err("ended").message(),
+        INVALID_TOKEN,
+        "{flag}"
+    );
     assert_eq!(renew().await.expect_err("refused").code(), Code::Unauthenticated);
+}
+
+/// [AU-11]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_from_before_a_password_change_administers_nothing() {
+    let (_secret, flags) = token_flags(600);
+    for flag in flags {
+        let mut member = FIXTURE.start_with(Product::Holdfast, &[&flag, "--bcrypt-cost=4"]).await;
+        enable_auth(&member.client()).await;
+        let token = login(&member.client()).await;
+        let change = || {
+            let request = AuthUserChangePasswordRequest {
+                name: "root".into(),
+                password: "another".into(),
+                ..Default::default()
+            };
+            with_token(request, &token)
+        };
+        member
+            .client()
+            .auth
+            .user_change_password(change())
+            .await
+            .expect("a new password");
+        for restarts in [false, true] {
+            if restarts {
+                member.restart().await;
+            }
+            let refusal = member
+                .client()
+                .auth
+                .user_change_password(change())
+                .await
+                .expect_err("an old token");
+            assert!(
+                [Code::Unauthenticated, Code::InvalidArgument].contains(&refusal.code()),
+                "{refusal}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_and_pages_have_no_token_or_password() {
+    let flags = ["--bcrypt-cost=4", "--log-level=debug", "--discovery-password=hunter2"];
+    let mut member = FIXTURE.start_with(Product::Holdfast, &flags).await;
+    let client = member.client();
+    enable_auth(&client).await;
+    let token = login(&client).await;
+    let (random_part, index) = token.split_once('.').expect("a simple token");
+    let index: u64 = index.parse().expect("a log index");
+
+    let request = with_token(PastLogRequest::default(), &token);
+    let mut stream = PastClient::new(client.channel.clone())
+        .log(request)
+        .await
+        .expect("a log")
+        .into_inner();
+    let mut entries: Vec<_> = Vec::new();
+    while (entries.len() as u64) < index {
+        entries.extend(stream.message().await.expect("no error").expect("more entries").entries);
+    }
+    let variables = http::request("GET", &member.endpoint(), "/debug/vars").body;
+    assert_contains(&variables, "--discovery-password");
+    drop(stream);
+    member.terminate_async().await;
+    let inspected =
+        offline_tool::run(["inspect".into(), "log".into(), "--data-dir".into(), member.dir().data()]).success();
+    for text in [format!("{entries:?}"), variables, inspected, member.log()] {
+        for secret in [random_part, "hunter2", "\"secret\""] {
+            assert!(!text.contains(secret), "{secret} in {text}");
+        }
+    }
 }
 
 /// [AU-19]
@@ -183,4 +263,19 @@ async fn tokens_are_interchangeable_with_etcd() {
             response.unwrap_or_else(|status| panic!("{release:?}: {status}"));
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_without_a_user_does_not_reach_the_log() {
+    const ATTEMPTS: u64 = 100;
+    let member = PRODUCTION.start(Product::Holdfast).await;
+    let anonymous = Client::with_identity(&member.url(), Duration::from_secs(60), Identity::Anonymous);
+    let before = member.client().status().await.raft_index;
+    for _ in 0..ATTEMPTS {
+        assert_eq!(
+            anonymous.put("k", "v").await.expect_err("no user").message(),
+            "etcdserver: user name is empty"
+        );
+    }
+    assert!(member.client().status().await.raft_index < before + ATTEMPTS);
 }

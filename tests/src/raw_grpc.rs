@@ -94,6 +94,11 @@ impl RawGrpc {
         self.put_frame(DATA, 0, stream, &framed(0, &message.encode_to_vec()));
     }
 
+    /// Sends only the prefix of a message of this size.
+    pub fn announce(&mut self, stream: u32, bytes: u32) {
+        self.put_frame(DATA, 0, stream, &[&[0], &bytes.to_be_bytes()[..]].concat());
+    }
+
     /// Sends a whole call with one message; returns its stream.
     pub fn call(&mut self, method: &str, message: &impl Message) -> u32 {
         self.call_with(method, &[], message)

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use holdfast_server::config::{DiscoveryTls, duration};
-use holdfast_server::for_tools::{ClientTimeouts, DialError, DialTarget, error_chain};
+use holdfast_server::for_tools::{ClientTimeouts, DialError, DialTarget, clock, error_chain};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use proto::etcdserverpb::AuthenticateRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -71,6 +71,8 @@ pub(super) struct Connection {
     pub(super) endpoint: String,
     pub(super) channel: Channel,
     pub(super) is_tls: bool,
+    /// Says that the client's certificate has expired, if it has.
+    expiry: Option<String>,
     token: Option<AsciiMetadataValue>,
 }
 
@@ -135,6 +137,13 @@ impl ClientArguments {
         let target = self.target(endpoint)?;
         self.user()?;
         let is_tls = target.is_tls();
+        let certificate = self
+            .cert
+            .clone()
+            .or(self.host_tls(endpoint)?.key_pair.map(|(certificate, _)| certificate));
+        let expiry = certificate
+            .filter(|_| is_tls)
+            .and_then(|path| certificates::describe_expiry(&path, clock::since_unix_epoch().as_secs()));
         let timeouts = ClientTimeouts {
             connect: self.dial_timeout,
             keepalive: KEEPALIVE,
@@ -151,12 +160,14 @@ impl ClientArguments {
                 }
                 DialError::Other(_) => "set --endpoints to a running one",
             };
+            let advice = expiry.as_deref().unwrap_or(advice);
             CommandError::environment(format!("cannot connect to a member at {endpoint}: {error}; {advice}"))
         })?;
         Ok(Connection {
             endpoint: endpoint.to_owned(),
             channel,
             is_tls,
+            expiry,
             token: None,
         })
     }
@@ -253,6 +264,12 @@ impl Connection {
     /// The error for a call that failed.
     pub(super) fn call_error(&self, action: &str, status: &Status) -> CommandError {
         let endpoint = &self.endpoint;
+        if let Some((expiry, cause)) = self.expiry.as_ref().zip(std::error::Error::source(status)) {
+            return CommandError::environment(format!(
+                "{endpoint} failed to {action}: {expiry} ({})",
+                error_chain(cause)
+            ));
+        }
         CommandError::environment(match std::error::Error::source(status) {
             Some(cause) if error_chain(cause).contains("timed out") => format!(
                 "{endpoint} failed to {action}: it stopped responding, and the connection timed out; it may be paused, \

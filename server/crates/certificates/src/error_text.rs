@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::pki_types::UnixTime;
@@ -10,6 +11,8 @@ use rustls::{AlertDescription, CertificateError, InvalidMessage, OtherError};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use webpki::InvalidNameContext;
+
+use crate::read_certificates;
 
 /// Converts the error for rustls, which sends the matching alert.
 pub(crate) fn to_rustls_error(error: webpki::Error) -> rustls::Error {
@@ -126,4 +129,15 @@ fn format_time(time: UnixTime) -> String {
     let time = OffsetDateTime::from_unix_timestamp(seconds).ok();
     time.and_then(|time| time.format(&Rfc3339).ok())
         .unwrap_or_else(|| format!("{seconds} s after 1970"))
+}
+
+/// Says that the certificate in this file has expired, if it has at `now`, in Unix seconds. A server that rejects it may
+/// close the connection before the client has read why.
+#[must_use]
+pub fn describe_expiry(path: &Path, now: u64) -> Option<String> {
+    let chain = read_certificates(path).ok()?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+    let not_after = leaf.validity().not_after;
+    (not_after.timestamp() < now.cast_signed())
+        .then(|| format!("the certificate {} expired on {not_after}", path.display()))
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-pub use error_text::describe_handshake_error;
+pub use error_text::{describe_expiry, describe_handshake_error};
 pub use files::{FileError, read_certificates, read_private_key};
 pub use key_pair::{KeyPairError, certified_key, load_key_pair};
 pub use leaf::{LeafCertificate, NotACertificate};
