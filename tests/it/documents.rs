@@ -713,3 +713,18 @@ fn row(name: &str, default: &str, meaning: &str) -> String {
     let cells = [name, default, meaning].map(|cell| cell.replace('|', "\\|"));
     format!("| {} |\n", cells.join(" | "))
 }
+
+#[test]
+fn tests_that_the_security_policy_names_exist() {
+    let policy = fs::read_to_string(checkout().join("SECURITY.md")).expect("readable");
+    let (_, table) = policy.split_once("| promise | test |").expect("the table of tests");
+    let cells = table.lines().filter_map(|row| row.rsplit('|').nth(1));
+    let names: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+    assert!(names.len() > 20, "{names:?}");
+    for name in names {
+        assert!(
+            has_path(name) || source().contains(&format!("{name}()")),
+            "there is no test {name}"
+        );
+    }
+}

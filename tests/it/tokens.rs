@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
+use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::Product;
 use holdfast_tests::pki::Identity;
@@ -240,7 +241,7 @@ async fn logs_and_pages_have_no_token_or_password() {
     drop(stream);
     member.terminate_async().await;
     let inspected =
-        offline_tool::run(["inspect".into(), "log".into(), "--data-dir".into(), member.dir().data()]).success();
+        offline_tool::run(["inspect".into(), "--data-dir".into(), member.dir().data(), "log".into()]).success();
     for text in [format!("{entries:?}"), variables, inspected, member.log()] {
         for secret in [random_part, "hunter2", "\"secret\""] {
             assert!(!text.contains(secret), "{secret} in {text}");
@@ -274,8 +275,45 @@ async fn write_without_a_user_does_not_reach_the_log() {
     for _ in 0..ATTEMPTS {
         assert_eq!(
             anonymous.put("k", "v").await.expect_err("no user").message(),
-            "etcdserver: user name is empty"
+            "etcdserver: permission denied"
         );
     }
     assert!(member.client().status().await.raft_index < before + ATTEMPTS);
+}
+
+/// [AU-20]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn streams_end_with_their_user() {
+    require!(EtcdVersion::V3_7);
+    let member = PRODUCTION.start_with(Product::Holdfast, &["--bcrypt-cost=4"]).await;
+    let run = |line: &str| etcdctl(EtcdVersion::V3_7, &member.endpoint(), line.split(' '));
+    run("user add ann:secret");
+    run("user grant-role ann root");
+    let mut client = member.client();
+    let request = AuthenticateRequest {
+        name: "ann".into(),
+        password: "secret".into(),
+    };
+    let token = client
+        .auth
+        .authenticate(request)
+        .await
+        .expect("a login")
+        .into_inner()
+        .token;
+    let mut watching = WatchSession::open_with(&client, &token, watch("k", "", 0)).await;
+    watching.created().await;
+    let request = with_token(PastLogRequest::default(), &token);
+    let mut log = PastClient::new(client.channel.clone())
+        .log(request)
+        .await
+        .expect("a log")
+        .into_inner();
+
+    run("user delete ann");
+    run("put k afterwards");
+    assert_eq!(watching.try_next().await.expect_err("ended").message(), INVALID_TOKEN);
+    while let Ok(response) = log.message().await {
+        assert!(!format!("{:?}", response.expect("an error ends it")).contains("afterwards"));
+    }
 }

@@ -14,7 +14,7 @@ use crate::backup::commands::{recover_quorum, restore};
 use crate::checks::command as check;
 use crate::cluster::commands::{defrag, lock, members, restart, update_os, upgrade};
 use crate::deploy::commands::{
-    all_hosts, create_backup, deploy, init_config, inspect, starter, update_os as update_all_hosts,
+    all_hosts, create_backup, deploy, init_config, inspect, set_clients, starter, update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -54,6 +54,9 @@ enum Command {
     /// Print this host's state for provision deploy
     #[command(hide = true)]
     Inspect,
+    /// Set the users of the clients for provision deploy
+    #[command(hide = true)]
+    SetClients,
     /// Write all files into a directory, laid out as on the target, and change nothing else
     Render(render::RenderArguments),
     /// Print what apply would do
@@ -169,6 +172,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let result = match &line.command {
         Command::InitConfig(arguments) => init_config::run(global, arguments, &output),
         Command::Deploy(arguments) => deploy::run(global, arguments, &output),
+        Command::SetClients => set_clients::run(global, &output),
         Command::Inspect => inspect::run(global, &output),
         Command::Render(arguments) => render::run(global, arguments, &output),
         Command::Plan(arguments) => plan::run(global, arguments, &output),
@@ -208,6 +212,9 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
             None => recover_quorum::run(global, arguments, &output),
         },
         Command::Metrics(arguments) => metrics::run(global, arguments, &output),
+        Command::Pki(pki::PkiCommand::RotateCa(arguments)) if let Some(file) = &arguments.cluster => {
+            deploy::rotation::run(global, file, arguments, &output)
+        }
         Command::Pki(command) => pki::run(global, command, &output),
         Command::Token(command) => token::run(global, command, &output),
         Command::Image(command) => image::run(command, &arguments, &output),

@@ -14,6 +14,7 @@ use crate::command::Failure;
 use crate::config::ByteSize;
 use crate::exit_code::Exit;
 
+pub(crate) mod access;
 mod hash;
 mod log;
 mod queries;
@@ -177,7 +178,13 @@ impl MemberClient {
             cause,
         };
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| unreachable(root_cause(&error)))?;
-        let connector = Connector::new(address.client_config()?, timeout);
+        // A member closes the connection when its CA is replaced, and the next one needs the new files.
+        let first = address.client_config()?;
+        let address = address.clone();
+        let connector = Connector::reloading(
+            move || address.client_config().unwrap_or_else(|_| first.clone()),
+            timeout,
+        );
         let channel = runtime
             .block_on(endpoint.connect_with_connector(connector))
             .map_err(|error| unreachable(root_cause(&error)))?;

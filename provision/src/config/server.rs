@@ -61,6 +61,15 @@ pub(super) fn check_server(raw: &RawServer, tls: &Tls, validator: &mut Validator
     given.get_ref().clone()
 }
 
+/// A warning if the peer port accepts the certificate of any client.
+pub(crate) fn shared_ca_note(tls: &Tls, flags: &Flags) -> Option<String> {
+    let has_own_ca = tls.peer_ca.as_ref().is_some_and(|name| name != "ca.crt");
+    let checks_name = [PEER_ALLOWED_CN, "peer-cert-allowed-hostname"]
+        .iter()
+        .any(|flag| flags.contains_key(*flag));
+    (tls.mode == TlsMode::Files && !has_own_ca && !checks_name).then(|| format!("any client's certificate is also accepted as a member's, which has full access. Give the members their own CA with tls.peer_ca, or set {PEER_ALLOWED_CN} in server.flags"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{Spec, parse};
@@ -84,6 +93,22 @@ mod tests {
         ] {
             let error = spec(bad).expect_err(bad);
             assert!(error.starts_with("server.flags has "), "{error}");
+        }
+    }
+
+    #[test]
+    fn one_ca_for_clients_and_members_gets_a_warning() {
+        for (more, warns) in [
+            ("", true),
+            ("tls.peer_ca = 'peers.crt'", false),
+            ("server.flags.peer-cert-allowed-cn = 'member'", false),
+        ] {
+            let spec = parse(&format!("tls.mode = 'files'\n{more}"), None).expect("valid");
+            assert_eq!(
+                spec.notes.iter().any(|note| note.contains("tls.peer_ca")),
+                warns,
+                "{more}"
+            );
         }
     }
 }

@@ -12,9 +12,9 @@ use super::{AbsolutePath, HttpUrl, TimeSpan};
 use crate::paths;
 
 /// Minimum validity of a certificate. A shorter validity would leave no time to renew the certificate.
-const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(1);
+pub(crate) const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(1);
 /// Maximum validity of a certificate. It is half the validity of the CA, because a certificate must not outlive its CA.
-const VALIDITY_MAX: TimeSpan = TimeSpan::from_hours(24 * 1825);
+pub(crate) const VALIDITY_MAX: TimeSpan = TimeSpan::from_hours(24 * 1825);
 /// Maximum number of names in one certificate. A longer list is assumed to be a mistake.
 const NAMES_MAX: usize = 64;
 /// Directories that must not hold the certificates, because the units' sandbox hides or replaces them, or because their

@@ -17,7 +17,7 @@ use super::raw::{
     RawNode, RawPreflight, RawResources, RawSpec, RawStorage, RawTiming, spanned_or,
 };
 use super::remote::{Remote, check_remote};
-use super::server::{Flags, check_server};
+use super::server::{Flags, check_server, shared_ca_note};
 use super::space::{SpaceLimits, check_space};
 use super::tls::{Tls, TlsMode, check_schemes, check_tls};
 use super::url::Host;
@@ -345,6 +345,7 @@ impl Spec {
             tls,
             notes,
         };
+        spec.notes.extend(shared_ca_note(&spec.tls, &spec.flags));
         spec.start = StartMode::from_record(None, &spec);
         spec
     }

@@ -1,5 +1,7 @@
-//! The cluster's file: the keys of `provision.toml`, shared by all hosts, plus `[deploy]`, `[seed]` and `[[hosts]]`.
+//! The cluster's file: the keys of `provision.toml`, shared by all hosts, plus `[deploy]`, `[seed]`, `[[hosts]]` and
+//! `[[clients]]`.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -7,6 +9,7 @@ use serde::Deserialize;
 use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table, Value};
 
+use super::clients::ClientEntry;
 use super::settings::Settings;
 use crate::config::SecretSource;
 use crate::config::{
@@ -23,7 +26,7 @@ pub(super) const DERIVED_KEYS: [&str; 6] = [
     "cluster.srv_domain",
 ];
 /// The keys of the file, and of one host, that are not part of `provision.toml`.
-const FILE_KEYS: [&str; 3] = ["deploy", "seed", "hosts"];
+const FILE_KEYS: [&str; 4] = ["deploy", "seed", "hosts", "clients"];
 const HOST_KEYS: [&str; 4] = ["name", "address", "ssh", "seed"];
 
 /// A validated cluster file.
@@ -37,6 +40,7 @@ pub(crate) struct ClusterFile {
     pub(crate) keep_ca_copy: bool,
     /// Never empty.
     pub(crate) hosts: Vec<HostEntry>,
+    pub(crate) clients: Vec<ClientEntry>,
 }
 
 /// One host, with its complete configuration.
@@ -69,6 +73,8 @@ struct RawFile {
     seed: Table,
     #[serde(default)]
     hosts: Vec<RawHost>,
+    #[serde(default)]
+    clients: Vec<Spanned<ClientEntry>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -169,7 +175,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     let raw: RawFile = toml::from_str(text).map_err(syntax)?;
     check_setting_types(text).map_err(syntax)?;
     let table: Table = text.parse().map_err(syntax)?;
-    let shared = without(&table, &FILE_KEYS);
+    let mut shared = without(&table, &FILE_KEYS);
     let own: Vec<Settings> = table
         .get("hosts")
         .and_then(Value::as_array)
@@ -180,6 +186,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         .collect();
 
     let mut issues = duplicates(text, &raw.hosts);
+    issues.extend(add_clients(text, &raw.clients, &mut shared));
     if raw.hosts.is_empty() || own.len() != raw.hosts.len() {
         let message = "no host is listed; add for each one a table [[hosts]] with name and address";
         issues.push(issue(message.to_owned()));
@@ -230,6 +237,11 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
             hosts[0].name, host.name
         ))]);
     }
+    let names_users = |spec: &Spec| spec.tls.client_auth && spec.tls.names_users && spec.local_client().is_https();
+    if !raw.clients.is_empty() && !hosts.iter().all(|host| names_users(&host.spec)) {
+        let message = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users";
+        return Err(vec![issue(message.to_owned())]);
+    }
     let resolve = |relative: &PathBuf| path.parent().unwrap_or(Path::new("")).join(relative);
     for host in &mut hosts {
         let remote = host.spec.backup.remote.as_ref();
@@ -263,7 +275,30 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         ssh_config: raw.deploy.ssh_config.as_ref().map(resolve),
         keep_ca_copy: raw.deploy.keep_ca_copy.unwrap_or(true),
         hosts,
+        clients: raw.clients.into_iter().map(Spanned::into_inner).collect(),
     })
+}
+
+/// Checks the clients, and adds their budgets to the `shared` settings.
+fn add_clients(text: &str, clients: &[Spanned<ClientEntry>], shared: &mut Settings) -> Vec<ConfigIssue> {
+    let mut issues = Vec::new();
+    let mut names = BTreeSet::new();
+    for table in clients {
+        let client = table.get_ref();
+        let mut problems = Vec::from_iter(client.problem());
+        if !names.insert(&client.name) {
+            problems.push(format!("the client {} is listed twice", client.name));
+        }
+        for (prefix, size) in client.budgets() {
+            let key = ["storage", "budgets", prefix].map(str::to_owned).to_vec();
+            if shared.0.insert(key, size.to_string().into()).is_some() {
+                problems.push(format!("the prefix {prefix:?} already has a budget"));
+            }
+        }
+        let line = Some(config::line_of(text, table.span().start));
+        issues.extend(problems.into_iter().map(|message| ConfigIssue { line, message }));
+    }
+    issues
 }
 
 /// Checks the keys of `provision.toml` where they stand in the text, so that an error has its line number.

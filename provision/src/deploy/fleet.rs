@@ -341,10 +341,7 @@ impl Remote<'_> {
 
     pub(crate) fn inspect(&self, progress: Progress<'_>) -> Result<HostState, DeployError> {
         let outcome = self.provision(&["inspect"], Input::None, progress)?;
-        if outcome.error.contains("unrecognized subcommand") {
-            return Err(outcome.other_version("it has no command inspect"));
-        }
-        outcome.success()?.result()
+        outcome.require_command()?.success()?.result()
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::client::access::AccessState;
 use crate::config::{ClusterRecord, Stage};
 use crate::pki::PkiInventory;
 
@@ -32,6 +33,12 @@ pub(crate) struct HostState {
     /// The members of its cluster; empty without a quorum.
     pub(crate) members: Vec<ClusterMember>,
     pub(crate) pki: PkiInventory,
+    /// The users and roles, or why they are unknown; absent without a quorum, and from earlier releases.
+    #[serde(default)]
+    pub(crate) access: Option<Result<AccessState, String>>,
+    /// The common names with which clients have lately connected to the member.
+    #[serde(default)]
+    pub(crate) connecting: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

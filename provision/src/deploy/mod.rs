@@ -2,6 +2,7 @@
 //! that make them agree. `commands/deploy` executes the steps over [`Ssh`], with the commands of each host.
 
 mod bucket;
+mod clients;
 mod cluster_file;
 pub(crate) mod commands;
 mod fleet;

@@ -52,6 +52,17 @@ impl Outcome {
         }
     }
 
+    /// Fails if the host's release lacks the command or one of its flags.
+    pub(crate) fn require_command(self) -> Result<Outcome, DeployError> {
+        if ["unrecognized subcommand", "unexpected argument"]
+            .iter()
+            .any(|words| self.error.contains(words))
+        {
+            return Err(self.other_version("it lacks a command"));
+        }
+        Ok(self)
+    }
+
     pub(crate) fn result<T: DeserializeOwned>(&self) -> Result<T, DeployError> {
         match self.events.iter().rev().find_map(|event| event.get("result")) {
             Some(result) => self.parse(result),

@@ -10,9 +10,7 @@ use super::{ClusterMember, DeployError, HostEntry, HostState, SettingChange};
 use crate::config::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, Stage, TlsMode, quorum};
 use crate::exit_code::Exit;
 use crate::paths;
-
-/// The port of `provision pki serve`.
-const SIGNER_PORT: u16 = 2382;
+use crate::pki::SIGNER_PORT;
 
 /// A host of the file, and how it differs from its description.
 #[derive(Clone, Debug)]
@@ -384,9 +382,12 @@ impl<'a> Planner<'a> {
             .max();
         let needed = quorum(size.unwrap_or(1).min(all.len()));
         let stopped = self.select(|it| self.keeps_data(it) && it.state.running_version.is_none());
+        // Members with expired certificates run, but reject each other.
+        let expired =
+            self.select(|it| self.keeps_data(it) && it.state.running_version.is_some() && it.state.pki.is_incomplete);
         if with_data.is_empty() {
             self.problems.push("the hosts were members, but none has its data; mount their disks, or restore a backup with --restore latest. To start empty, reinstall the hosts and add --recreate".to_owned());
-        } else if with_data.len() >= needed && stopped.is_empty() {
+        } else if with_data.len() >= needed && stopped.is_empty() && expired.is_empty() {
             self.problems.push("the servers run, but none responds with a leader; see provision status --cluster, and journalctl -u holdfast on the hosts".to_owned());
         } else if with_data.len() < needed {
             let names = with_data.iter().map(|host| self.hosts[*host].name());
@@ -396,7 +397,7 @@ impl<'a> Planner<'a> {
             ));
         }
         self.install(&stopped);
-        self.certificates(&stopped);
+        self.certificates(&[&stopped[..], &expired].concat());
         self.together(Action::Bootstrap, &stopped);
         self.plan.is_partial = true;
     }
@@ -526,6 +527,7 @@ impl<'a> Planner<'a> {
         let newcomers = having(&[Standing::Joining, Standing::Rebuilt, Standing::New]);
         self.prepare(&[&stopped[..], &newcomers].concat(), &serving);
         self.together(Action::Bootstrap, &stopped);
+        self.keep_only_ca(&healthy_surplus);
         for member in dead_surplus {
             self.together(Action::Remove(member.label().to_owned()), &[via]);
         }
@@ -553,6 +555,23 @@ impl<'a> Planner<'a> {
             }
             let is_whole = members.iter().all(|member| member.is_serving);
             self.roll(&serving, is_full && is_whole);
+        }
+    }
+
+    /// Refuses to remove the member whose host has the only copy of the CA.
+    fn keep_only_ca(&mut self, leaving: &[&ClusterMember]) {
+        if self.plan.signer.is_some() {
+            return;
+        }
+        let is_signer = |url: HttpUrl| {
+            let address = Some(url.with_port(SIGNER_PORT).authority());
+            self.hosts.iter().any(|host| host.state.pki.signer == address)
+        };
+        if let Some(member) = leaving
+            .iter()
+            .find(|member| member.client_urls.iter().flat_map(|url| url.parse()).any(is_signer))
+        {
+            self.problems.push(format!("{}: its host has the only copy of the CA; first copy /etc/holdfast/pki/authority/ca.key to a host that stays", member.label()));
         }
     }
 

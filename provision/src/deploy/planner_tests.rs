@@ -363,3 +363,30 @@ fn preparing_a_restore_leaves_disabled_members_alone() {
         []
     );
 }
+
+#[test]
+fn running_members_with_expired_certificates_get_new_ones() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "ABC", "");
+    for host in &mut hosts {
+        host.state.running_version = Some("1".to_owned());
+        host.state.pki.is_incomplete = true;
+    }
+    let steps = plan(&hosts, &Intent::default()).expect("a plan").steps;
+    let from_signer = Action::GetCertificates {
+        signer: 0,
+        address: "a.test:2382".to_owned(),
+    };
+    let actions: Vec<Action> = steps.into_iter().map(|step| step.action).collect();
+    assert_eq!(actions, [Action::InitCa, from_signer.clone(), from_signer]);
+}
+
+#[test]
+fn host_with_the_only_copy_of_the_ca_is_not_removed() {
+    let file = file("bcd");
+    let intent = Intent {
+        remove: names("a"),
+        ..Intent::default()
+    };
+    check_refused(&cluster(&file, "abcd", ""), &intent, "a: its host has the only copy");
+}

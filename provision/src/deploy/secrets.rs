@@ -5,26 +5,24 @@
 //!     ca.key        a copy of the CA, to replace the host that has it
 //!     cluster-id    to notice that the hosts are empty although a cluster was deployed
 //!     client/       client.env, ca.crt, client.crt, client.key
+//!     clients/NAME/ the files of each application
+//!     hosts/NAME    the ssh destination of each host, for the time when it is no longer in the file
 //! ```
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use crate::client::TlsFiles;
 use crate::clock;
-use crate::config::LeafRole;
+use crate::config::{LeafRole, MemberName};
 use crate::host::{HostError, Ownership, file_error, parent_dir, replace_file};
-use crate::pki::{CertificateAuthority, LeafCertificate, TrustedCas, verify_key_pair};
+use crate::pki::{CertificateAuthority, LeafCertificate, TrustedCas, client_env, verify_key_pair};
 
 const CA_KEY: &str = "ca.key";
 const CLUSTER_ID: &str = "cluster-id";
 const CLIENT_ENV: &str = "client/client.env";
-/// The files of the client, each with its variable.
-const CLIENT_FILES: [(&str, &str); 3] = [
-    ("client/ca.crt", "ETCDCTL_CACERT"),
-    ("client/client.crt", "ETCDCTL_CERT"),
-    ("client/client.key", "ETCDCTL_KEY"),
-];
+const CLIENT_FILES: [&str; 3] = ["client/ca.crt", "client/client.crt", "client/client.key"];
 
 #[derive(Clone, Debug)]
 pub(crate) struct SecretsDir(PathBuf);
@@ -68,17 +66,20 @@ impl SecretsDir {
 
     /// Whether the client's certificate is from `ca`, and less than `renew_at` of its lifetime has passed.
     pub(crate) fn has_current_client(&self, ca: &str, renew_at: f64) -> bool {
-        let texts = CLIENT_FILES.map(|(name, _)| self.read(name).ok().flatten());
+        let texts = CLIENT_FILES.map(|name| self.read(name).ok().flatten());
         let [Some(bundle), Some(certificate), Some(key)] = texts else {
             return false;
         };
         let now = clock::unix_seconds();
         let check = || {
-            let (trust, leaf) = (TrustedCas::read(&bundle)?, LeafCertificate::read(&certificate)?);
+            let (trust, leaf) = (
+                TrustedCas::read(&bundle)?.only(ca),
+                LeafCertificate::read(&certificate)?,
+            );
             leaf.verify(LeafRole::Client, &trust, now)?;
             verify_key_pair(&certificate, &key)?;
             let is_due = leaf.time_at_fraction(renew_at) <= now.cast_signed();
-            Ok::<_, String>(!is_due && trust.fingerprints() == [ca])
+            Ok::<_, String>(!is_due)
         };
         check().unwrap_or(false)
     }
@@ -88,19 +89,34 @@ impl SecretsDir {
         CLIENT_FILES
             .iter()
             .zip(texts)
-            .try_for_each(|((name, _), text)| self.write(name, text))
+            .try_for_each(|(name, text)| self.write(name, text))
+    }
+
+    pub(crate) fn save_client_bundle(&self, bundle: &str) -> Result<(), HostError> {
+        self.write(CLIENT_FILES[0], bundle)
     }
 
     /// Stores the variables for `holdfast` and `etcdctl`.
-    pub(crate) fn save_client_env(&self, endpoints: &str, has_tls: bool) -> Result<(), HostError> {
+    pub(crate) fn save_client_env(&self, endpoints: &[String], has_own_ca: bool) -> Result<(), HostError> {
         let dir = std::path::absolute(&self.0).map_err(file_error("find", self.0.display()))?;
-        let export = |name, value: &str| format!("export {name}={}\n", super::ssh::quote(value));
-        let mut text = "# Written by provision deploy, for holdfast and etcdctl.\n".to_owned();
-        text += &export("ETCDCTL_ENDPOINTS", endpoints);
-        for (name, variable) in CLIENT_FILES.into_iter().filter(|_| has_tls) {
-            text += &export(variable, &dir.join(name).to_string_lossy());
-        }
-        self.write(CLIENT_ENV, &text)
+        let [ca_file, certificate, key] = CLIENT_FILES.map(|name| dir.join(name));
+        let tls = (has_own_ca && certificate.exists()).then_some(TlsFiles {
+            ca_file,
+            pair: Some((certificate, key)),
+        });
+        self.write(CLIENT_ENV, &client_env(endpoints, tls.as_ref()))
+    }
+
+    pub(crate) fn applications_path(&self) -> PathBuf {
+        self.0.join("clients")
+    }
+
+    pub(crate) fn destination(&self, host: &MemberName) -> Result<Option<String>, HostError> {
+        Ok(self.read(&format!("hosts/{host}"))?.map(|text| text.trim().to_owned()))
+    }
+
+    pub(crate) fn save_destination(&self, host: &MemberName, destination: &str) -> Result<(), HostError> {
+        self.write(&format!("hosts/{host}"), &format!("{destination}\n"))
     }
 
     /// Creates the directory, so that a run which cannot store its secrets fails before it changes a host.

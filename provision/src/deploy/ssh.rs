@@ -12,6 +12,8 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
+use provision_base::text::shell_quote;
+
 use crate::clock::{self, Deadline};
 
 /// The exit code of `ssh` for its own errors.
@@ -267,22 +269,10 @@ fn remote_command(use_sudo: bool, script: &str, arguments: &[&str]) -> String {
     let words: Vec<String> = ["sh", "-c", &script, "sh"]
         .into_iter()
         .chain(arguments.iter().copied())
-        .map(quote)
+        .map(shell_quote)
         .collect();
     let sudo = if use_sudo { "sudo -n " } else { "" };
     format!("{sudo}{}", words.join(" "))
-}
-
-/// `word` as one word for a shell. Backslashes are escaped outside the quotes, because fish interprets them inside.
-pub(super) fn quote(word: &str) -> String {
-    let mut quoted = "'".to_owned();
-    for character in word.chars() {
-        match character {
-            '\'' | '\\' => quoted.extend(['\'', '\\', character, '\'']),
-            _ => quoted.push(character),
-        }
-    }
-    quoted + "'"
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 /// Validity of a CA certificate.
 const AUTHORITY_DAYS: i64 = 3650;
 /// How far the clocks of other hosts may be behind.
-const CLOCK_SKEW_ALLOWANCE: Duration = Duration::minutes(5);
+pub(super) const CLOCK_SKEW_ALLOWANCE: Duration = Duration::minutes(5);
 
 /// The content of a certificate to issue.
 #[derive(Clone, Debug, PartialEq, Eq)]

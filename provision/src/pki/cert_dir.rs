@@ -11,11 +11,14 @@ use serde::de::DeserializeOwned;
 use super::authority::PrivateKey;
 use super::{CertificateAuthority, LeafCertificate, PkiError, TrustedCas, verify_key_pair};
 use crate::config::{LeafRole, Tls};
-use crate::host::{Ownership, file_error, replace_file, sync_parent};
-use crate::paths;
+use crate::host::{Ownership, file_error, lock, replace_file, sync_parent};
+use crate::{clock, paths};
 
 /// Size limit of a file in the directory; a bundle of two CAs or a certificate chain has a few KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// How long a command waits for another command to release a lock.
+const LOCK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The owner of the certificate files. They belong to root, and the files that the server must read have the service's
 /// group.
@@ -363,4 +366,24 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
         .read_to_string(&mut text)
         .map_err(file_error("read", path.display()))?;
     Ok(Some(text))
+}
+
+/// Waits for the lock on a record of the signing host.
+pub(super) fn lock_file(path: &Path) -> Result<lock::FileLock, PkiError> {
+    let mut lock_error = None;
+    let held = clock::wait_for(LOCK_TIMEOUT, || match lock::try_lock(path) {
+        Ok(held) => held.map(Some),
+        Err(error) => {
+            lock_error = Some(error);
+            Some(None)
+        }
+    });
+    match (held.flatten(), lock_error) {
+        (Some(held), _) => Ok(held),
+        (None, Some(error)) => Err(error.into()),
+        (None, None) => Err(PkiError::Refused(format!(
+            "another command has locked {}; wait until it has finished",
+            path.display()
+        ))),
+    }
 }

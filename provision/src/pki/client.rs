@@ -19,13 +19,14 @@ use serde::{Deserialize, Serialize};
 
 use super::authority::{PrivateKey, fingerprint};
 use super::protocol::{
-    Connection, Envelope, GrantedCertificates, LeafCsr, SigningRequest, SigningResponse, TokenProof,
+    Connection, Envelope, GrantedCertificates, LeafCsr, Purpose, SigningRequest, SigningResponse, TokenProof,
 };
 use super::renewal::{IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key};
 use super::token::{Token, TokenSecret};
 use super::{CertDir, CertificateSpec, PkiError, TrustedCas, cert_dir};
 use crate::client::TlsFiles;
-use crate::config::{Host, HttpUrl, LeafRole, Spec};
+use crate::clock;
+use crate::config::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec, TlsMode};
 use crate::host::{Ownership, replace_file};
 
 /// The connection timeout. A host that is up accepts a connection within this time.
@@ -74,6 +75,7 @@ pub(super) enum Credential<'a> {
 /// The keys of a host that joins, and its requests for certificates.
 pub(super) struct JoinRequest {
     host: String,
+    peer_port: Option<u16>,
     certificates: Vec<CertificateSpec>,
     csrs: Vec<LeafCsr>,
     keys: Vec<PrivateKey>,
@@ -97,6 +99,15 @@ impl SignerRecord {
         cert_dir::read_json(dir.path().join("signer.json"))
     }
 
+    fn request(&self, purpose: Purpose) -> SigningRequest {
+        SigningRequest {
+            host: self.host.clone(),
+            leaves: Vec::new(),
+            peer_port: None,
+            purpose,
+        }
+    }
+
     fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
         let ownership = Ownership { ids: None, mode: 0o644 };
         let bytes = serde_json::to_vec(self).expect("it can be serialized");
@@ -105,8 +116,7 @@ impl SignerRecord {
     }
 }
 
-/// Gets the trusted CAs and all certificates from the signing host, whose CA is pinned by the token. A host that joins
-/// again keeps its keys.
+/// Gets the trusted CAs and all certificates from the signing host, whose CA is pinned by the token.
 ///
 /// # Errors
 /// When the request is rejected or fails; the present files stay unchanged.
@@ -115,6 +125,7 @@ pub(crate) fn join(
     spec: &Spec,
     host: &str,
     target: &JoinTarget,
+    keys: KeyPolicy,
     now: u64,
 ) -> Result<Vec<IssuedCertificate>, PkiError> {
     let JoinTarget { token, signer } = target;
@@ -129,7 +140,8 @@ pub(crate) fn join(
     }
 
     // 2. Create keys, which never leave this host, and signing requests.
-    let request = JoinRequest::new(dir, spec, host)?;
+    let request = JoinRequest::new(dir, spec, host, keys)?;
+    request.store_keys(dir)?;
     let config = Arc::new(joining_config(Some(&token.pin))?);
     let response = request.send(signer, config, Credential::Pinned(&token.without_pin()))?;
 
@@ -142,17 +154,18 @@ pub(crate) fn join(
 }
 
 impl JoinRequest {
-    /// Uses the keys in `dir`, and generates those that are missing.
-    pub(super) fn new(dir: &CertDir, spec: &Spec, host: &str) -> Result<JoinRequest, PkiError> {
+    /// Generates the keys that `dir` lacks, or all of them.
+    pub(super) fn new(dir: &CertDir, spec: &Spec, host: &str, policy: KeyPolicy) -> Result<JoinRequest, PkiError> {
         let certificates: Vec<CertificateSpec> = spec
             .tls
             .roles()
             .iter()
             .map(|role| certificate_spec(spec, *role, host))
             .collect();
-        let (csrs, keys) = certificate_requests(dir, &certificates, KeyPolicy::Reuse)?;
+        let (csrs, keys) = certificate_requests(dir, &certificates, policy)?;
         Ok(JoinRequest {
             host: host.to_owned(),
+            peer_port: peer_port(spec),
             certificates,
             csrs,
             keys,
@@ -176,7 +189,13 @@ impl JoinRequest {
         config: Arc<ClientConfig>,
         credential: Credential<'_>,
     ) -> Result<GrantedCertificates, PkiError> {
-        exchange(signer, config, &self.host, self.csrs.clone(), credential)
+        let request = SigningRequest {
+            host: self.host.clone(),
+            leaves: self.csrs.clone(),
+            peer_port: self.peer_port,
+            purpose: Purpose::Sign,
+        };
+        exchange(signer, config, &request, credential)
     }
 
     /// Writes the CAs, the signing host's address and the certificates.
@@ -208,18 +227,51 @@ impl JoinRequest {
 
 /// Requests the trusted CAs.
 pub(super) fn fetch_bundle(dir: &CertDir, signer: &SignerRecord) -> Result<GrantedCertificates, PkiError> {
-    request_as_member(dir, signer, Vec::new())
+    request_as_member(dir, signer, &signer.request(Purpose::Sign))
+}
+
+/// Tells the signing host that only this host's present peer certificate may renew.
+pub(super) fn retire_old_keys(dir: &CertDir, signer: &SignerRecord) -> Result<(), PkiError> {
+    request_as_member(dir, signer, &signer.request(Purpose::RetireOldKeys)).map(drop)
+}
+
+/// Whether the signing host would renew this host's certificates now; `None` if this host needs no other.
+pub(crate) fn check_signer(spec: &Spec) -> Option<Result<(), PkiError>> {
+    let dir = CertDir::for_host(&spec.tls);
+    if spec.tls.mode != TlsMode::ClusterCa || dir.has_authority() {
+        return None;
+    }
+    Some(SignerRecord::read(&dir).transpose()?.and_then(|signer| {
+        let request = SigningRequest {
+            peer_port: peer_port(spec),
+            ..signer.request(Purpose::Check)
+        };
+        request_as_member(&dir, &signer, &request).map(drop)
+    }))
+}
+
+fn peer_port(spec: &Spec) -> Option<u16> {
+    spec.listen.advertise_peer.first().map(|url| match url {
+        AdvertisedUrl::HostName { port, .. } => *port,
+        AdvertisedUrl::Fixed(url) => url.port(),
+    })
 }
 
 /// Requests the given certificates from the signing host. Returns each certificate in PEM, together with its key.
 pub(super) fn request_certificates(
     dir: &CertDir,
+    spec: &Spec,
     signer: &SignerRecord,
     requests: &[CertificateSpec],
     keys: KeyPolicy,
 ) -> Result<Vec<(String, PrivateKey)>, PkiError> {
     let (csrs, keys) = certificate_requests(dir, requests, keys)?;
-    let response = request_as_member(dir, signer, csrs)?;
+    let request = SigningRequest {
+        leaves: csrs,
+        peer_port: peer_port(spec),
+        ..signer.request(Purpose::Sign)
+    };
+    let response = request_as_member(dir, signer, &request)?;
     Ok(response.leaves.into_iter().zip(keys).collect())
 }
 
@@ -253,11 +305,16 @@ fn certificate_requests(
 fn request_as_member(
     dir: &CertDir,
     signer: &SignerRecord,
-    leaves: Vec<LeafCsr>,
+    request: &SigningRequest,
 ) -> Result<GrantedCertificates, PkiError> {
     let url: HttpUrl = format!("https://{}", signer.address)
         .parse()
         .map_err(PkiError::Refused)?;
+    if let Some(expiry) = certificates::describe_expiry(&dir.certificate_path(LeafRole::Peer), clock::unix_seconds()) {
+        return Err(PkiError::Refused(format!(
+            "{expiry}, so {signer} no longer accepts it. Run provision deploy, or provision pki join with a new token"
+        )));
+    }
     let files = TlsFiles {
         ca_file: dir.bundle_path(),
         pair: Some((dir.certificate_path(LeafRole::Peer), dir.key_path(LeafRole::Peer))),
@@ -265,22 +322,17 @@ fn request_as_member(
     let config = files
         .client_config()
         .map_err(|error| PkiError::Refused(error.to_string()))?;
-    exchange(&url, config, &signer.host, leaves, Credential::Member)
+    exchange(&url, config, request, Credential::Member)
 }
 
-fn exchange(
+pub(super) fn exchange(
     signer: &HttpUrl,
     config: Arc<ClientConfig>,
-    host: &str,
-    leaves: Vec<LeafCsr>,
+    request: &SigningRequest,
     credential: Credential<'_>,
 ) -> Result<GrantedCertificates, PkiError> {
-    let expected = leaves.len();
-    let request = SigningRequest {
-        host: host.to_owned(),
-        leaves,
-    };
-    let body = serde_json::to_string(&request).expect("a request can be serialized");
+    let expected = request.leaves.len();
+    let body = serde_json::to_string(request).expect("a request can be serialized");
     match round_trip(signer, config, body, credential) {
         Ok(SigningResponse::Granted(granted)) if granted.leaves.len() == expected => Ok(granted),
         Ok(SigningResponse::Granted(granted)) => {

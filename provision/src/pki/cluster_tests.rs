@@ -14,7 +14,7 @@ use super::rotation::Rotation;
 use super::token::{Token, TokenPolicy, TokenStore};
 use super::*;
 use crate::client::test_server::{path, rendered_env, wait_until_healthy};
-use crate::client::{MemberAddress, MemberClient};
+use crate::client::{MemberAddress, MemberClient, MembershipClient};
 use crate::clock;
 use crate::config::{self, HttpUrl, LeafRole, Spec};
 use crate::host::copy_tree;
@@ -112,7 +112,7 @@ fn join_with_token(node: &Node, token: &Token, signer: &HttpUrl) -> Result<Vec<I
         signer: signer.clone(),
     };
     let now = clock::unix_seconds();
-    join(&node.dir, &node.spec, node.name, &target, now)
+    join(&node.dir, &node.spec, node.name, &target, KeyPolicy::Reuse, now)
 }
 
 #[track_caller]
@@ -202,6 +202,27 @@ fn without_tokens_only_joined_hosts_are_admitted() {
 }
 
 #[test]
+fn used_token_and_copied_files_do_not_outlast_new_keys() {
+    let root = temp_dir();
+    let [n1, n2, _] = nodes(root.path());
+    let copy = node(&root.path().join("copy"), "n2", free_ports());
+    let good = token(&n1, "*", 1);
+    let renew_with = |node: &Node, keys| renew_all(&node.dir, &node.spec, node.name, clock::unix_seconds(), keys);
+    with_signing_server(&n1, |url| {
+        join_with_token(&n2, &good, url).expect("joined");
+        check_join_fails(&copy, &good, url, "as many hosts");
+
+        std::fs::remove_dir_all(copy.dir.path()).expect("removed");
+        copy_tree(n2.dir.path(), copy.dir.path()).expect("copied");
+        renew_with(&copy, KeyPolicy::Reuse).expect("nothing tells the two apart yet");
+        renew_with(&n2, KeyPolicy::Regenerate).expect("new keys");
+        let error = renew_with(&copy, KeyPolicy::Reuse).expect_err("retired");
+        assert!(error.to_string().contains("no host has joined"), "{error}");
+        renew_with(&n2, KeyPolicy::Reuse).expect("renewed");
+    });
+}
+
+#[test]
 fn another_host_can_sign_with_copied_ca() {
     let root = temp_dir();
     let [n1, n2, n3] = nodes(root.path());
@@ -283,11 +304,12 @@ fn write_loop(nodes: &[Node; 3], results: &ClientResults, stopped: &AtomicBool) 
     }
 }
 
-/// Requests the status repeatedly over a single persistent connection.
+/// Requests the status repeatedly with one long-lived client.
 fn status_loop(node: &Node, results: &ClientResults, stopped: &AtomicBool) {
     let mut client = MemberClient::connect(&MemberAddress::local(&node.spec)).expect("connected");
     while !stopped.load(Ordering::SeqCst) {
-        match client.status() {
+        // The member closes the connection with the old certificate; the client notices it at its next call.
+        match client.status().or_else(|_| client.status()) {
             Ok(_) => {
                 results.done.fetch_add(1, Ordering::SeqCst);
             }
@@ -397,5 +419,26 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
         let failed = results.failed.lock().expect("failures");
         assert!(failed.is_empty(), "{failed:?}");
         assert!(results.done.load(Ordering::SeqCst) > 100);
+
+        // 5. A removed host gets no further certificates.
+        let [first, _, last] = &nodes;
+        let id = MemberClient::status_at(&MemberAddress::local(&last.spec))
+            .expect("a status")
+            .member_id;
+        let refusal = clock::wait_for(std::time::Duration::from_secs(120), || {
+            // Both steps may fail during an election.
+            let _ = MembershipClient::connect(&MemberAddress::local(&first.spec)).and_then(|mut it| it.remove(id));
+            std::thread::sleep(std::time::Duration::from_secs(2));
+            let error = renew_all(
+                &last.dir,
+                &last.spec,
+                last.name,
+                clock::unix_seconds(),
+                KeyPolicy::Reuse,
+            )
+            .err()?;
+            error.to_string().contains("n3 is not a member").then_some(())
+        });
+        assert!(refusal.is_some());
     });
 }

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertDir, PkiError, cert_dir};
+use super::{CertDir, LeafCertificate, PkiError, cert_dir};
+use crate::config::HttpUrl;
 
 /// Number of certificates to remember for each host: if the response to a renewal is lost, the host still uses its
 /// previous certificate.
@@ -18,13 +19,19 @@ pub(crate) struct JoinedHost {
     pub(crate) allowed: Vec<String>,
     /// The SHA-256 of each peer certificate with which the host may authenticate, the newest last.
     pub(super) shown: Vec<String>,
+    /// The host's address for other members, as `HOST:PORT`. Earlier releases did not record it.
+    #[serde(default)]
+    pub(super) peer: Option<String>,
     /// The time of the host's last request, in seconds since 1970.
     pub(crate) seen: u64,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct JoinedHosts {
     pub(crate) hosts: Vec<JoinedHost>,
+    /// The peer URLs of the members when this host's member last listed them; empty if it never has.
+    #[serde(default)]
+    pub(super) members: Vec<String>,
 }
 
 impl JoinedHosts {
@@ -34,57 +41,60 @@ impl JoinedHosts {
         Ok(cert_dir::read_json(path)?.unwrap_or_default())
     }
 
-    pub(super) fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
-        let bytes = serde_json::to_vec_pretty(self).expect("hosts can be serialized");
-        dir.write_secret("hosts.json", &bytes)
+    /// Reads, changes and writes the hosts under a lock. Nothing is written if nothing has changed.
+    pub(super) fn update<T>(dir: &CertDir, change: impl FnOnce(&mut JoinedHosts) -> T) -> Result<T, PkiError> {
+        let _lock = cert_dir::lock_file(&dir.authority_path("hosts.lock"))?;
+        let before = JoinedHosts::read(dir)?;
+        let mut hosts = before.clone();
+        let result = change(&mut hosts);
+        if hosts != before {
+            dir.write_secret(
+                "hosts.json",
+                &serde_json::to_vec_pretty(&hosts).expect("hosts can be serialized"),
+            )?;
+        }
+        Ok(result)
     }
 
     /// The host that authenticates with the certificate of this SHA-256.
-    pub(super) fn find_by_fingerprint(&self, fingerprint: &String) -> Option<&JoinedHost> {
-        self.hosts.iter().find(|host| host.shown.contains(fingerprint))
+    pub(super) fn find_by_fingerprint(&mut self, fingerprint: &String) -> Option<&mut JoinedHost> {
+        self.hosts.iter_mut().find(|host| host.shown.contains(fingerprint))
     }
 
-    /// Records a request from a host, which authenticated with the certificate `presented` or with a token, and the
-    /// certificate issued to it, if any.
-    ///
-    /// A host that joins with a token gets only the names of that token, not those of another host that joined under
-    /// the same name.
+    /// Records a host that has used a token. The host that it replaces can no longer renew.
     ///
     /// # Errors
     /// When too many hosts have joined.
-    pub(super) fn record(
-        &mut self,
-        name: &str,
-        allowed: &[String],
-        presented: Option<&String>,
-        issued: Option<String>,
-        now: u64,
-    ) -> Result<(), String> {
-        let is_same_host = |host: &JoinedHost| host.name == name && host.allowed == allowed;
-        let at = match self.hosts.iter().position(is_same_host) {
-            Some(at) => at,
-            None if self.hosts.len() >= HOSTS_MAX => {
-                return Err(format!("{HOSTS_MAX} hosts have joined already"));
-            }
-            None => {
-                self.hosts.push(JoinedHost {
-                    name: name.to_owned(),
-                    allowed: allowed.to_vec(),
-                    shown: Vec::new(),
-                    seen: now,
-                });
-                self.hosts.len() - 1
-            }
-        };
-        let host = &mut self.hosts[at];
-        host.seen = now;
-        host.shown.extend(issued);
-        // Keep the certificate that the host uses now. The host may never have received the others.
-        while host.shown.len() > FINGERPRINTS_MAX {
-            let oldest = host.shown.iter().position(|shown| Some(shown) != presented);
-            host.shown.remove(oldest.unwrap_or(0));
+    pub(super) fn join(&mut self, new: JoinedHost) -> Result<(), String> {
+        self.hosts.retain(|old| match &old.peer {
+            Some(_) => old.peer != new.peer,
+            None => (&old.name, &old.allowed) != (&new.name, &new.allowed),
+        });
+        if self.hosts.len() >= HOSTS_MAX {
+            return Err(format!("{HOSTS_MAX} hosts have joined already"));
         }
+        self.hosts.push(new);
         Ok(())
+    }
+
+    /// Whether the host with this peer certificate is a member, or the members are unknown. The port tells apart
+    /// members that share an address.
+    pub(super) fn may_be_member(&self, certificate: &LeafCertificate, port: Option<u16>) -> bool {
+        let is_own =
+            |url: HttpUrl| certificate.has_names(&[url.host().bare()]) && port.is_none_or(|port| port == url.port());
+        self.members.is_empty() || self.members.iter().flat_map(|url| url.parse()).any(is_own)
+    }
+}
+
+impl JoinedHost {
+    /// Records the certificate that was issued to this host, which has authenticated with `presented`.
+    pub(super) fn record_renewal(&mut self, presented: &str, issued: String) {
+        self.shown.push(issued);
+        // Keep the certificate that the host uses now. The host may never have received the others.
+        while self.shown.len() > FINGERPRINTS_MAX {
+            let oldest = self.shown.iter().position(|shown| shown != presented);
+            self.shown.remove(oldest.unwrap_or(0));
+        }
     }
 }
 
@@ -92,46 +102,37 @@ impl JoinedHosts {
 mod tests {
     use super::*;
 
-    fn strings(names: &[&str]) -> Vec<String> {
-        names.iter().map(|name| (*name).to_owned()).collect()
+    fn host(peer: Option<&str>, certificate: &str) -> JoinedHost {
+        JoinedHost {
+            name: "n1".to_owned(),
+            allowed: vec!["*".to_owned()],
+            shown: vec![certificate.to_owned()],
+            peer: peer.map(str::to_owned),
+            seen: 0,
+        }
     }
 
     #[test]
     fn host_can_renew_after_lost_responses() {
-        let mut hosts = JoinedHosts::default();
-        let (allowed, first) = (strings(&["n1"]), "first".to_owned());
-        hosts
-            .record("n1", &allowed, None, Some(first.clone()), 1)
-            .expect("joined");
+        let mut host = host(None, "first");
         for lost in 0..10 {
-            assert!(
-                hosts.find_by_fingerprint(&first).is_some(),
-                "after {lost} lost responses"
-            );
-            hosts
-                .record("n1", &allowed, Some(&first), Some(format!("lost {lost}")), 2)
-                .expect("renewed");
+            host.record_renewal("first", format!("lost {lost}"));
         }
-        assert_eq!(hosts.hosts[0].shown.len(), FINGERPRINTS_MAX);
-        assert!(hosts.find_by_fingerprint(&"lost 9".to_owned()).is_some());
+        assert_eq!(host.shown, ["first", "lost 8", "lost 9"]);
     }
 
     #[test]
-    fn reusing_a_host_name_does_not_inherit_allowed_names() {
+    fn host_replaces_only_its_predecessor_at_the_same_address() {
         let mut hosts = JoinedHosts::default();
-        let mut join = |allowed: &[&str], issued: &str| {
-            let issued = Some(issued.to_owned());
-            hosts.record("n1", &strings(allowed), None, issued, 1).expect("joined");
-        };
-        join(&["n1", "10.0.0.1"], "right");
-        join(&["x"], "wrong");
-        join(&["n1", "10.0.0.1"], "right again");
-        let allowed = |shown: &str| {
-            let host = hosts.find_by_fingerprint(&shown.to_owned()).expect(shown);
-            host.allowed.clone()
-        };
-        assert_eq!(allowed("wrong"), strings(&["x"]));
-        assert_eq!(allowed("right"), strings(&["n1", "10.0.0.1"]));
-        assert_eq!(allowed("right again"), strings(&["n1", "10.0.0.1"]));
+        for (peer, certificate) in [
+            (None, "of an earlier release"),
+            (Some("a:1"), "old a"),
+            (Some("b:1"), "b"),
+            (Some("a:1"), "new a"),
+        ] {
+            hosts.join(host(peer, certificate)).expect("joined");
+        }
+        let known: Vec<_> = hosts.hosts.iter().flat_map(|host| &host.shown).collect();
+        assert_eq!(known, ["b", "new a"]);
     }
 }

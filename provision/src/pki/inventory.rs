@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::SignerRecord;
 use super::hosts::JoinedHosts;
-use super::{CertDir, PkiError, missing_certificates, names};
+use super::{Applications, CertDir, PkiError, Rotation, cert_dir, missing_certificates, names};
 use crate::config::{LeafRole, Spec, TlsMode};
 
 /// Certificates are identified by their SHA-256.
@@ -23,6 +23,13 @@ pub(crate) struct PkiInventory {
     pub(crate) is_incomplete: bool,
     /// The names that the host's certificates must contain.
     pub(crate) names: Vec<String>,
+    /// The text of `ca.crt`.
+    #[serde(default)]
+    pub(crate) bundle: String,
+    #[serde(default)]
+    pub(crate) rotation: Option<Rotation>,
+    #[serde(default)]
+    pub(crate) applications: Applications,
 }
 
 impl PkiInventory {
@@ -50,6 +57,9 @@ impl PkiInventory {
             signer: SignerRecord::read(&dir)?.map(|signer| signer.to_string()),
             is_incomplete: missing_certificates(spec, &dir, host, now).is_some_and(|missing| !missing.roles.is_empty()),
             names,
+            bundle: cert_dir::read(&dir.bundle_path())?.unwrap_or_default(),
+            rotation: Rotation::read(&dir)?,
+            applications: Applications::read(&dir)?,
         })
     }
 }

@@ -10,8 +10,8 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
-use super::authority::fingerprint;
-use crate::config::LeafRole;
+use super::authority::{CLOCK_SKEW_ALLOWANCE, fingerprint};
+use crate::config::{LeafRole, TimeSpan};
 
 /// A parsed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl LeafCertificate {
     }
 
     /// `now`, or the nearest moment at which the certificate is valid.
-    pub(super) fn clamp_to_validity(&self, now: u64) -> u64 {
+    pub(crate) fn clamp_to_validity(&self, now: u64) -> u64 {
         let [from, until] = [self.not_before, self.not_after].map(|at| u64::try_from(at).unwrap_or(0));
         now.max(from).min(until)
     }
@@ -125,6 +125,12 @@ impl LeafCertificate {
     pub(crate) fn time_at_fraction(&self, fraction: f64) -> i64 {
         let lifetime = self.not_after.saturating_sub(self.not_before);
         self.not_before.saturating_add((lifetime as f64 * fraction) as i64)
+    }
+
+    /// Whether the cluster's CA has issued the certificate for this time.
+    pub(crate) fn has_validity(&self, validity: TimeSpan) -> bool {
+        self.not_after - self.not_before - CLOCK_SKEW_ALLOWANCE.whole_seconds()
+            == validity.as_duration().as_secs().cast_signed()
     }
 
     /// The number of whole days until the certificate expires; negative once it has expired.
@@ -146,6 +152,12 @@ impl TrustedCas {
             added.map_err(|error| format!("a CA certificate: {error}"))?;
         }
         Ok(TrustedCas { authorities })
+    }
+
+    /// Only the CA with this SHA-256.
+    pub(crate) fn only(mut self, wanted: &str) -> TrustedCas {
+        self.authorities.retain(|authority| fingerprint(authority) == wanted);
+        self
     }
 
     /// The SHA-256 of each CA certificate.

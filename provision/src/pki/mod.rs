@@ -8,6 +8,8 @@
 //! A client reads a certificate and its key from two files, and a renewal may happen between the two reads. A renewal
 //! therefore replaces only the certificate file, with a new certificate for the existing key.
 
+mod application_dir;
+mod applications;
 mod authority;
 mod cert_dir;
 mod client;
@@ -29,12 +31,15 @@ mod seed;
 #[cfg(test)]
 mod seed_tests;
 mod serve;
+mod signing;
 mod status;
 mod token;
 
+pub(crate) use application_dir::{ApplicationDir, ApplicationSettings, client_env};
+pub(crate) use applications::Applications;
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
-pub(crate) use client::{JoinTarget, can_renew, join};
+pub(crate) use client::{JoinTarget, can_renew, check_signer, join};
 pub(crate) use inventory::PkiInventory;
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
@@ -44,12 +49,12 @@ pub(crate) use renewal::{
     IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate, issue_missing,
     renew, renew_all, renewal_reason,
 };
-pub(crate) use rotation::{RotationProgress, advance_rotation};
+pub(crate) use rotation::{Rotation, RotationPhase, RotationProgress, advance_rotation, start_key_rotation};
 pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};
 pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};
 #[cfg(test)]
 pub(crate) use status::CertificateProblem;
-pub(crate) use status::{CertificateStatus, ProblemKind, certificate_statuses};
+pub(crate) use status::{CertificateStatus, ProblemKind, certificate_statuses, renewal_warnings};
 pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 
 use std::path::PathBuf;

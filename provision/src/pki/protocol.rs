@@ -39,6 +39,23 @@ pub(super) struct TokenProof {
 pub(super) struct SigningRequest {
     pub(super) host: String,
     pub(super) leaves: Vec<LeafCsr>,
+    #[serde(default)]
+    pub(super) peer_port: Option<u16>,
+    #[serde(default)]
+    pub(super) purpose: Purpose,
+}
+
+/// A signing host of an earlier release treats every request as [`Purpose::Sign`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Purpose {
+    #[default]
+    Sign,
+    /// Tests whether the host could renew.
+    Check,
+    /// The host has new keys, so its earlier certificates must no longer renew.
+    RetireOldKeys,
+    /// The sender is an application, and `host` is its name.
+    Application,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,6 +83,9 @@ pub(super) struct GrantedCertificates {
     /// In response to a token: the proof that the signing host has the token's record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) signer_proof: Option<String>,
+    /// For an application: the client URLs of the members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) endpoints: Vec<String>,
 }
 
 /// A connection after its handshake.

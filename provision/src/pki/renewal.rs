@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::authority::PrivateKey;
-use super::client::{SignerRecord, fetch_bundle, request_certificates};
+use super::client::{SignerRecord, fetch_bundle, request_certificates, retire_old_keys};
 use super::protocol::GrantedCertificates;
 use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
@@ -118,6 +118,9 @@ pub(crate) fn renewal_reason(
     // A certificate that is not valid yet means that the clock is behind, and a replacement would expire too early. The
     // certificate is therefore checked as of the start of its validity.
     let now = now.max(u64::try_from(leaf.not_before).unwrap_or(0));
+    if leaf.days_left(now) < 0 {
+        return Some(RenewalReason::NotTrusted("the old one had expired".to_owned()));
+    }
     if let Err(what) = leaf.verify(role, trust, now) {
         return Some(RenewalReason::NotTrusted(what));
     }
@@ -268,10 +271,13 @@ fn issue_certificates(
         return Ok(issued);
     }
     let requests: Vec<CertificateSpec> = wanted.iter().map(|(request, _)| request.clone()).collect();
-    let pairs = request_certificates(dir, &signer, &requests, keys)?;
+    let pairs = request_certificates(dir, spec, &signer, &requests, keys)?;
     for ((request, why), (pem, key)) in wanted.into_iter().zip(&pairs) {
         let installed = install_certificate(dir, &request, why, pem, &key.pem, &trust, now)?;
         issued.push(installed);
+    }
+    if keys == KeyPolicy::Regenerate {
+        retire_old_keys(dir, &signer)?;
     }
     Ok(issued)
 }

@@ -9,14 +9,18 @@ use hyper::Method;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
+use super::hosts::JoinedHosts;
 use super::probe::{self, ProbeError};
 use super::renewal::renew;
-use super::{CertDir, CertificateAuthority, CertificateSpec, PkiError, cert_dir, common_name};
+use super::{
+    CertDir, CertificateAuthority, CertificateSpec, KeyPolicy, PkiError, TokenStore, cert_dir, common_name, renew_all,
+};
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, PeerMember, reach_member};
 use crate::config::{HttpUrl, LeafRole, Spec, TimeSpan};
 
-/// Validity of a certificate that is only used to test a member.
-const PROBE_VALIDITY: TimeSpan = TimeSpan::from_hours(1);
+/// Validity of a certificate that is only used to test a member. Its key is never stored. Members would report a short
+/// one as about to expire.
+const PROBE_VALIDITY: TimeSpan = TimeSpan::from_hours(24 * 365);
 /// Files of a rotation, removed at its end.
 const ROTATION_FILES: [&str; 5] = ["next.key", "next.crt", "old.key", "old.crt", "rotation.json"];
 
@@ -39,6 +43,9 @@ pub(crate) struct Rotation {
     /// SHA-256 of both CA certificates.
     pub(crate) old: String,
     pub(crate) new: String,
+    /// Whether every host must join again with new keys, so that no copy of an old key can follow.
+    #[serde(default)]
+    pub(crate) replaces_keys: bool,
 }
 
 /// The result of one call to `advance_rotation`.
@@ -64,6 +71,17 @@ impl fmt::Display for RotationPhase {
     }
 }
 
+impl fmt::Display for Rotation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let flag = if self.replaces_keys { " --cluster FILE" } else { "" };
+        write!(
+            formatter,
+            "the replacement of the CA is unfinished ({}); resume it: provision pki rotate-ca{flag}",
+            self.phase
+        )
+    }
+}
+
 impl Rotation {
     /// The rotation in progress; `None` if there is none.
     ///
@@ -86,7 +104,7 @@ impl Rotation {
 /// When the CA is not on this host, or a file cannot be read or written.
 pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Result<RotationProgress, PkiError> {
     let Some(mut rotation) = Rotation::read(dir)? else {
-        return start_rotation(dir, spec, now);
+        return start_rotation(dir, spec, KeyPolicy::Reuse, now);
     };
     match rotation.phase {
         RotationPhase::BundleHasBoth => {
@@ -147,8 +165,23 @@ pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64)
     Ok(RotationProgress::Reached(rotation.phase))
 }
 
-fn start_rotation(dir: &CertDir, spec: &Spec, now: u64) -> Result<RotationProgress, PkiError> {
+/// Starts a rotation that replaces all keys, unless a rotation is in progress.
+pub(crate) fn start_key_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Result<(), PkiError> {
+    dir.authority()?;
+    if Rotation::read(dir)?.is_none() {
+        renew_all(dir, spec, host, now, KeyPolicy::Regenerate)?;
+        start_rotation(dir, spec, KeyPolicy::Regenerate, now)?;
+    }
+    Ok(())
+}
+
+fn start_rotation(dir: &CertDir, spec: &Spec, keys: KeyPolicy, now: u64) -> Result<RotationProgress, PkiError> {
     let old = dir.authority()?;
+    TokenStore::update(dir, |tokens| tokens.tokens.clear())?;
+    let replaces_keys = keys == KeyPolicy::Regenerate;
+    if replaces_keys {
+        JoinedHosts::update(dir, |joined| joined.hosts.clear())?;
+    }
     // Earlier versions kept the CA's key and certificate in separate files, which could not be replaced in one step.
     // Rewrite such a CA in the current format first.
     if !dir.is_authority("ca", &old) {
@@ -160,9 +193,10 @@ fn start_rotation(dir: &CertDir, spec: &Spec, now: u64) -> Result<RotationProgre
         phase: RotationPhase::BundleHasBoth,
         old: old.fingerprint(),
         new: new.fingerprint(),
+        replaces_keys,
     };
-    rotation.write(dir)?;
     publish_bundle(dir, &format!("{}{}", new.pem(), old.pem()))?;
+    rotation.write(dir)?;
     Ok(RotationProgress::Reached(RotationPhase::BundleHasBoth))
 }
 

@@ -18,7 +18,9 @@ use rustls::server::Acceptor;
 
 use super::client::{Credential, JoinRequest, SignerRecord, fetch_bundle, joining_config, refused};
 use super::protocol::GrantedCertificates;
-use super::{CertDir, IssuedCertificate, PkiError, StoredToken, TokenSecret, TokenStore, TrustedCas, ensure_ca};
+use super::{
+    CertDir, IssuedCertificate, KeyPolicy, PkiError, StoredToken, TokenSecret, TokenStore, TrustedCas, ensure_ca,
+};
 use crate::client::net::DeadlineSocket;
 use crate::config::{HttpUrl, Spec};
 
@@ -90,7 +92,7 @@ impl<'a> SeedJoin<'a> {
         signer: &'a HttpUrl,
         token: &'a TokenSecret,
     ) -> Result<SeedJoin<'a>, PkiError> {
-        let request = JoinRequest::new(dir, spec, host)?;
+        let request = JoinRequest::new(dir, spec, host, KeyPolicy::Reuse)?;
         request.store_keys(dir)?;
         let mut tls = joining_config(None)?;
         let name = spec.fixed_name().unwrap_or(host);

@@ -14,7 +14,8 @@ use crate::config::HttpUrl;
 const LIFETIME: u64 = 600;
 
 fn host(root: &Path, name: &'static str) -> Node {
-    node(root, name, [2379, 2380])
+    // Hosts with the same peer address would replace each other.
+    node(root, name, [2379, 2380 + name.bytes().map(u16::from).sum::<u16>()])
 }
 
 fn new_token() -> TokenSecret {
@@ -134,6 +135,7 @@ fn signer_without_the_token_is_not_trusted() {
         let envelope: Envelope = connection.receive().expect("a request");
         let authority = stranger.dir.authority().expect("a CA").pem().to_owned();
         let granted = GrantedCertificates {
+            endpoints: Vec::new(),
             bundle: authority.clone(),
             authority,
             leaves: vec![String::new(); 4],
@@ -188,6 +190,6 @@ fn only_a_host_with_a_seed_counts_as_waiting() {
     let target: JoinTarget = format!("NT1.{pin}.{id}.{pin}@{}", url.authority())
         .parse()
         .expect("a token");
-    assert!(seen(&|| drop(join(&n2.dir, &n2.spec, n2.name, &target, 0))).is_empty());
+    assert!(seen(&|| drop(join(&n2.dir, &n2.spec, n2.name, &target, KeyPolicy::Reuse, 0))).is_empty());
     assert_eq!(seen(&|| drop(prepare(&n2, &url, &new_token()).send())), ["n2"]);
 }

@@ -3,37 +3,33 @@
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use certificates::provider;
-use rcgen::{CertificateSigningRequestParams, PublicKeyData};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
-use super::authority::fingerprint;
 use super::hosts::JoinedHosts;
-use super::protocol::{Connection, Envelope, GrantedCertificates, SigningRequest, SigningResponse};
+use super::protocol::{Connection, Envelope, SigningResponse};
 use super::rate_limit::RateLimiter;
-use super::token::{TokenClaim, TokenStore, allows};
-use super::{CertDir, CertificateSpec, LeafCertificate, PkiError, cert_dir, common_name};
+use super::signing::handle_request;
+use super::token::TokenStore;
+use super::{Applications, CertDir, PkiError, cert_dir};
 use crate::clock;
-use crate::config::{LeafRole, Spec, is_certificate_name};
+use crate::config::{LeafRole, Spec};
 use crate::host::file_error;
-use crate::host::render::PEER_COMMON_NAME;
 
 /// Limit of simultaneous connections.
 const CONNECTIONS_MAX: usize = 16;
-/// Limit of names in one certificate.
-const NAMES_MAX: usize = 64;
 
 /// Which hosts may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// No host may connect: there is no valid token, and no host has joined.
     Closed,
-    /// Only hosts that have joined.
+    /// Only hosts that have joined, and applications.
     JoinedOnly,
     /// Hosts that have joined, and hosts with a token.
     TokenHolders,
@@ -43,7 +39,7 @@ pub(crate) enum Admission {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionOutcome {
     pub(crate) from: String,
-    /// What was signed for which host, or why nothing was.
+    /// What was signed for which host, or why nothing was. Empty after a successful check.
     pub(crate) result: Result<String, String>,
 }
 
@@ -55,7 +51,7 @@ pub(crate) fn admission(dir: &CertDir, now: u64) -> Result<Admission, PkiError> 
     if TokenStore::read(dir)?.any_valid(now) {
         return Ok(Admission::TokenHolders);
     }
-    if JoinedHosts::read(dir)?.hosts.is_empty() {
+    if JoinedHosts::read(dir)?.hosts.is_empty() && Applications::read(dir)?.validities.is_empty() {
         Ok(Admission::Closed)
     } else {
         Ok(Admission::JoinedOnly)
@@ -123,11 +119,7 @@ fn handle_connection(
     let tls = ServerConnection::new(config).map_err(|error| error.to_string())?;
     let mut connection = Connection::open(tls, socket).map_err(to_message)?;
     let envelope: Envelope = connection.receive().map_err(to_message)?;
-    let result = {
-        // A panic in another thread cannot leave incomplete files, so a poisoned lock is safe to use.
-        let _guard = state_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        handle_request(dir, spec, &connection, &envelope)
-    };
+    let result = handle_request(dir, spec, &connection, &envelope, state_lock);
     match result {
         Ok((response, what)) => {
             connection.send(&response).map_err(to_message)?;
@@ -180,142 +172,4 @@ pub(super) fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<S
         .with_single_cert(chain, key)
         .map_err(|error| error.to_string())?;
     Ok(Arc::new(config))
-}
-
-/// Signs the requested certificates if the host is allowed to have them.
-fn handle_request(
-    dir: &CertDir,
-    spec: &Spec,
-    connection: &Connection<ServerConnection>,
-    envelope: &Envelope,
-) -> Result<(SigningResponse, String), String> {
-    let to_message = |error: PkiError| error.to_string();
-    let now = clock::unix_seconds();
-    let request: SigningRequest = serde_json::from_str(&envelope.body).map_err(|error| error.to_string())?;
-    let names: Vec<String> = request.leaves.iter().flat_map(|leaf| leaf.names.clone()).collect();
-    if names.len() > NAMES_MAX * LeafRole::ALL.len() || request.leaves.len() > LeafRole::ALL.len() {
-        return Err("the request has more certificates or names than a host needs".to_owned());
-    }
-    if request.host.is_empty() || !is_certificate_name(&request.host) {
-        return Err(format!("{:?} is not a valid host name", request.host));
-    }
-    if let Some(bad) = names.iter().find(|name| !is_certificate_name(name)) {
-        return Err(format!("{bad:?} is not a valid name for a certificate"));
-    }
-
-    let mut csrs = Vec::new();
-    let mut public_keys = Vec::new();
-    for leaf in &request.leaves {
-        let csr = CertificateSigningRequestParams::from_pem(&leaf.request)
-            .map_err(|error| format!("the request for {}: {error}", leaf.role))?;
-        public_keys.extend(csr.public_key.subject_public_key_info());
-        csrs.push(csr);
-    }
-
-    // 1. Check that the host is allowed to have the certificates.
-    let mut hosts = JoinedHosts::read(dir).map_err(to_message)?;
-    let (allowed, signer_proof) = match &envelope.token {
-        Some(proof) => {
-            let binding = connection.binding().map_err(|error| error.to_string())?;
-            let claim = TokenClaim {
-                id: &proof.id,
-                host: &request.host,
-                keys: &fingerprint(&public_keys),
-                binding: &binding,
-                message: &envelope.body,
-                proof: &proof.proof,
-            };
-            let redeemed =
-                TokenStore::update(dir, |tokens| tokens.redeem(&claim, &names, now)).map_err(to_message)??;
-            (redeemed.allowed, Some(redeemed.signer_proof))
-        }
-        None => {
-            let allowed = authorize_joined_host(&hosts, connection, &request, &names)?;
-            delete_seed_token(dir, &request.host, &allowed).map_err(to_message)?;
-            (allowed, None)
-        }
-    };
-
-    // 2. Sign the certificates.
-    let authority = dir.authority().map_err(to_message)?;
-    let mut leaves = Vec::new();
-    let mut issued = None;
-    for (leaf, csr) in request.leaves.iter().zip(&csrs) {
-        let listens = matches!(leaf.role, LeafRole::Server | LeafRole::Peer);
-        if listens == leaf.names.is_empty() {
-            return Err(format!("the names do not match a {} certificate", leaf.role));
-        }
-        let what = CertificateSpec {
-            role: leaf.role,
-            common_name: common_name(leaf.role, &leaf.names),
-            names: leaf.names.clone(),
-            validity: spec.tls.validity,
-        };
-        let pem = authority.sign(&what, &csr.public_key, now).map_err(to_message)?;
-        if leaf.role == LeafRole::Peer {
-            issued = Some(LeafCertificate::read(&pem)?.fingerprint());
-        }
-        leaves.push(pem);
-    }
-
-    // 3. Record the host before responding: an unrecorded host could not renew later.
-    let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
-    let presented = presented.map(|presented| fingerprint(presented));
-    hosts.record(&request.host, &allowed, presented.as_ref(), issued, now)?;
-    hosts.write(dir).map_err(to_message)?;
-    let bundle = cert_dir::read(&dir.bundle_path())
-        .map_err(to_message)?
-        .unwrap_or_default();
-    let roles: Vec<&str> = request.leaves.iter().map(|leaf| leaf.role.name()).collect();
-    let what = if roles.is_empty() {
-        format!("sent the trusted CAs to {}", request.host)
-    } else {
-        format!("signed {} for {}", roles.join(", "), request.host)
-    };
-    let granted = GrantedCertificates {
-        bundle,
-        authority: authority.pem().to_owned(),
-        leaves,
-        signer_proof,
-    };
-    Ok((SigningResponse::Granted(granted), what))
-}
-
-/// Deletes the token of a host's seed, after the host has shown that it has its certificates.
-fn delete_seed_token(dir: &CertDir, host: &str, allowed: &[String]) -> Result<(), PkiError> {
-    // Most requests are renewals, which must not depend on writing the tokens.
-    if TokenStore::read(dir)?.seed_token_of(host, allowed).is_none() {
-        return Ok(());
-    }
-    TokenStore::update(dir, |tokens| {
-        if let Some(at) = tokens.seed_token_of(host, allowed) {
-            tokens.tokens.remove(at);
-        }
-    })
-}
-
-/// The names allowed for a host that authenticates with a peer certificate from this signing host.
-fn authorize_joined_host(
-    hosts: &JoinedHosts,
-    connection: &Connection<ServerConnection>,
-    request: &SigningRequest,
-    names: &[String],
-) -> Result<Vec<String>, String> {
-    let presented = connection
-        .tls()
-        .peer_certificates()
-        .and_then(<[_]>::first)
-        .ok_or("the host sent neither a token nor a certificate")?;
-    let leaf = LeafCertificate::from_der(presented)?;
-    let host = hosts.find_by_fingerprint(&fingerprint(presented));
-    let host = host
-        .filter(|host| host.name == request.host && leaf.common_name == PEER_COMMON_NAME)
-        .ok_or("no host has joined with this certificate; join again with a token")?;
-    match names.iter().find(|name| !allows(&host.allowed, name)) {
-        None => Ok(host.allowed.clone()),
-        Some(name) => Err(format!(
-            "{} is not allowed to use the name {name}; join again with a token that allows it",
-            host.name
-        )),
-    }
 }

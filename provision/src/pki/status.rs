@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::names::advertised_names;
-use super::{CertDir, LeafCertificate, PkiError, certificate_spec, kubeadm};
+use super::{CertDir, LeafCertificate, PkiError, Rotation, certificate_spec, check_signer, kubeadm};
 use crate::config::{LeafRole, Spec, TlsMode};
 
 /// A certificate needs attention if it expires in fewer than this many days.
@@ -83,6 +83,18 @@ pub(crate) fn certificate_statuses(dir: &CertDir, spec: &Spec, host: &str, now: 
     let of_api_server = spec.tls.api_server_certificate();
     rows.extend(of_api_server.map(|path| api_server(path.as_path(), spec, now)));
     rows
+}
+
+/// What needs attention although the certificates are still valid. Connects to the signing host.
+pub(crate) fn renewal_warnings(spec: &Spec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(Err(error)) = check_signer(spec) {
+        warnings.push(format!("a renewal would fail: {error}"));
+    }
+    if let Ok(Some(rotation)) = Rotation::read(&CertDir::for_host(&spec.tls)) {
+        warnings.push(rotation.to_string());
+    }
+    warnings
 }
 
 /// The certificate and its problems, or the problem that kept it from being read.

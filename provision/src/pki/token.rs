@@ -13,17 +13,13 @@ use sha2::{Digest, Sha256};
 
 use super::authority::random_bytes;
 use super::{CertDir, PkiError, cert_dir};
-use crate::clock;
 use crate::config::is_certificate_name;
-use crate::host::lock;
 
 const TOKEN_PREFIX: &str = "NT1";
 /// The maximum number of valid tokens. A larger number is probably a mistake.
 const TOKENS_MAX: usize = 64;
 /// After this many wrong proofs a token becomes invalid, to prevent guessing.
 const FAILURES_MAX: u32 = 10;
-/// How long a command waits for another command to release the lock on the token file.
-const LOCK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A token as given to a host.
 #[derive(Clone, PartialEq, Eq)]
@@ -53,6 +49,9 @@ pub(crate) struct StoredToken {
     pub(crate) hosts_max: u32,
     /// Hosts that have joined.
     pub(crate) hosts: BTreeSet<String>,
+    /// A digest of the public keys of each of them. Earlier releases did not record it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    keys: BTreeSet<String>,
     /// The expiry time, in Unix seconds.
     pub(crate) ends: u64,
     failures: u32,
@@ -173,6 +172,7 @@ impl TokenSecret {
             allowed: policy.allowed,
             hosts_max: policy.hosts_max,
             hosts: BTreeSet::new(),
+            keys: BTreeSet::new(),
             ends: policy.expires_at,
             failures: 0,
             seed,
@@ -213,7 +213,7 @@ impl TokenStore {
     /// When the file cannot be read, locked or written.
     pub(crate) fn update<T>(dir: &CertDir, change: impl FnOnce(&mut TokenStore) -> T) -> Result<T, PkiError> {
         dir.create(true)?;
-        let _lock = lock_tokens(dir)?;
+        let _lock = cert_dir::lock_file(&dir.authority_path("lock"))?;
         let mut tokens = TokenStore::read(dir)?;
         let changed = change(&mut tokens);
         let bytes = serde_json::to_vec_pretty(&tokens).expect("tokens can be serialized");
@@ -262,7 +262,7 @@ impl TokenStore {
     }
 
     /// Checks the proof, and counts `host` as one of the hosts that used the token. The same host may use the token
-    /// again; with a seed's token, only for the same keys.
+    /// again, for the same keys.
     ///
     /// # Errors
     /// When the claim is rejected. The error is sent to the requesting host, so it has no details that would help an
@@ -293,9 +293,10 @@ impl TokenStore {
             None => {}
         }
         let hosts_max = usize::try_from(token.hosts_max).unwrap_or(usize::MAX);
-        if !token.hosts.contains(claim.host) && token.hosts.len() >= hosts_max {
+        if !token.keys.contains(claim.keys) && token.keys.len().max(token.hosts.len()) >= hosts_max {
             return Err("the token was already used by as many hosts as it allows".to_owned());
         }
+        token.keys.insert(claim.keys.to_owned());
         token.hosts.insert(claim.host.to_owned());
         Ok(Redeemed {
             allowed: token.allowed.clone(),
@@ -313,26 +314,6 @@ pub(super) struct TokenClaim<'a> {
     pub(super) binding: &'a [u8],
     pub(super) message: &'a str,
     pub(super) proof: &'a str,
-}
-
-fn lock_tokens(dir: &CertDir) -> Result<lock::FileLock, PkiError> {
-    let path = dir.authority_path("lock");
-    let mut lock_error = None;
-    let held = clock::wait_for(LOCK_TIMEOUT, || match lock::try_lock(&path) {
-        Ok(held) => held.map(Some),
-        Err(error) => {
-            lock_error = Some(error);
-            Some(None)
-        }
-    });
-    match (held.flatten(), lock_error) {
-        (Some(held), _) => Ok(held),
-        (None, Some(error)) => Err(error.into()),
-        (None, None) => Err(PkiError::Refused(format!(
-            "another command has locked {}; wait until it has finished",
-            path.display()
-        ))),
-    }
 }
 
 fn key(secret: &str) -> String {
@@ -425,7 +406,7 @@ mod tests {
         TokenClaim {
             id: &token.id,
             host,
-            keys: "keys",
+            keys: host,
             binding: b"binding",
             message: "message",
             proof,

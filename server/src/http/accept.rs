@@ -20,7 +20,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::BoxError;
 use super::call_metrics::RemoteAddress;
 use super::cancel_throttle::CancelThrottle;
 use super::client_certificate::ClientCertificate;
@@ -37,6 +36,7 @@ use super::request_body::RequestBody;
 use super::tls::Tls;
 use super::upgrade::UpgradeTask;
 use super::write_timeout::WriteTimeout;
+use super::{BoxError, Distrust};
 use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
 use crate::sys::clock;
 use crate::sys::memory_budget::MemoryBudget;
@@ -319,8 +319,11 @@ async fn serve_socket<H, R, B>(
         None => return,
     };
     let certificate = client.clone();
+    let distrust = Distrust::default();
+    let of_requests = distrust.clone();
     let handle = move |mut request: Request<RequestBody>| {
         request.extensions_mut().insert(Encrypted);
+        request.extensions_mut().insert(of_requests.clone());
         if let Some(client) = &client {
             request.extensions_mut().insert(client.clone());
         }
@@ -340,6 +343,7 @@ async fn serve_socket<H, R, B>(
         error = trusted.distrusted() => {
             let from = from.map(|from| from.to_string());
             tracing::warn!("remote-addr" = from, %error, "closing a connection whose certificate is no longer trusted");
+            distrust.0.cancel();
         }
     }
     // Calls in flight may finish, so a client that already has a new certificate reconnects without an error.

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 
+pub(crate) use self::trusted_client::Distrust;
 pub(crate) use accept::{ConnectionLimits, Encryption, ListenerConfig, accept_all};
 pub(crate) use call_metrics::{CallBody, PREFIX_BYTES, remote_address};
 pub(crate) use client_certificate::ClientCertificate;

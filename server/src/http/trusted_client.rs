@@ -6,11 +6,16 @@ use certificates::CertVerifier;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::sys::clock;
 
 /// The verifier of a listener, as it is reloaded; `None` if clients need no certificate.
 pub(super) type LoadedVerifier = watch::Receiver<Option<Arc<CertVerifier>>>;
+
+/// An extension of each request over TLS. It is cancelled shortly before the connection is closed for its certificate.
+#[derive(Clone, Default)]
+pub(crate) struct Distrust(pub(crate) CancellationToken);
 
 pub(super) struct TrustedClient {
     chain: Vec<CertificateDer<'static>>,

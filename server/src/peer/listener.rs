@@ -178,7 +178,8 @@ fn handle_stream(transport: &Transport, request: &Request<RequestBody>) -> Respo
     if header_value(request.headers(), RAFT_TO) != Some(&own) {
         return error_response(StatusCode::PRECONDITION_FAILED, "to field mismatch");
     }
-    Response::new(streams::write(shared.clone(), &peer, kind))
+    let distrust = request.extensions().get().cloned().unwrap_or_default();
+    Response::new(streams::write(shared.clone(), &peer, kind, distrust))
 }
 
 async fn handle_message(shared: &TransportState, request: Request<RequestBody>) -> Response<BoxBody> {

@@ -63,6 +63,11 @@ impl<M> Receiver<M> {
         self.try_recv()
     }
 
+    /// Accepts no further items. Those in the queue can still be received.
+    pub(super) fn close(&mut self) {
+        self.batches.close();
+    }
+
     /// The next message, if there is one.
     pub(super) fn try_recv(&mut self) -> Option<M> {
         if self.current_batch.len() == 0 {

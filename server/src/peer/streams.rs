@@ -27,6 +27,7 @@ use super::{
     full_body,
 };
 use crate::config::ETCD_VERSION;
+use crate::http::Distrust;
 
 /// Maximum number of messages queued for a stream; etcd's value.
 const QUEUE_LEN_MAX: usize = 4096;
@@ -107,12 +108,13 @@ impl OutboundStream {
 }
 
 /// The body of a stream that `peer` opened. It ends when the stream is replaced or fails.
-pub(super) fn write(shared: Arc<TransportState>, peer: &Arc<Peer>, kind: StreamKind) -> BoxBody {
+pub(super) fn write(shared: Arc<TransportState>, peer: &Arc<Peer>, kind: StreamKind, distrust: Distrust) -> BoxBody {
     let messages = peer.outbound(kind).attach();
     let writer = StreamWriter {
         kind,
         appends: AppendWriter::default(),
         messages,
+        distrust,
     };
     let id = peer.id;
     let frames = stream::unfold(writer, move |mut writer| {
@@ -130,12 +132,17 @@ struct StreamWriter {
     kind: StreamKind,
     appends: AppendWriter,
     messages: Receiver<Envelope>,
+    distrust: Distrust,
 }
 
 impl StreamWriter {
     /// Returns the encoded queued messages, or a heartbeat if the stream is idle. Returns `None` once the queue is
     /// closed.
     async fn next(&mut self) -> Option<Bytes> {
+        // After a replacement of the CA the stream ends by itself, so that no queued message is lost.
+        if self.distrust.0.is_cancelled() {
+            self.messages.close();
+        }
         let mut out = BytesMut::new();
         match tokio::time::timeout(HEARTBEAT_INTERVAL, self.messages.recv()).await {
             Ok(None) => return None,

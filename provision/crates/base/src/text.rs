@@ -39,3 +39,16 @@ pub fn pluralize(count: usize, noun: &str) -> String {
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
+
+/// Quotes a word for a POSIX shell.
+#[must_use]
+pub fn shell_quote(word: &str) -> String {
+    let mut quoted = "'".to_owned();
+    for character in word.chars() {
+        match character {
+            '\'' | '\\' => quoted.extend(['\'', '\\', character, '\'']),
+            _ => quoted.push(character),
+        }
+    }
+    quoted + "'"
+}

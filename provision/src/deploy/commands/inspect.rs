@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::checks::{has_data, own_addresses};
+use crate::client::access::AccessState;
 use crate::client::contact::contact_any;
-use crate::client::{MemberAddress, MemberClient, MemberHealth, MemberView};
+use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
 use crate::command::CommandError;
 use crate::config::{self, Spec};
 use crate::deploy::{ClusterMember, ConfigFile, HostState, MemberState};
@@ -61,6 +62,10 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     if state.running_version.is_some() {
         clock::wait_for(LEADER_TIMEOUT, || query_member(spec, &mut state));
     }
+    if !state.members.is_empty() {
+        let access = query_access(spec, &mut state.connecting);
+        state.access = Some(access.map_err(|error| error.to_string()));
+    }
     output.line("This command is for provision deploy, and needs --json.");
     output.result(json!(state));
     Ok(Exit::Done)
@@ -91,6 +96,12 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
     };
     state.members = view.members.iter().map(member).collect();
     view.serving().contains(&status.member_id).then_some(())
+}
+
+fn query_access(spec: &Spec, connecting: &mut Vec<String>) -> Result<AccessState, MemberError> {
+    let mut client = MemberClient::connect(&MemberAddress::local(spec))?;
+    connecting.extend(client.conditions()?.certificates.into_iter().map(|it| it.name));
+    client.access()
 }
 
 /// The files of the configuration, in the order in which they are merged.

@@ -5,5 +5,6 @@ pub(crate) mod create_backup;
 pub(crate) mod deploy;
 pub(crate) mod init_config;
 pub(crate) mod inspect;
+pub(crate) mod set_clients;
 pub(crate) mod starter;
 pub(crate) mod update_os;

@@ -192,6 +192,8 @@ fn every_template_is_rendered() {
         .collect();
     // `provision update-os` writes this unit for a single boot.
     rendered.push(format!("{}/holdfast-reboot-unlock.service", paths::UNIT_DIR));
+    // `provision pki renew-client` writes these on an application's host.
+    rendered.extend(["service", "timer"].map(|kind| format!("{}/holdfast-client-renew.{kind}", paths::UNIT_DIR)));
     rendered.sort();
     rendered.dedup();
     // A mount unit is named after its directory, so only the unit for the default directory matches the template's

@@ -11,7 +11,7 @@ mod hostile_tests;
 mod monitoring;
 mod os_update;
 mod packaged;
-mod quote;
+pub(crate) mod quote;
 #[cfg(test)]
 mod quoting_tests;
 mod repair;

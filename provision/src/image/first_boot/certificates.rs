@@ -50,7 +50,14 @@ pub(super) fn get_certificates(
                 if !is_missing_certificates() {
                     return Ok(());
                 }
-                pki::join(&dir, spec, &host, &invitation, clock::unix_seconds())
+                pki::join(
+                    &dir,
+                    spec,
+                    &host,
+                    &invitation,
+                    pki::KeyPolicy::Reuse,
+                    clock::unix_seconds(),
+                )
             };
             match joined {
                 // The signing host may start later than this host, so keep retrying.

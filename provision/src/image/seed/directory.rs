@@ -64,8 +64,11 @@ pub(crate) fn write_seeds(
     let names: Vec<String> = entries.iter().map(|host| host.name.to_string()).collect();
     let mut secrets = Secrets::new(now);
     let mut texts = render_all(&hosts, &mut secrets)?;
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.map_err(file_error("create", dir.display()))?;
+    if !dir.exists() {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        created.map_err(file_error("create", dir.display()))?;
+        write_private(&dir.join(".gitignore"), b"*\n")?;
+    }
     let _lock = lock::try_lock_dir(dir)?.ok_or_else(|| SeedError::Locked(dir.display().to_string()))?;
 
     // 2. Continue the recorded set, or record a new one after removing the files of the old.

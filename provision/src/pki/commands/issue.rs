@@ -8,8 +8,9 @@ use serde_json::json;
 use super::common::show_issued;
 use crate::clock;
 use crate::command::CommandError;
-use crate::config::{LeafRole, Spec, is_certificate_name};
+use crate::config::{LeafRole, Spec, TimeSpan, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name};
 use crate::exit_code::Exit;
+use crate::host::render::PEER_COMMON_NAME;
 use crate::output::Output;
 use crate::pki::{self, CertDir, CertificateSpec, FileOwner, PkiError};
 
@@ -21,9 +22,15 @@ pub(crate) struct IssueArguments {
     /// Only these certificates; defaults to all four of a host
     #[arg(long, value_name = "ROLE")]
     role: Vec<LeafRole>,
-    /// The client's user name, if authentication is enabled (with --role client)
+    /// The client's user name, if authentication is enabled (with --role client); the default is root
     #[arg(long, value_name = "NAME")]
     common_name: Option<String>,
+    /// How long the certificates are valid; the default is tls.validity
+    #[arg(long, value_name = "TIME")]
+    validity: Option<TimeSpan>,
+    /// Use the new CA of a rotation in progress
+    #[arg(long, hide = true)]
+    next_ca: bool,
     /// Names and addresses under which clients and members reach the host
     #[arg(value_name = "NAME")]
     names: Vec<String>,
@@ -36,7 +43,7 @@ pub(super) fn run(spec: &Spec, arguments: &IssueArguments, output: &Output) -> R
     };
     let requests = requests(spec, arguments, &roles)?;
     let own = CertDir::for_host(&spec.tls);
-    let authority = own.authority()?;
+    let authority = own.authority_named(if arguments.next_ca { "next" } else { "ca" })?;
     let trust = own.trust()?.ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
     let bundle = std::fs::read_to_string(own.bundle_path())
         .map_err(crate::host::file_error("read", own.bundle_path().display()))?;
@@ -60,6 +67,9 @@ pub(super) fn run(spec: &Spec, arguments: &IssueArguments, output: &Output) -> R
     }
     show_issued(&made, output);
     output.result(json!({ "made": made.len(), "dir": arguments.out }));
+    if roles.contains(&LeafRole::Client) && arguments.common_name.is_none() {
+        output.line("client.crt is for the user root, who has full access.");
+    }
     let destination = if roles == [LeafRole::Client] {
         "to where the client reads it".to_owned()
     } else {
@@ -87,6 +97,15 @@ fn requests(spec: &Spec, arguments: &IssueArguments, roles: &[LeafRole]) -> Resu
     if arguments.common_name.is_some() && roles != [LeafRole::Client] {
         return usage("--common-name requires --role client and no other role".to_owned());
     }
+    if arguments.common_name.as_deref() == Some(PEER_COMMON_NAME) {
+        return usage(format!(
+            "a certificate named {PEER_COMMON_NAME} would be accepted as a member's; choose another name"
+        ));
+    }
+    let validity = arguments.validity.unwrap_or(spec.tls.validity);
+    if !(VALIDITY_MIN..=VALIDITY_MAX).contains(&validity) {
+        return usage(format!("--validity must be {VALIDITY_MIN} to {VALIDITY_MAX}"));
+    }
     let request = |role: &LeafRole| {
         let mut names = if listens(role) {
             arguments.names.clone()
@@ -104,7 +123,7 @@ fn requests(spec: &Spec, arguments: &IssueArguments, roles: &[LeafRole]) -> Resu
                 .clone()
                 .unwrap_or_else(|| pki::common_name(*role, &names)),
             names,
-            validity: spec.tls.validity,
+            validity,
         }
     };
     Ok(roles.iter().map(request).collect())

@@ -12,7 +12,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::file_error;
 use crate::host::prepare::lock_host;
 use crate::output::Output;
-use crate::pki::{self, CertDir, JoinTarget};
+use crate::pki::{self, CertDir, JoinTarget, KeyPolicy};
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArguments {
@@ -21,6 +21,9 @@ pub(crate) struct JoinArguments {
     // Parsed later: clap prints invalid values in its errors, and this one is a secret.
     #[arg(value_name = "TOKEN@HOST:PORT")]
     invitation: String,
+    /// Replace the keys that this host already has
+    #[arg(long)]
+    new_keys: bool,
 }
 
 pub(super) fn run(
@@ -37,7 +40,12 @@ pub(super) fn run(
     let _lock = lock_host(global)?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let now = clock::unix_seconds();
-    let made = pki::join(&cert_dir, spec, &pki::host_name(), &invitation, now)?;
+    let keys = if arguments.new_keys {
+        KeyPolicy::Regenerate
+    } else {
+        KeyPolicy::Reuse
+    };
+    let made = pki::join(&cert_dir, spec, &pki::host_name(), &invitation, keys, now)?;
     show_issued(&made, output);
     output.result(json!({ "made": made.len(), "dir": cert_dir.path() }));
     output.line(if is_first_boot_pending() {

@@ -5,7 +5,8 @@ mod init;
 mod issue;
 mod join;
 mod renew;
-mod rotate;
+mod renew_client;
+pub(crate) mod rotate;
 mod serve;
 mod status;
 pub(crate) mod token;
@@ -29,6 +30,8 @@ pub(crate) enum PkiCommand {
     Status,
     /// Renew the certificates that are due; the timer does this every day
     Renew(renew::RenewArguments),
+    /// On an application's host: renew its certificate if that is due, or install a timer that does
+    RenewClient(renew_client::RenewClientArguments),
     /// Sign certificates for hosts that join with a token or have joined; exits when there are none
     Serve(serve::ServeArguments),
     /// Get this host's certificates from the host that signs: TOKEN@HOST:PORT
@@ -45,17 +48,20 @@ pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Outpu
         let message = "certificates belong to a single host and cannot be created in a directory tree".to_owned();
         return Err(CommandError::Usage(message));
     }
-    let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    require_tls(&spec, command)?;
+    let spec = || {
+        let spec = configuration(global, WhenMissing::Refuse)?.spec;
+        require_tls(&spec, command).map(|()| spec)
+    };
     match command {
-        PkiCommand::Init => init::run(global, &spec, output),
-        PkiCommand::Issue(arguments) => issue::run(&spec, arguments, output),
-        PkiCommand::Status => Ok(status::run(&spec, output)),
-        PkiCommand::Renew(arguments) => renew::run(global, &spec, arguments, output),
-        PkiCommand::Serve(arguments) => serve::run(&spec, arguments, output),
-        PkiCommand::Join(arguments) => join::run(global, &spec, arguments, output),
-        PkiCommand::RotateCa(arguments) => rotate::run(global, &spec, arguments, output),
-        PkiCommand::FinishRenewal => renew::finish_renewal(&spec, output),
+        PkiCommand::RenewClient(arguments) => renew_client::run(arguments, output),
+        PkiCommand::Init => init::run(global, &spec()?, output),
+        PkiCommand::Issue(arguments) => issue::run(&spec()?, arguments, output),
+        PkiCommand::Status => Ok(status::run(&spec()?, output)),
+        PkiCommand::Renew(arguments) => renew::run(global, &spec()?, arguments, output),
+        PkiCommand::Serve(arguments) => serve::run(&spec()?, arguments, output),
+        PkiCommand::Join(arguments) => join::run(global, &spec()?, arguments, output),
+        PkiCommand::RotateCa(arguments) => rotate::run(global, &spec()?, arguments, output),
+        PkiCommand::FinishRenewal => renew::finish_renewal(&spec()?, output),
     }
 }
 

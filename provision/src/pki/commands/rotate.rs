@@ -1,5 +1,6 @@
 //! `provision pki rotate-ca`: replaces the cluster's CA without downtime.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -23,7 +24,16 @@ const ROTATION_POLL: Duration = Duration::from_secs(2);
 pub(crate) struct RotateArguments {
     /// How long to wait for the other members at each step
     #[arg(long, value_name = "TIME", default_value = "1m")]
-    wait: TimeSpan,
+    pub(crate) wait: TimeSpan,
+    /// Replace the CA and every key of the hosts and clients in this cluster file, over ssh
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cluster: Option<PathBuf>,
+    /// With --cluster: do not pause for the clients, which lose access until they have their new files
+    #[arg(long, requires = "cluster")]
+    pub(crate) now: bool,
+    /// Only start a rotation for which all hosts must join again; --cluster runs this
+    #[arg(long, hide = true, conflicts_with = "cluster")]
+    start_with_new_keys: bool,
 }
 
 pub(super) fn run(
@@ -41,6 +51,10 @@ pub(super) fn run(
     };
     let cert_dir = CertDir::for_host(&spec.tls);
     let host = pki::host_name();
+    if arguments.start_with_new_keys {
+        pki::start_key_rotation(&cert_dir, spec, &host, clock::unix_seconds())?;
+        return Ok(Exit::Done);
+    }
     let mut deadline = clock::now() + arguments.wait.as_duration();
     let bar = output.bar(PHASE);
     loop {
@@ -55,7 +69,7 @@ pub(super) fn run(
                 bar.clear();
                 output.result(json!({ "rotated": true }));
                 output.line("The members now trust only the new CA.");
-                output.line("Clients that have a copy of ca.crt need the new one from this host.");
+                output.line("Clients need new files, from provision deploy or provision pki issue.");
                 return Ok(Exit::Done);
             }
             RotationProgress::Waiting { phase, pending } if clock::now() >= deadline => {

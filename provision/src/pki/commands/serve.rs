@@ -36,6 +36,7 @@ pub(super) fn run(spec: &Spec, arguments: &ServeArguments, output: &Output) -> R
     let report = |ConnectionOutcome { from, result }: &ConnectionOutcome| {
         let facts = json!({ "from": from });
         let (status, text) = match result {
+            Ok(what) if what.is_empty() => return,
             Ok(what) => (StepStatus::Changed, format!("{what} ({from})")),
             Err(why) => (StepStatus::Warning, format!("{from}: {why}")),
         };

@@ -16,6 +16,9 @@ pub(super) fn run(spec: &Spec, output: &Output) -> Exit {
     for row in &rows {
         show_row(row, output);
     }
+    for warning in pki::renewal_warnings(spec) {
+        output.log(StepStatus::Warning, "renewal", &warning, json!({}));
+    }
     let urgent = rows.iter().filter(|row| row.is_urgent()).count();
     output.result(json!({ "certificates": rows.len(), "urgent": urgent }));
     if urgent == 0 {

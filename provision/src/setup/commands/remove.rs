@@ -12,7 +12,7 @@ use crate::client::{
 };
 use crate::command::CommandError;
 use crate::command::confirm::{finish_plan_only, prompt_yes_no, show_steps};
-use crate::config::{Spec, size_warning};
+use crate::config::{Spec, TlsMode, size_warning};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::prepare::{WhenMissing, prepare};
@@ -98,6 +98,9 @@ pub(crate) fn run(
     output.line(&format!(
         "Its data stays on its host. Next, on that host: systemctl disable holdfast.service; or to add it again: provision replace {name}"
     ));
+    if spec.tls.mode == TlsMode::ClusterCa {
+        output.line(&format!("Its keys in {} work until their certificates expire, or until provision pki rotate-ca. If the CA is there, move it to a member.", spec.tls.dir));
+    }
     Ok(Exit::Done)
 }
 

@@ -30,6 +30,9 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let configuration = configuration(global, WhenMissing::Defaults)?;
+    for note in &configuration.spec.notes {
+        output.progress(&format!("warning: {note}"));
+    }
     if arguments.show_origin {
         for (key, Origin { layer, value }) in &configuration.origins {
             output.step(&StepLine {

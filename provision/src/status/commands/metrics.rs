@@ -64,6 +64,7 @@ fn observe(global: &GlobalArguments, spec: &Spec) -> ObservedState {
         conditions: MemberClient::connect(&MemberAddress::local(spec))
             .and_then(|mut it| it.conditions())
             .unwrap_or_default(),
+        can_renew: crate::pki::check_signer(spec).map(|checked| checked.is_ok()),
         is_damaged: server_damage().is_some(),
         last_repair: LastRepair::read().ok().flatten(),
         clock: checks::clock_sync(),

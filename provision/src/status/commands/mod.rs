@@ -5,4 +5,5 @@ pub(crate) mod metrics;
 pub(crate) mod report;
 pub(crate) mod status;
 mod status_archive;
+mod status_certificates;
 mod status_conditions;

@@ -214,7 +214,9 @@ fn show_archive(spec: &Spec, output: &Output) -> bool {
 fn show_conditions(spec: &Spec, output: &Output) -> bool {
     let local = MemberClient::connect_for_probe(&MemberAddress::local(spec), QUERY_TIMEOUT);
     let conditions = local.and_then(|mut it| it.conditions()).unwrap_or_default();
-    let rows = status_conditions::rows(&conditions, clock::unix_seconds());
+    let now = clock::unix_seconds();
+    let mut rows = status_conditions::rows(&conditions, now);
+    rows.extend(super::status_certificates::rows(spec, &conditions.certificates, now));
     for row in &rows {
         show(output, row.severity == Severity::Good, row.phase, &row.text, json!({}));
     }

@@ -36,6 +36,8 @@ pub(crate) struct ObservedState {
     pub(crate) conditions: ConditionsResponse,
     /// Whether damage has stopped the server.
     pub(crate) is_damaged: bool,
+    /// Whether the signing host would renew; `None` if this host needs no other.
+    pub(crate) can_renew: Option<bool>,
     pub(crate) last_repair: Option<LastRepair>,
     pub(crate) clock: ClockSync,
     /// How many seconds the clock is ahead, if known.
@@ -70,6 +72,9 @@ pub(crate) struct CollectorError {
 pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> CollectedMetrics {
     let mut page = MetricsPage::default();
     let mut errors = certificates(sources, &mut page);
+    if let Some(can_renew) = observed.can_renew {
+        page.set("holdfast_cert_renewable", flag(can_renew));
+    }
     repair(observed, sources.now, &mut page);
     prefixes(&observed.conditions, &mut page);
     let parts = [
@@ -371,6 +376,7 @@ pub(super) mod tests {
                 observed: ObservedState {
                     conditions: ConditionsResponse::default(),
                     is_damaged: false,
+                    can_renew: None,
                     last_repair: None,
                     drift: Ok(Drift { files: 0, pending: 0 }),
                     alarms: Ok(Vec::new()),
@@ -444,6 +450,7 @@ pub(super) mod tests {
     #[test]
     fn all_metrics_are_exported() {
         let mut fixture = Fixture::full();
+        fixture.observed.can_renew = Some(true);
         fixture.observed.drift = Ok(Drift { files: 1, pending: 3 });
         fixture.observed.alarms = Ok(vec![Alarm::NoSpace]);
         fixture.observed.last_repair = Some(LastRepair {

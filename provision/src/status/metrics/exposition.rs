@@ -49,6 +49,10 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
         "When the first certificate in the file expires",
     ),
     ("holdfast_cert_not_before_seconds", "When that certificate became valid"),
+    (
+        "holdfast_cert_renewable",
+        "Whether the signing host would renew the certificates of this host",
+    ),
     ("holdfast_cert_readable", "Whether the file contains certificates"),
     (
         "holdfast_check",

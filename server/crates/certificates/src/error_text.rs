@@ -131,8 +131,8 @@ fn format_time(time: UnixTime) -> String {
         .unwrap_or_else(|| format!("{seconds} s after 1970"))
 }
 
-/// Says that the certificate in this file has expired, if it has at `now`, in Unix seconds. A server that rejects it may
-/// close the connection before the client has read why.
+/// Says that the certificate in this file has expired, if it has at `now`, in Unix seconds. A server that rejects it
+/// may close the connection before the client has read why.
 #[must_use]
 pub fn describe_expiry(path: &Path, now: u64) -> Option<String> {
     let chain = read_certificates(path).ok()?;

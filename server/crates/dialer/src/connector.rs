@@ -17,7 +17,7 @@ use crate::{Attempt, ConnectError};
 /// Opens connections, with or without TLS.
 #[derive(Clone)]
 pub struct Connector {
-    tls: Option<Arc<ClientConfig>>,
+    tls: Arc<dyn Fn() -> Option<Arc<ClientConfig>> + Send + Sync>,
     timeout: Duration,
 }
 
@@ -30,19 +30,30 @@ impl Connector {
     /// Uses TLS if `config` is set. `timeout` limits TCP and TLS; see [`Attempt::after_lookup`].
     #[must_use]
     pub fn new(config: Option<Arc<ClientConfig>>, timeout: Duration) -> Connector {
-        let tls = config.map(|mut config| {
-            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
-            config
-        });
-        Connector { tls, timeout }
+        Connector::reloading(move || config.clone(), timeout)
+    }
+
+    /// Like [`Connector::new`], but gets the configuration again for each connection.
+    pub fn reloading(
+        load: impl Fn() -> Option<Arc<ClientConfig>> + Send + Sync + 'static,
+        timeout: Duration,
+    ) -> Connector {
+        Connector {
+            tls: Arc::new(load),
+            timeout,
+        }
     }
 
     async fn connect(self, uri: &Uri) -> Result<Box<dyn Stream>, ConnectError> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let default_port = if self.tls.is_some() { 443 } else { 80 };
+        let tls = (self.tls)().map(|mut config| {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
+            config
+        });
+        let default_port = if tls.is_some() { 443 } else { 80 };
         let attempt = Attempt::after_lookup(host, self.timeout).await?;
         let socket = attempt.tcp(host, uri.port_u16().unwrap_or(default_port)).await?;
-        Ok(match self.tls {
+        Ok(match tls {
             Some(config) => Box::new(attempt.tls(config, host, socket).await?),
             None => Box::new(socket),
         })

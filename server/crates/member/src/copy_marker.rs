@@ -1,5 +1,5 @@
-//! The file `member/unconfirmed`. It exists from the installation of a leader's snapshot until all voters have confirmed
-//! the data. Without it, a damaged leader and its copy would outvote the only healthy member.
+//! The file `member/unconfirmed`. It exists from the installation of a leader's snapshot until all voters have
+//! confirmed the data. Without it, a damaged leader and its copy would outvote the only healthy member.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,16 +1,21 @@
 //! `provision deploy`: makes the hosts of a cluster's file match it, by running their own commands over ssh.
 
+mod access;
+mod credentials;
 pub(crate) mod recovery;
+mod retirement;
+pub(crate) mod rotation;
 mod steps;
 mod summary;
 mod survey;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use clap::Args;
+use clap::{Args, FromArgMatches};
 
+use self::access::AccessPlan;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::TimeSpan;
@@ -75,6 +80,18 @@ pub(crate) struct DeployArguments {
     wait: TimeSpan,
 }
 
+impl DeployArguments {
+    /// For other commands that use the steps of `deploy`.
+    fn defaults(file: &Path) -> DeployArguments {
+        let matches = DeployArguments::augment_args(clap::Command::new("deploy")).get_matches_from([
+            Path::new("deploy"),
+            Path::new("--"),
+            file,
+        ]);
+        DeployArguments::from_arg_matches(&matches).expect("the defaults are valid")
+    }
+}
+
 /// What a run has done so far.
 struct RunState {
     start_time: Instant,
@@ -82,6 +99,8 @@ struct RunState {
     changes: usize,
     /// The hosts whose data is given up.
     replace: Vec<String>,
+    /// The members that are still to be removed.
+    remove: Vec<String>,
     /// The host on which the cluster was restored or recovered.
     recovered_on: Option<usize>,
 }
@@ -92,18 +111,20 @@ impl RunState {
             start_time: clock::now(),
             changes: 0,
             replace: arguments.replace.clone(),
+            remove: arguments.remove.clone(),
             recovered_on: None,
         }
     }
 
     fn resume_command(&self, file: &ClusterFile) -> String {
         let replace: String = self.replace.iter().map(|name| format!(" --replace {name}")).collect();
-        format!("provision deploy {}{replace}", file.path.display())
+        let remove: String = self.remove.iter().map(|name| format!(" --remove {name}")).collect();
+        format!("provision deploy {}{replace}{remove}", file.path.display())
     }
 
     fn intent(&self, arguments: &DeployArguments, secrets: &SecretsDir) -> Result<Intent, CommandError> {
         Ok(Intent {
-            remove: arguments.remove.clone(),
+            remove: self.remove.clone(),
             replace: self.replace.clone(),
             adopt: arguments.adopt,
             recreate: arguments.recreate,
@@ -218,12 +239,24 @@ fn converge(
             arguments,
             output,
         };
+        let access = match AccessPlan::new(&executor, plan.signer) {
+            Err(error) if run.changes == 0 => return Err(error.into()),
+            // A recovery first gets all its members back.
+            access => access,
+        };
         if arguments.plan {
             fleet.remove_staged_files();
-            return Ok(summary::show_plan(&executor, &plan));
+            return Ok(summary::show_plan(&executor, &plan, &access?.changes));
         }
         secrets.create()?;
+        for host in &fleet.file.hosts {
+            secrets.save_destination(&host.name, &host.ssh)?;
+        }
         if plan.steps.is_empty() {
+            for name in &arguments.remove {
+                retirement::retire(&executor, name, plan.signer.is_some());
+            }
+            access?.execute(&executor, &mut run.changes)?;
             if run.changes > 0 {
                 executor.write_and_read_key()?;
             }
@@ -241,6 +274,11 @@ fn converge(
         for step in plan.steps.iter().filter(|step| step.action == Action::Replace) {
             run.replace.retain(|name| name != hosts[step.hosts[0]].name());
         }
+        run.remove.retain(|name| {
+            plan.steps
+                .iter()
+                .all(|step| step.action != Action::Remove(name.clone()))
+        });
         previous = plan.steps;
     }
     let text = "the hosts still differ from the file after all steps were done. Check whether another tool changes them; --plan shows what remains";

@@ -5,7 +5,6 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, FromArgMatches};
 use serde_json::json;
 
 use super::steps::Executor;
@@ -97,7 +96,7 @@ pub(super) fn restore(
     if arguments.plan && plan.steps.iter().any(|step| step.action != Action::Check) {
         fleet.remove_staged_files();
         output.line("The backup is chosen and verified after these steps, which start no server.");
-        return Ok(summary::show_plan(&executor, &plan));
+        return Ok(summary::show_plan(&executor, &plan, &[]));
     }
     if !arguments.plan {
         secrets.create()?;
@@ -151,12 +150,7 @@ pub(crate) fn recover_quorum(
 ) -> Result<Exit, CommandError> {
     let mut file = read_file(global, path)?;
     let lost = drop_unreachable_hosts(&mut file, output)?;
-    let matches = DeployArguments::augment_args(clap::Command::new("deploy")).get_matches_from([
-        Path::new("deploy"),
-        Path::new("--"),
-        path,
-    ]);
-    let arguments = DeployArguments::from_arg_matches(&matches).expect("the defaults are valid");
+    let arguments = DeployArguments::defaults(path);
     let mut run = RunState::new(&arguments);
     let mut fleet = Fleet::connect(&file, arguments.wait.as_duration(), output)?;
     let result = recover(&mut fleet, request, &arguments, &mut run, output);

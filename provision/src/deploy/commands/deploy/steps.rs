@@ -41,11 +41,6 @@ const WRITE_CA: &str = r#"
     mkdir -p -m 0750 "$1"; umask 077; mkdir -p "$1/authority"; cd "$1/authority";
     cat >ca.key.part; grep -q 'END CERTIFICATE' ca.key.part; sync ca.key.part; mv ca.key.part ca.key"#;
 const READ_FILE: &str = r#"cat "$1""#;
-/// Prints the trusted CAs, a certificate and its key, each followed by an empty line.
-const ISSUE_CLIENT: &str = r#"
-    dir=$(mktemp -d /run/provision/client.XXXXXX); trap 'rm -rf "$dir"' EXIT;
-    "$1" pki issue --role client --out "$dir" >/dev/null;
-    for name in ca.crt client.crt client.key; do grep . "$dir/$name"; echo; done"#;
 const BACK_UP: &str = "systemctl start holdfast-backup.service";
 const CLIENT: &str = r#"exec holdfast "$@""#;
 
@@ -107,6 +102,10 @@ impl Executor<'_> {
             Action::Apply { .. } => ("config", &*apply),
         };
         (phase, text.to_owned())
+    }
+
+    pub(super) fn endpoints(&self) -> Vec<String> {
+        self.hosts.iter().map(|it| it.client_url().to_string()).collect()
     }
 
     /// Prints a line about a host.
@@ -328,6 +327,9 @@ impl Executor<'_> {
         address: &str,
         progress: Progress<'_>,
     ) -> Result<(), DeployError> {
+        let rotation = self.hosts[signer].state.pki.rotation.as_ref();
+        let mut join = vec!["pki", "join", "-"];
+        join.extend(rotation.is_some_and(|it| it.replaces_keys).then_some("--new-keys"));
         let (remote, signer) = (&self.fleet.hosts[index], &self.fleet.hosts[signer]);
         let allowed: Vec<String> = self.hosts[index]
             .state
@@ -343,7 +345,7 @@ impl Executor<'_> {
         let deadline = Deadline::within(SIGNER_TIMEOUT);
         let joined = self.repeat_while_locked(remote, progress, || {
             loop {
-                let outcome = remote.provision(&["pki", "join", "-"], Input::Text(&target), progress)?;
+                let outcome = remote.provision(&join, Input::Text(&target), progress)?;
                 if outcome.exit != Exit::Failed || deadline.remaining().is_zero() {
                     return Ok(outcome);
                 }
@@ -369,18 +371,6 @@ impl Executor<'_> {
             _ => self.secrets.save_ca(&ca),
         };
         save().map_err(|error| DeployError::new(Exit::Failed, error.to_string()))
-    }
-
-    /// Issues a client certificate on the host with the CA, and stores it on the operator's machine.
-    pub(super) fn issue_client(&self, index: usize) -> Result<(), DeployError> {
-        let remote = &self.fleet.hosts[index];
-        let text = remote.script(ISSUE_CLIENT, &[&remote.program()], Input::None, &|_| {})?;
-        let files: Vec<String> = text.split_terminator("\n\n").map(|it| format!("{it}\n")).collect();
-        let [bundle, certificate, key] = &files[..] else {
-            return Err(remote.error(Exit::Failed, "the client's certificate is incomplete"));
-        };
-        let saved = self.secrets.save_client([bundle, certificate, key]);
-        saved.map_err(|error| DeployError::new(Exit::Failed, error.to_string()))
     }
 
     /// Runs the backup unit of a new cluster once, so that a wrong directory or bucket shows now and not at night.

@@ -1,14 +1,17 @@
 //! What `provision deploy` prints before and after its steps.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use provision_base::text::pluralize;
 use serde_json::json;
 
+use super::access;
+use super::credentials::Credentials;
 use super::steps::Executor;
 use crate::client::parallel_map;
 use crate::command::CommandError;
-use crate::config::{ByteSize, size_warning};
+use crate::config::{ByteSize, TlsMode, shared_ca_note, size_warning};
 use crate::deploy::fleet::{Remote, show};
 use crate::deploy::{DeployError, DeployPlan, Observed, SettingChange};
 use crate::exit_code::Exit;
@@ -25,12 +28,18 @@ pub(super) fn show_settings(hosts: &[Observed<'_>], output: &Output) {
 
 fn show_notes(executor: &Executor<'_>, plan: &DeployPlan) {
     let size = size_warning(executor.hosts.len());
-    for note in plan.notes.iter().chain(&size) {
+    let of_hosts = executor.hosts.iter().flat_map(|host| {
+        let rotation = host.state.pki.rotation.as_ref().map(ToString::to_string);
+        rotation
+            .into_iter()
+            .chain(shared_ca_note(&host.entry.spec.tls, &host.entry.spec.flags))
+    });
+    for note in plan.notes.iter().chain(&size).chain(&BTreeSet::from_iter(of_hosts)) {
         executor.output.log(StepStatus::Warning, "cluster", note, json!({}));
     }
 }
 
-pub(super) fn show_plan(executor: &Executor<'_>, plan: &DeployPlan) -> Exit {
+pub(super) fn show_plan(executor: &Executor<'_>, plan: &DeployPlan, access_changes: &[String]) -> Exit {
     let output = executor.output;
     show_settings(executor.hosts, output);
     let mut count = 0;
@@ -40,6 +49,15 @@ pub(super) fn show_plan(executor: &Executor<'_>, plan: &DeployPlan) -> Exit {
             executor.show(StepStatus::Pending, host, phase, &text);
             count += 1;
         }
+    }
+    let credentials = Credentials::new(executor, plan.signer);
+    let renewals = credentials
+        .iter()
+        .flat_map(Credentials::due)
+        .map(|name| format!("issue a new certificate for {name}"));
+    for text in access_changes.iter().cloned().chain(renewals) {
+        executor.show(StepStatus::Pending, plan.signer.unwrap_or(0), access::PHASE, &text);
+        count += 1;
     }
     show_notes(executor, plan);
     output.result(json!({ "in_sync": count == 0, "steps": count, "partial": plan.is_partial }));
@@ -77,19 +95,8 @@ pub(super) fn finish(
     }
     secrets.save_cluster_id(cluster_id)?;
     let tls = &hosts[0].entry.spec.tls;
-    if let Some(signer) = plan.signer {
-        let ca = hosts[signer].state.pki.authority.as_ref();
-        if secrets.ca()?.map(|saved| saved.fingerprint()).as_ref() != ca {
-            executor.save_ca(signer)?;
-        }
-        if !ca.is_some_and(|ca| secrets.has_current_client(ca, tls.renew_at)) {
-            executor.issue_client(signer)?;
-            let text = "issued a client certificate for this machine";
-            executor.show(StepStatus::Changed, signer, "pki", text);
-        }
-    }
-    let endpoints: Vec<String> = hosts.iter().map(|it| it.client_url().to_string()).collect();
-    secrets.save_client_env(&endpoints.join(","), plan.signer.is_some())?;
+    let issued = Credentials::new(executor, plan.signer).map_or(Ok(0), |it| it.update())?;
+    secrets.save_client_env(&executor.endpoints(), tls.mode == TlsMode::ClusterCa)?;
     show_notes(executor, plan);
 
     let bucket = DeployError::collect(parallel_map(&executor.fleet.hosts, Remote::test_bucket));
@@ -125,6 +132,9 @@ pub(super) fn finish(
         "Clients: . {}; holdfast put hello world",
         client_env.display()
     ));
+    if issued > 0 {
+        output.line("Applications without a renewal timer: copy each directory to its host, and run there: provision pki renew-client DIR --install");
+    }
     if tls.is_on() && plan.signer.is_none() {
         output.line("Also set ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY to files from your CA.");
     }

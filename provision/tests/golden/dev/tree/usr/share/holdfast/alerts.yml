@@ -482,6 +482,36 @@ groups:
           summary: '{{ $labels.instance }}: {{ $labels.file }} expires in {{ $value | humanizeDuration }}'
           description: 'Once it expires, clients and members reject each other.'
           runbook: 'Renew and install it now; holdfast reloads it without a restart.'
+      - alert: EtcdClientCertExpiry
+        expr: |-
+          holdfast_client_certificate_not_after_seconds - time() < 2592000
+            and holdfast_client_certificate_not_after_seconds - time()
+              < (holdfast_client_certificate_not_after_seconds - holdfast_client_certificate_not_before_seconds) / 6
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }}: the certificate of the client {{ $labels.name }} expires in {{ $value | humanizeDuration }}'
+          description: 'Once it has expired, the client cannot open a connection.'
+          runbook: 'provision status shows its address. Renew it there, and make sure that the client has loaded the new one.'
+      - alert: EtcdClientCertExpiryCritical
+        expr: |-
+          holdfast_client_certificate_not_after_seconds - time() < 604800
+            and holdfast_client_certificate_not_after_seconds - time()
+              < (holdfast_client_certificate_not_after_seconds - holdfast_client_certificate_not_before_seconds) / 12
+        for: 1h
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }}: the certificate of the client {{ $labels.name }} expires in {{ $value | humanizeDuration }}'
+          description: 'Once it has expired, the client cannot open a connection.'
+          runbook: 'provision status shows its address. Renew it there, and make sure that the client has loaded the new one.'
+      - alert: EtcdCertNotRenewable
+        expr: holdfast_cert_renewable == 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} cannot renew its certificates'
+          description: 'The host with the CA is unreachable on port 2382, or refuses this host.'
+          runbook: 'provision pki status names the cause. provision deploy installs a lost CA, and admits the host again.'
       - alert: EtcdCertAuthorityExpiry
         expr: holdfast_cert_not_after_seconds{authority="true"} - time() < 7776000
         for: 1h

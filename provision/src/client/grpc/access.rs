@@ -1,0 +1,199 @@
+//! Users, roles and the switch for authentication.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use proto::authpb::{Permission, UserAddOptions, permission};
+use proto::etcdserverpb::auth_client::AuthClient;
+use proto::etcdserverpb::{
+    AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest, AuthUserDeleteRequest,
+    AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{MemberClient, MemberError};
+
+/// The user and the role with all permissions.
+pub(crate) const ROOT: &str = "root";
+/// A role with this prefix and a user's name marks that user as managed by `provision`. Unlike a file on a host, it is
+/// restored together with the user.
+pub(crate) const MANAGED_ROLE_PREFIX: &str = "provision:";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct AccessState {
+    pub(crate) is_enabled: bool,
+    /// All users. Only root and the managed users have their roles here.
+    pub(crate) users: BTreeMap<String, BTreeSet<String>>,
+    /// The permissions of each managed role, by the name of its user.
+    pub(crate) managed: BTreeMap<String, BTreeSet<Grant>>,
+}
+
+/// A permission for a range of keys.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    key: Vec<u8>,
+    end: Vec<u8>,
+    /// A [`permission::Type`].
+    kind: i32,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum AccessChange {
+    AddRole(String),
+    DeleteRole(String),
+    Permit { role: String, grant: Grant },
+    Forbid { role: String, grant: Grant },
+    AddUser(String),
+    DeleteUser(String),
+    GrantRole { user: String, role: String },
+    RevokeRole { user: String, role: String },
+    Enable,
+}
+
+impl Grant {
+    pub(crate) fn for_prefix(prefix: &str, may_write: bool) -> Grant {
+        let (key, end) = match prefix.as_bytes().split_last() {
+            // UTF-8 has no byte 0xff.
+            Some((last, rest)) => (prefix.into(), [rest, &[last + 1]].concat()),
+            None => (vec![0], vec![0]),
+        };
+        let kind = if may_write {
+            permission::Type::Readwrite
+        } else {
+            permission::Type::Read
+        };
+        Grant {
+            key,
+            end,
+            kind: kind.into(),
+        }
+    }
+
+    pub(crate) fn has_range_of(&self, other: &Grant) -> bool {
+        self.key == other.key && self.end == other.end
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verb = if self.kind == permission::Type::Read as i32 {
+            "read"
+        } else {
+            "write"
+        };
+        match &self.key[..] {
+            [0] => write!(formatter, "{verb} all keys"),
+            key => write!(formatter, "{verb} {}", key.escape_ascii()),
+        }
+    }
+}
+
+impl fmt::Display for AccessChange {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            AccessChange::AddRole(role) => write!(formatter, "add the role {role}"),
+            AccessChange::DeleteRole(role) => write!(formatter, "delete the role {role}"),
+            AccessChange::Permit { role, grant } => write!(formatter, "let {role} {grant}"),
+            AccessChange::Forbid { role, grant } => write!(formatter, "no longer let {role} {grant}"),
+            AccessChange::AddUser(user) => write!(formatter, "add the user {user}"),
+            AccessChange::DeleteUser(user) => write!(formatter, "delete the user {user}"),
+            AccessChange::GrantRole { user, role } => write!(formatter, "grant {role} to {user}"),
+            AccessChange::RevokeRole { user, role } => write!(formatter, "revoke {role} from {user}"),
+            AccessChange::Enable => formatter.write_str("enable authentication"),
+        }
+    }
+}
+
+impl MemberClient {
+    pub(crate) fn access(&self) -> Result<AccessState, MemberError> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let timeout = self.read_timeout;
+        let mut state = AccessState {
+            is_enabled: self
+                .call("AuthStatus", timeout, auth.auth_status(AuthStatusRequest {}))?
+                .enabled,
+            ..AccessState::default()
+        };
+        for role in self
+            .call("RoleList", timeout, auth.role_list(AuthRoleListRequest {}))?
+            .roles
+        {
+            if let Some(user) = role.strip_prefix(MANAGED_ROLE_PREFIX).map(str::to_owned) {
+                let response = self.call("RoleGet", timeout, auth.role_get(AuthRoleGetRequest { role }))?;
+                let grants = response.perm.into_iter().map(|it| Grant {
+                    key: it.key.into(),
+                    end: it.range_end.into(),
+                    kind: it.perm_type,
+                });
+                state.managed.insert(user, grants.collect());
+            }
+        }
+        for name in self
+            .call("UserList", timeout, auth.user_list(AuthUserListRequest {}))?
+            .users
+        {
+            let roles = state.users.entry(name.clone()).or_default();
+            if name == ROOT || state.managed.contains_key(&name) {
+                roles.extend(
+                    self.call("UserGet", timeout, auth.user_get(AuthUserGetRequest { name }))?
+                        .roles,
+                );
+            }
+        }
+        Ok(state)
+    }
+
+    pub(crate) fn change_access(&self, change: AccessChange) -> Result<(), MemberError> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let timeout = self.read_timeout;
+        match change {
+            AccessChange::AddRole(name) => {
+                self.call("RoleAdd", timeout, auth.role_add(AuthRoleAddRequest { name }))?;
+            }
+            AccessChange::DeleteRole(role) => {
+                self.call("RoleDelete", timeout, auth.role_delete(AuthRoleDeleteRequest { role }))?;
+            }
+            AccessChange::Permit { role, grant } => {
+                let perm = Some(Permission {
+                    perm_type: grant.kind,
+                    key: grant.key.into(),
+                    range_end: grant.end.into(),
+                });
+                let request = AuthRoleGrantPermissionRequest { name: role, perm };
+                self.call("RoleGrantPermission", timeout, auth.role_grant_permission(request))?;
+            }
+            AccessChange::Forbid { role, grant } => {
+                let request = AuthRoleRevokePermissionRequest {
+                    role,
+                    key: grant.key.into(),
+                    range_end: grant.end.into(),
+                };
+                self.call("RoleRevokePermission", timeout, auth.role_revoke_permission(request))?;
+            }
+            AccessChange::AddUser(name) => {
+                let request = AuthUserAddRequest {
+                    name,
+                    options: Some(UserAddOptions { no_password: true }),
+                    ..AuthUserAddRequest::default()
+                };
+                self.call("UserAdd", timeout, auth.user_add(request))?;
+            }
+            AccessChange::DeleteUser(name) => {
+                self.call("UserDelete", timeout, auth.user_delete(AuthUserDeleteRequest { name }))?;
+            }
+            AccessChange::GrantRole { user, role } => {
+                let request = AuthUserGrantRoleRequest { user, role };
+                self.call("UserGrantRole", timeout, auth.user_grant_role(request))?;
+            }
+            AccessChange::RevokeRole { user, role } => {
+                let request = AuthUserRevokeRoleRequest { name: user, role };
+                self.call("UserRevokeRole", timeout, auth.user_revoke_role(request))?;
+            }
+            AccessChange::Enable => {
+                self.call("AuthEnable", timeout, auth.auth_enable(AuthEnableRequest {}))?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! The certificates and settings that the operator's machine keeps, for itself and for the applications.
+
+use super::steps::Executor;
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::LeafRole;
+use crate::deploy::clients::ClientEntry;
+use crate::deploy::{DeployError, Input};
+use crate::exit_code::Exit;
+use crate::host::file_error;
+use crate::output::StepStatus;
+use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, PkiInventory, SIGNER_PORT, TrustedCas};
+
+/// Prints the trusted CAs, a certificate and its key, each followed by an empty line.
+const ISSUE_CLIENT: &str = r#"
+    dir=$(mktemp -d /run/provision/client.XXXXXX); trap 'rm -rf "$dir"' EXIT;
+    program=$1; shift; "$program" pki issue --role client --out "$dir" "$@" >/dev/null;
+    for name in ca.crt client.crt client.key; do grep . "$dir/$name"; echo; done"#;
+
+pub(super) struct Credentials<'a> {
+    executor: &'a Executor<'a>,
+    /// The host with the CA.
+    signer: usize,
+}
+
+impl<'a> Credentials<'a> {
+    /// `None` without a CA that all members trust, as at the start of a rotation.
+    pub(super) fn new(executor: &'a Executor<'a>, signer: Option<usize>) -> Option<Credentials<'a>> {
+        let credentials = Credentials {
+            executor,
+            signer: signer?,
+        };
+        let is_trusted = executor
+            .hosts
+            .iter()
+            .all(|host| host.state.pki.trusted.iter().any(|ca| ca == credentials.ca()));
+        is_trusted.then_some(credentials)
+    }
+
+    fn pki(&self) -> &PkiInventory {
+        &self.executor.hosts[self.signer].state.pki
+    }
+
+    /// The fingerprint of the CA that stays.
+    fn ca(&self) -> &str {
+        let pki = self.pki();
+        pki.rotation
+            .as_ref()
+            .map(|rotation| &rotation.new)
+            .or(pki.authority.as_ref())
+            .map_or("", String::as_str)
+    }
+
+    fn is_operator_due(&self) -> bool {
+        !self
+            .executor
+            .secrets
+            .has_current_client(self.ca(), self.executor.hosts[0].entry.spec.tls.renew_at)
+    }
+
+    fn is_due(&self, client: &ClientEntry, dir: &ApplicationDir) -> bool {
+        let (Ok(leaf), Ok(trust)) = (dir.leaf(), TrustedCas::read(&self.pki().bundle)) else {
+            return true;
+        };
+        let now = clock::unix_seconds();
+        dir.is_due(&leaf, now)
+            || !leaf.has_validity(client.validity(&self.executor.hosts[0].entry.spec))
+            || leaf
+                .verify(LeafRole::Client, &trust.only(self.ca()), leaf.clamp_to_validity(now))
+                .is_err()
+    }
+
+    /// Whose certificates [`Credentials::update`] would replace. Those that this machine has never had are no
+    /// difference between the cluster and its file.
+    pub(super) fn due(&self) -> Vec<&str> {
+        let has_client = self.executor.secrets.client_env_path().exists();
+        let is_due = |client: &&ClientEntry| {
+            self.dir(client)
+                .is_ok_and(|dir| dir.path().exists() && self.is_due(client, &dir))
+        };
+        let clients = self.executor.fleet.file.clients.iter().filter(is_due);
+        clients
+            .map(|client| client.name.as_str())
+            .chain((has_client && self.is_operator_due()).then_some("this machine"))
+            .collect()
+    }
+
+    /// Issues the certificates that are due. Returns how many of them are for applications.
+    pub(super) fn update(&self) -> Result<usize, CommandError> {
+        let Executor {
+            secrets, fleet, hosts, ..
+        } = *self.executor;
+        let show = |text: &str| self.executor.show(StepStatus::Changed, self.signer, "pki", text);
+        let bundle = &self.pki().bundle;
+        if secrets.ca()?.map(|saved| saved.fingerprint()) != self.pki().authority {
+            self.executor.save_ca(self.signer)?;
+        }
+        if self.is_operator_due() {
+            secrets.save_client(self.issue(&[])?.each_ref().map(String::as_str))?;
+            show("issued a client certificate for this machine");
+        }
+        // A host of an earlier release does not report it.
+        if !bundle.is_empty() {
+            secrets.save_client_bundle(bundle)?;
+        }
+        let mut issued = 0;
+        for client in &fleet.file.clients {
+            let dir = self.dir(client)?;
+            dir.write_settings(bundle)?;
+            if self.is_due(client, &dir) {
+                let validity = client.validity(&hosts[0].entry.spec).to_string();
+                let [_, certificate, key] = self.issue(&["--common-name", &client.name, "--validity", &validity])?;
+                dir.write_pair(&certificate, &key)?;
+                show(&format!(
+                    "issued a certificate for {validity} into {}",
+                    dir.path().display()
+                ));
+                issued += 1;
+            }
+        }
+        for entry in std::fs::read_dir(secrets.applications_path())
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let path = entry.path();
+            let is_listed = fleet
+                .file
+                .clients
+                .iter()
+                .any(|client| entry.file_name() == *client.name);
+            if !is_listed && ApplicationDir::open(&path).is_ok_and(|dir| entry.file_name() == *dir.settings.name) {
+                std::fs::remove_dir_all(&path).map_err(file_error("remove", path.display()))?;
+            }
+        }
+        Ok(issued)
+    }
+
+    fn dir(&self, client: &ClientEntry) -> Result<ApplicationDir, PkiError> {
+        let settings = ApplicationSettings {
+            name: client.name.clone(),
+            kubernetes: client.kubernetes,
+            endpoints: self.executor.endpoints(),
+            signer_port: SIGNER_PORT,
+            renew_at: self.executor.hosts[0].entry.spec.tls.renew_at,
+        };
+        ApplicationDir::new(&self.executor.secrets.applications_path().join(&client.name), settings)
+    }
+
+    /// Returns the trusted CAs, a new certificate and its key.
+    fn issue(&self, flags: &[&str]) -> Result<[String; 3], DeployError> {
+        let remote = &self.executor.fleet.hosts[self.signer];
+        let program = remote.program();
+        let next_ca = (self.pki().authority.as_deref() != Some(self.ca())).then_some("--next-ca");
+        let arguments = [&[program.as_str()], flags, next_ca.as_slice()].concat();
+        let text = remote.script(ISSUE_CLIENT, &arguments, Input::None, &|_| {})?;
+        let files: Vec<String> = text.split_terminator("\n\n").map(|it| format!("{it}\n")).collect();
+        files
+            .try_into()
+            .map_err(|_| remote.error(Exit::Failed, "the client's certificate is incomplete"))
+    }
+}

@@ -1,0 +1,42 @@
+//! `provision set-clients`: converges users, roles and renewals on a host, for `provision deploy`.
+
+use provision_base::subprocess::Subprocess;
+use serde::{Deserialize, Serialize};
+
+use crate::client::{MemberAddress, MemberClient};
+use crate::command::CommandError;
+use crate::deploy::DeployError;
+use crate::deploy::clients::{ManagedUser, access_changes};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{WhenMissing, configuration};
+use crate::host::render::PKI_UNIT;
+use crate::output::Output;
+use crate::pki::commands::token::start_signing;
+use crate::pki::{Applications, CertDir};
+
+/// The command's standard input, as JSON.
+#[derive(Serialize, Deserialize)]
+pub(super) struct WantedClients {
+    pub(super) users: Vec<ManagedUser>,
+    pub(super) applications: Applications,
+}
+
+pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    let wanted: WantedClients = serde_json::from_reader(std::io::stdin())
+        .map_err(|error| CommandError::Usage(format!("this command is for provision deploy: {error}")))?;
+    let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    let client = MemberClient::connect(&MemberAddress::local(&spec))?;
+    let changes = access_changes(&client.access()?, &wanted.users);
+    for change in changes.map_err(|why| DeployError::new(Exit::RefusedForSafety, why))? {
+        client.change_access(change)?;
+    }
+    let dir = CertDir::for_host(&spec.tls);
+    if dir.has_authority() && Applications::read(&dir)? != wanted.applications {
+        wanted.applications.write(&dir)?;
+        // A process from before an upgrade may not know applications. If the unit fails, the next call says so.
+        let _ = Subprocess::new("systemctl").args(["try-restart", PKI_UNIT]).run();
+        start_signing(&spec, output);
+    }
+    Ok(Exit::Done)
+}

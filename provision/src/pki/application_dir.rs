@@ -1,0 +1,264 @@
+//! The directory with an application's certificate and settings. `provision deploy` writes it, and
+//! `provision pki renew-client` keeps a copy of it current.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use provision_base::text::shell_quote;
+use rcgen::CertificateParams;
+use serde::{Deserialize, Serialize};
+
+use super::authority::PrivateKey;
+use super::client::{Credential, exchange};
+use super::protocol::{GrantedCertificates, LeafCsr, Purpose, SigningRequest};
+use super::{LeafCertificate, PkiError, TrustedCas, cert_dir, verify_key_pair};
+use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, TlsFiles, parallel_map};
+use crate::config::{API_SERVER_CLIENT, HttpUrl, LeafRole};
+use crate::host::{Ownership, file_error, parent_dir, replace_file};
+
+const SETTINGS_FILE: &str = "holdfast-client.json";
+
+/// Hosts of other releases read this, so a new key needs a default.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ApplicationSettings {
+    pub(crate) name: String,
+    /// Whether the files have kubeadm's names.
+    pub(crate) kubernetes: bool,
+    /// The client URLs of the members. The signing host is one of their hosts.
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) signer_port: u16,
+    /// The fraction of its validity after which the certificate is renewed.
+    pub(crate) renew_at: f64,
+}
+
+pub(crate) struct ApplicationDir {
+    path: PathBuf,
+    pub(crate) settings: ApplicationSettings,
+}
+
+impl ApplicationDir {
+    pub(crate) fn new(path: &Path, settings: ApplicationSettings) -> Result<ApplicationDir, PkiError> {
+        let path = std::path::absolute(path).map_err(file_error("find", path.display()))?;
+        Ok(ApplicationDir { path, settings })
+    }
+
+    pub(crate) fn open(path: &Path) -> Result<ApplicationDir, PkiError> {
+        let settings = cert_dir::read_json(path.join(SETTINGS_FILE))?.ok_or_else(|| PkiError::File {
+            path: path.to_owned(),
+            why: format!("it has no {SETTINGS_FILE}; copy all files that provision deploy wrote for the client"),
+        })?;
+        ApplicationDir::new(path, settings)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn bundle_path(&self) -> PathBuf {
+        self.path.join(if self.settings.kubernetes {
+            "etcd/ca.crt"
+        } else {
+            "ca.crt"
+        })
+    }
+
+    fn certificate_path(&self) -> PathBuf {
+        let stem = if self.settings.kubernetes {
+            API_SERVER_CLIENT
+        } else {
+            "client"
+        };
+        self.path.join(format!("{stem}.crt"))
+    }
+
+    fn key_path(&self) -> PathBuf {
+        self.certificate_path().with_extension("key")
+    }
+
+    fn tls_files(&self) -> TlsFiles {
+        TlsFiles {
+            ca_file: self.bundle_path(),
+            pair: Some((self.certificate_path(), self.key_path())),
+        }
+    }
+
+    /// The certificate, if it matches the key.
+    pub(crate) fn leaf(&self) -> Result<LeafCertificate, PkiError> {
+        self.match_key(&read(&self.certificate_path())?)
+    }
+
+    fn match_key(&self, certificate: &str) -> Result<LeafCertificate, PkiError> {
+        verify_key_pair(certificate, &read(&self.key_path())?)
+            .and_then(|()| LeafCertificate::read(certificate))
+            .map_err(|why| PkiError::File {
+                path: self.certificate_path(),
+                why,
+            })
+    }
+
+    pub(crate) fn is_due(&self, leaf: &LeafCertificate, now: u64) -> bool {
+        leaf.time_at_fraction(self.settings.renew_at) <= now.cast_signed()
+    }
+
+    pub(crate) fn write_pair(&self, certificate: &str, key: &str) -> Result<(), PkiError> {
+        write(&self.key_path(), key)?;
+        write(&self.certificate_path(), certificate)
+    }
+
+    /// Writes the trusted CAs and the settings.
+    pub(crate) fn write_settings(&self, bundle: &str) -> Result<(), PkiError> {
+        write(&self.bundle_path(), bundle)?;
+        let json = serde_json::to_string_pretty(&self.settings).expect("it can be serialized");
+        write(&self.path.join(SETTINGS_FILE), &format!("{json}\n"))?;
+        write(
+            &self.path.join("client.env"),
+            &client_env(&self.settings.endpoints, Some(&self.tls_files())),
+        )?;
+        if self.settings.kubernetes {
+            write(
+                &self.path.join("kubeadm-etcd.yaml"),
+                &kubeadm_settings(&self.settings.endpoints),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Gets the trusted CAs and the endpoints from the signing host, and with `renews` a certificate for the same key.
+    pub(super) fn update(&mut self, renews: bool, now: u64) -> Result<(), PkiError> {
+        if let Some(expiry) = certificates::describe_expiry(&self.certificate_path(), now) {
+            return Err(PkiError::Refused(format!(
+                "{expiry}; run provision deploy, and copy the client's new files here"
+            )));
+        }
+        let granted = self.send(&SigningRequest {
+            host: self.settings.name.clone(),
+            leaves: Vec::from_iter(renews.then(|| self.csr()).transpose()?),
+            peer_port: None,
+            purpose: Purpose::Application,
+        })?;
+        let certificate = match granted.leaves.into_iter().next() {
+            Some(certificate) => certificate,
+            None => read(&self.certificate_path())?,
+        };
+        let leaf = self.match_key(&certificate)?;
+        TrustedCas::read(&granted.bundle)
+            .and_then(|trust| leaf.verify(LeafRole::Client, &trust, leaf.clamp_to_validity(now)))
+            .map_err(|why| PkiError::Refused(format!("the response of the signing host is unusable: {why}")))?;
+        self.settings.endpoints = granted.endpoints;
+        self.write_settings(&granted.bundle)?;
+        write(&self.certificate_path(), &certificate)
+    }
+
+    /// Shows the certificate to the members. They would otherwise report the one of a long-lived connection.
+    pub(super) fn connect_to_members(&self) {
+        parallel_map(self.urls().collect::<Vec<_>>(), |url| {
+            let address = MemberAddress {
+                url,
+                tls: Some(self.tls_files()),
+            };
+            // Only the handshake matters, and a member that is down has no old connection.
+            let _ = MemberClient::connect_for_probe(&address, MEMBER_TIMEOUT).and_then(|mut client| client.status());
+        });
+    }
+
+    fn urls(&self) -> impl Iterator<Item = HttpUrl> {
+        self.settings.endpoints.iter().flat_map(|url| url.parse())
+    }
+
+    fn csr(&self) -> Result<LeafCsr, PkiError> {
+        let unusable = |why: String| PkiError::File {
+            path: self.key_path(),
+            why,
+        };
+        let key = PrivateKey::read(read(&self.key_path())?)
+            .ok_or_else(|| unusable("its type of key is not supported".to_owned()))?;
+        let request = CertificateParams::default()
+            .serialize_request(&key.pair)
+            .and_then(|it| it.pem());
+        Ok(LeafCsr {
+            role: LeafRole::Client,
+            names: Vec::new(),
+            request: request.map_err(|error| unusable(error.to_string()))?,
+        })
+    }
+
+    /// Tries every host, because the CA may have moved.
+    fn send(&self, request: &SigningRequest) -> Result<GrantedCertificates, PkiError> {
+        let config = self
+            .tls_files()
+            .client_config()
+            .map_err(|error| PkiError::Refused(error.to_string()))?;
+        let mut problems = vec!["no host renews this certificate:".to_owned()];
+        for url in self.urls() {
+            match exchange(
+                &url.with_port(self.settings.signer_port),
+                config.clone(),
+                request,
+                Credential::Member,
+            ) {
+                Ok(granted) => return Ok(granted),
+                Err(PkiError::SignerUnreachable { signer, cause }) => problems.push(format!("{signer}: {cause}")),
+                Err(error) => problems.push(error.to_string()),
+            }
+        }
+        problems.push(
+            "Only the host with the CA listens. If the CA was replaced, copy the client's new files here.".to_owned(),
+        );
+        Err(PkiError::Refused(problems.join("\n")))
+    }
+}
+
+/// The variables for `holdfast` and `etcdctl`, as a shell script.
+pub(crate) fn client_env(endpoints: &[String], tls: Option<&TlsFiles>) -> String {
+    let export = |name: &str, value: &str| format!("export ETCDCTL_{name}={}\n", shell_quote(value));
+    let mut text = "# Written by provision deploy, for holdfast and etcdctl.\n".to_owned();
+    text += &export("ENDPOINTS", &endpoints.join(","));
+    if let Some(TlsFiles {
+        ca_file,
+        pair: Some((certificate, key)),
+    }) = tls
+    {
+        for (name, path) in [("CACERT", ca_file), ("CERT", certificate), ("KEY", key)] {
+            text += &export(name, &path.to_string_lossy());
+        }
+    }
+    text
+}
+
+fn kubeadm_settings(endpoints: &[String]) -> String {
+    format!(
+        "apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+etcd:
+  external:
+    endpoints: {}
+    caFile: /etc/kubernetes/pki/etcd/ca.crt
+    certFile: /etc/kubernetes/pki/{API_SERVER_CLIENT}.crt
+    keyFile: /etc/kubernetes/pki/{API_SERVER_CLIENT}.key
+",
+        serde_json::json!(endpoints)
+    )
+}
+
+fn read(path: &Path) -> Result<String, PkiError> {
+    Ok(std::fs::read_to_string(path).map_err(file_error("read", path.display()))?)
+}
+
+/// Keeps the owner and mode of an existing file, by which the application can read it.
+fn write(path: &Path, text: &str) -> Result<(), PkiError> {
+    if cert_dir::read(path)?.as_deref() == Some(text) {
+        return Ok(());
+    }
+    let dir = parent_dir(path);
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(file_error("create", dir.display()))?;
+    let ownership = std::fs::metadata(path).map_or(Ownership::current_user(0o600), |old| Ownership {
+        ids: Some((old.uid(), old.gid())),
+        mode: old.mode() & 0o777,
+    });
+    Ok(replace_file(path, text.as_bytes(), ownership)?)
+}

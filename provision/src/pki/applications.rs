@@ -1,0 +1,27 @@
+//! The applications whose certificates the signing host renews. `provision deploy` maintains the list.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{CertDir, PkiError, cert_dir};
+
+const FILE: &str = "applications.json";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Applications {
+    /// For each common name, the validity of its certificates in seconds.
+    pub(crate) validities: BTreeMap<String, u64>,
+    /// The client URLs of the members.
+    pub(crate) endpoints: Vec<String>,
+}
+
+impl Applications {
+    pub(crate) fn read(dir: &CertDir) -> Result<Applications, PkiError> {
+        Ok(cert_dir::read_json(dir.authority_path(FILE))?.unwrap_or_default())
+    }
+
+    pub(crate) fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
+        dir.write_secret(FILE, &serde_json::to_vec_pretty(self).expect("it can be serialized"))
+    }
+}

@@ -1,0 +1,300 @@
+//! Decides about one request to the signing host, and signs its certificates.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use rcgen::{CertificateSigningRequestParams, PublicKeyData};
+use rustls::ServerConnection;
+
+use super::authority::fingerprint;
+use super::hosts::{JoinedHost, JoinedHosts};
+use super::protocol::{Connection, Envelope, GrantedCertificates, Purpose, SigningRequest, SigningResponse};
+use super::token::{TokenClaim, allows};
+use super::{
+    Applications, CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TokenStore, TrustedCas,
+    cert_dir, common_name,
+};
+use crate::client::{MemberAddress, MemberClient};
+use crate::clock;
+use crate::config::{LeafRole, Spec, TimeSpan, is_certificate_name};
+use crate::host::render::PEER_COMMON_NAME;
+
+/// Limit of names in one certificate.
+const NAMES_MAX: usize = 64;
+/// How long this host's member may take to list the members. Its last list is used otherwise.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Assumed for a host of an earlier release, which does not send its port.
+const DEFAULT_PEER_PORT: u16 = 2380;
+
+/// A well-formed request.
+struct Signing<'a> {
+    dir: &'a CertDir,
+    spec: &'a Spec,
+    request: SigningRequest,
+    csrs: Vec<CertificateSigningRequestParams>,
+    names: Vec<String>,
+    now: u64,
+}
+
+/// Returns the response, and a line for the journal. `state_lock` makes concurrent requests wait for each other without
+/// the timeout of the files' locks.
+pub(super) fn handle_request(
+    dir: &CertDir,
+    spec: &Spec,
+    connection: &Connection<ServerConnection>,
+    envelope: &Envelope,
+    state_lock: &Mutex<()>,
+) -> Result<(SigningResponse, String), String> {
+    let signing = Signing::parse(dir, spec, &envelope.body)?;
+    // A panic in another thread cannot leave incomplete files, so a poisoned lock is safe to use.
+    let lock = || state_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    let granted = if let Some(proof) = &envelope.token {
+        let keys: Vec<u8> = signing
+            .csrs
+            .iter()
+            .flat_map(|csr| csr.public_key.subject_public_key_info())
+            .collect();
+        let claim = TokenClaim {
+            id: &proof.id,
+            host: &signing.request.host,
+            keys: &fingerprint(&keys),
+            binding: &connection.binding().map_err(|error| error.to_string())?,
+            message: &envelope.body,
+            proof: &proof.proof,
+        };
+        let _guard = lock();
+        JoinedHosts::update(dir, |hosts| signing.for_token(hosts, &claim)).flatten()
+    } else {
+        let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
+        let presented = LeafCertificate::from_der(presented.ok_or("the host sent neither a token nor a certificate")?)?;
+        if signing.request.purpose == Purpose::Application {
+            signing.for_application(&presented)
+        } else {
+            let members = signing.needs_membership().then(|| peer_urls(spec)).flatten();
+            let _guard = lock();
+            JoinedHosts::update(dir, |hosts| {
+                if let Some(members) = members {
+                    hosts.members = members;
+                }
+                signing.for_joined_host(hosts, &presented)
+            })
+            .flatten()
+        }
+    };
+    Ok((
+        SigningResponse::Granted(granted.map_err(|error| error.to_string())?),
+        signing.describe(),
+    ))
+}
+
+impl<'a> Signing<'a> {
+    fn parse(dir: &'a CertDir, spec: &'a Spec, body: &str) -> Result<Signing<'a>, String> {
+        let request: SigningRequest = serde_json::from_str(body).map_err(|error| error.to_string())?;
+        let names: Vec<String> = request.leaves.iter().flat_map(|leaf| leaf.names.clone()).collect();
+        if names.len() > NAMES_MAX * LeafRole::ALL.len() || request.leaves.len() > LeafRole::ALL.len() {
+            return Err("the request has more certificates or names than a host needs".to_owned());
+        }
+        if !is_certificate_name(&request.host) {
+            return Err(format!("{:?} is not a valid host name", request.host));
+        }
+        if let Some(bad) = names.iter().find(|name| !is_certificate_name(name)) {
+            return Err(format!("{bad:?} is not a valid name for a certificate"));
+        }
+        let mut csrs = Vec::new();
+        for leaf in &request.leaves {
+            let listens = matches!(leaf.role, LeafRole::Server | LeafRole::Peer);
+            if listens == leaf.names.is_empty() {
+                return Err(format!("the names do not match a {} certificate", leaf.role));
+            }
+            let csr = CertificateSigningRequestParams::from_pem(&leaf.request);
+            csrs.push(csr.map_err(|error| format!("the request for {}: {error}", leaf.role))?);
+        }
+        Ok(Signing {
+            dir,
+            spec,
+            request,
+            csrs,
+            names,
+            now: clock::unix_seconds(),
+        })
+    }
+
+    /// A host that is about to become a member may already fetch the CAs.
+    fn needs_membership(&self) -> bool {
+        !self.csrs.is_empty() || self.request.purpose == Purpose::Check
+    }
+
+    fn for_token(&self, hosts: &mut JoinedHosts, claim: &TokenClaim<'_>) -> Result<GrantedCertificates, PkiError> {
+        let redeemed = TokenStore::update(self.dir, |tokens| tokens.redeem(claim, &self.names, self.now))?
+            .map_err(PkiError::Refused)?;
+        let (granted, peer) = self.sign_for_host()?;
+        let host = JoinedHost {
+            name: self.request.host.clone(),
+            allowed: redeemed.allowed,
+            shown: peer.iter().map(LeafCertificate::fingerprint).collect(),
+            peer: peer.and_then(|peer| self.peer_address(&peer)),
+            seen: self.now,
+        };
+        hosts.join(host).map_err(PkiError::Refused)?;
+        Ok(GrantedCertificates {
+            signer_proof: Some(redeemed.signer_proof),
+            ..granted
+        })
+    }
+
+    fn for_joined_host(
+        &self,
+        hosts: &mut JoinedHosts,
+        presented: &LeafCertificate,
+    ) -> Result<GrantedCertificates, PkiError> {
+        let name = &self.request.host;
+        let may_be_member = hosts.may_be_member(presented, self.request.peer_port);
+        let fingerprint = presented.fingerprint();
+        let host = hosts
+            .find_by_fingerprint(&fingerprint)
+            .filter(|host| host.name == *name && presented.common_name == PEER_COMMON_NAME)
+            .ok_or_else(|| {
+                PkiError::Refused("no host has joined with this certificate; join again with a token".to_owned())
+            })?;
+        if let Some(other) = self.names.iter().find(|it| !allows(&host.allowed, it)) {
+            return Err(PkiError::Refused(format!(
+                "{name} is not allowed to use the name {other}; join again with a token that allows it"
+            )));
+        }
+        if self.needs_membership() && !may_be_member {
+            return Err(PkiError::Refused(format!(
+                "{name} is not a member of the cluster, so it needs a token"
+            )));
+        }
+        delete_seed_token(self.dir, name, &host.allowed)?;
+        let (granted, peer) = self.sign_for_host()?;
+        if self.request.peer_port.is_some() {
+            host.peer = self.peer_address(presented);
+        }
+        if let Some(peer) = peer {
+            host.record_renewal(&fingerprint, peer.fingerprint());
+        }
+        match self.request.purpose {
+            Purpose::RetireOldKeys => host.shown = vec![fingerprint],
+            Purpose::Sign => host.seen = self.now,
+            Purpose::Check | Purpose::Application => {}
+        }
+        Ok(granted)
+    }
+
+    /// An application stays with the CA of its certificate, so that a leaked key cannot follow a rotation.
+    fn for_application(&self, presented: &LeafCertificate) -> Result<GrantedCertificates, PkiError> {
+        let name = &presented.common_name;
+        let Applications { validities, endpoints } = Applications::read(self.dir)?;
+        let Some(seconds) = validities
+            .get(name)
+            .filter(|_| *name == self.request.host && presented.names.is_empty())
+        else {
+            return Err(PkiError::Refused(format!("the cluster's file has no client {name:?}")));
+        };
+        let has_issued = |ca: &CertificateAuthority| {
+            TrustedCas::read(ca.pem())
+                .and_then(|ca| presented.verify(LeafRole::Client, &ca, self.now))
+                .is_ok()
+        };
+        let candidates = [Some(self.dir.authority()?), self.dir.authority_named("next").ok()];
+        let Some(authority) = candidates.into_iter().flatten().find(has_issued) else {
+            return Err(PkiError::Refused(format!(
+                "the CA was replaced; {name} needs new files from provision deploy"
+            )));
+        };
+        let certificate = CertificateSpec {
+            role: LeafRole::Client,
+            common_name: name.clone(),
+            names: Vec::new(),
+            validity: TimeSpan::from_secs(*seconds),
+        };
+        let leaves = self
+            .csrs
+            .iter()
+            .map(|csr| authority.sign(&certificate, &csr.public_key, self.now))
+            .collect::<Result<_, _>>()?;
+        Ok(GrantedCertificates {
+            endpoints,
+            ..self.grant(&authority, leaves)?
+        })
+    }
+
+    /// Also returns the new peer certificate, if there is one.
+    fn sign_for_host(&self) -> Result<(GrantedCertificates, Option<LeafCertificate>), PkiError> {
+        let authority = self.dir.authority()?;
+        let mut leaves = Vec::new();
+        let mut peer = None;
+        for (leaf, csr) in self.request.leaves.iter().zip(&self.csrs) {
+            let certificate = CertificateSpec {
+                role: leaf.role,
+                common_name: common_name(leaf.role, &leaf.names),
+                names: leaf.names.clone(),
+                validity: self.spec.tls.validity,
+            };
+            let pem = authority.sign(&certificate, &csr.public_key, self.now)?;
+            if leaf.role == LeafRole::Peer {
+                peer = Some(LeafCertificate::read(&pem).map_err(PkiError::Refused)?);
+            }
+            leaves.push(pem);
+        }
+        Ok((self.grant(&authority, leaves)?, peer))
+    }
+
+    fn grant(&self, authority: &CertificateAuthority, leaves: Vec<String>) -> Result<GrantedCertificates, PkiError> {
+        Ok(GrantedCertificates {
+            bundle: cert_dir::read(&self.dir.bundle_path())?.unwrap_or_default(),
+            authority: authority.pem().to_owned(),
+            leaves,
+            signer_proof: None,
+            endpoints: Vec::new(),
+        })
+    }
+
+    /// The first name of a peer certificate is the advertised one.
+    fn peer_address(&self, peer: &LeafCertificate) -> Option<String> {
+        Some(format!(
+            "{}:{}",
+            peer.names.first()?,
+            self.request.peer_port.unwrap_or(DEFAULT_PEER_PORT)
+        ))
+    }
+
+    fn describe(&self) -> String {
+        let SigningRequest {
+            host, leaves, purpose, ..
+        } = &self.request;
+        let roles: Vec<&str> = leaves.iter().map(|leaf| leaf.role.name()).collect();
+        match purpose {
+            _ if !roles.is_empty() => format!("signed {} for {host}", roles.join(", ")),
+            Purpose::Sign => format!("sent the trusted CAs to {host}"),
+            Purpose::RetireOldKeys => format!("the earlier keys of {host} can no longer renew"),
+            Purpose::Check | Purpose::Application => String::new(),
+        }
+    }
+}
+
+fn peer_urls(spec: &Spec) -> Option<Vec<String>> {
+    let mut client = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBERS_TIMEOUT).ok()?;
+    Some(
+        client
+            .members()
+            .ok()?
+            .into_iter()
+            .flat_map(|member| member.peer_urls)
+            .collect(),
+    )
+}
+
+/// Deletes the token of a host's seed, after the host has shown that it has its certificates.
+fn delete_seed_token(dir: &CertDir, host: &str, allowed: &[String]) -> Result<(), PkiError> {
+    // Most requests are renewals, which must not depend on writing the tokens.
+    if TokenStore::read(dir)?.seed_token_of(host, allowed).is_none() {
+        return Ok(());
+    }
+    TokenStore::update(dir, |tokens| {
+        if let Some(at) = tokens.seed_token_of(host, allowed) {
+            tokens.tokens.remove(at);
+        }
+    })
+}
