@@ -239,7 +239,7 @@ async fn errors_name_the_next_step() {
         ),
         ("get k -w protobuf", 2, "use etcdctl"),
         ("watch k -- date", 2, "use etcdctl"),
-        ("lease list", 2, "`etcdctl lease`"),
+        ("lock a", 2, "`etcdctl lock`"),
         ("put k -5", 2, "write `--`"),
         ("gte a", 2, "no such command; did you mean get?"),
         ("gett a", 2, "no such command; did you mean get?"),

@@ -64,15 +64,15 @@ const RECOVERY_COMMANDS: &[(&str, &str)] = &[
 
 /// Like [`ONLINE_COMMANDS`], after the recovery.
 const AUTHENTICATION_COMMANDS: &[(&str, &str)] = &[
-    ("etcdctl user add root:SECRET", "created"),
-    ("etcdctl user grant-role root root", "granted"),
-    ("etcdctl role add reader", "created"),
-    ("etcdctl role grant-permission reader read /app/ --prefix", "updated"),
-    ("etcdctl user add ann:PASSWORD", "created"),
-    ("etcdctl user grant-role ann reader", "granted"),
-    ("etcdctl auth enable", "Enabled"),
+    ("holdfast user add root:SECRET", "created"),
+    ("holdfast user grant-role root root", "granted"),
+    ("holdfast role add reader", "created"),
+    ("holdfast role grant-permission reader read /app/ --prefix", "updated"),
+    ("holdfast user add ann:PASSWORD", "created"),
+    ("holdfast user grant-role ann reader", "granted"),
+    ("holdfast auth enable", "Enabled"),
     ("holdfast get /app/config --user ann:PASSWORD", "replicas=3"),
-    ("etcdctl auth disable --user root:SECRET", "Disabled"),
+    ("holdfast auth disable --user root:SECRET", "Disabled"),
 ];
 
 /// Commands that are executed on the data of that member after it has stopped, or that need no member.

@@ -1,5 +1,6 @@
 //! Tests of whole servers, with a module for each feature.
 
+mod runbook_commands;
 mod access_control;
 mod audit;
 mod auth;

@@ -110,7 +110,7 @@ pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Res
         let name = &user.name;
         if state.users.contains_key(name) && !state.managed.contains_key(name) {
             return Err(format!(
-                "the user {name} was made by hand; rename the client, or let deploy manage that user and replace its roles: etcdctl role add {}",
+                "the user {name} was made by hand; rename the client, or let deploy manage that user and replace its roles: holdfast role add {}",
                 role_of(name)
             ));
         }

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use clap::builder::BoolishValueParser;
 use holdfast_server::config::{DiscoveryTls, duration};
 use holdfast_server::for_tools::{ClientTimeouts, DialError, DialTarget, clock, error_chain};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
@@ -50,8 +51,7 @@ pub(super) struct ClientArguments {
         long,
         env = "ETCDCTL_PASSWORD",
         hide_env_values = true,
-        value_name = "PASSWORD",
-        requires = "user"
+        value_name = "PASSWORD"
     )]
     password: Option<String>,
     /// Time to wait for a member to respond, such as 500ms or 1m.
@@ -60,6 +60,17 @@ pub(super) struct ClientArguments {
     /// Time to wait for a connection to one endpoint; --command-timeout also applies.
     #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "10s", value_parser = parse_timeout)]
     dial_timeout: Duration,
+    /// Do not verify the member's certificate. Anyone on the network can then pose as the member.
+#[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+#[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+insecure_skip_tls_verify: Option<bool>,
+/// With false, an endpoint without a scheme uses TLS even if no certificate is given.
+#[arg(long, env = "ETCDCTL_INSECURE_TRANSPORT", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+#[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+insecure_transport: Option<bool>,
+/// Accepted for etcdctl's command lines; has no effect.
+#[arg(long = "debug", hide = true)]
+_debug: bool,
     /// The password that was typed at the prompt.
     #[arg(skip)]
     typed_password: OnceLock<Option<String>>,
@@ -121,7 +132,7 @@ impl ClientArguments {
     }
 
     pub(super) fn has_user(&self) -> bool {
-        self.user.is_some()
+        self.user.as_ref().is_some_and(|name| !name.is_empty())
     }
 
     /// Connects to `endpoint` and authenticates if a user is set.
@@ -205,7 +216,7 @@ impl ClientArguments {
     }
 
     fn user(&self) -> Result<Option<(&str, &str)>, CommandError> {
-        match (&self.user, &self.password) {
+        match (self.user.as_ref().filter(|_| self.has_user()), &self.password) {
             (None, _) => Ok(None),
             (Some(name), Some(password)) => Ok(Some((name, password))),
             (Some(user), None) => match user.split_once(':') {
@@ -237,7 +248,7 @@ impl ClientArguments {
         let tls = DiscoveryTls {
             ca_file: self.cacert.clone().or(host.ca_file),
             key_pair: self.cert.clone().zip(self.key.clone()).or(host.key_pair),
-            skip_verify: false,
+            skip_verify: self.insecure_skip_tls_verify == Some(true),
         };
         if !text.starts_with("http://") {
             tls.key_pair
@@ -246,8 +257,13 @@ impl ClientArguments {
                 .chain(&tls.ca_file)
                 .try_for_each(|path| host::require_access(path))?;
         }
-        let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default());
-        DialTarget::new(text, tls).map_err(|reason| CommandError::usage(format!("--endpoints={text}: {reason}")))
+let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default() || self.insecure_transport == Some(false));
+// As in Go, an empty host is this host.
+let endpoint = match text.strip_prefix(':') {
+ Some(port) => format!("127.0.0.1:{port}"),
+ None => text.replacen("://:", "://127.0.0.1:", 1),
+};
+        DialTarget::new(&endpoint, tls).map_err(|reason| CommandError::usage(format!("--endpoints={text}: {reason}")))
     }
 }
 
@@ -303,7 +319,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// Reads a password from the terminal without echo; `None` if nobody would see the prompt.
-fn prompt_password(user: &str) -> Option<String> {
+pub(super) fn prompt_password(user: &str) -> Option<String> {
     let terminal = if io::stdin().is_terminal() {
         File::from(io::stdin().as_fd().try_clone_to_owned().ok()?)
     } else if io::stderr().is_terminal() {

@@ -1,5 +1,6 @@
 //! The command-line tools: `holdfast WORD …`. They work on the data of a stopped member or query running members.
 
+mod admin;
 mod check;
 mod client;
 mod defrag;
@@ -65,14 +66,15 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
         Tool::Watch => kv::watch::run(arguments).map(printed),
         Tool::Status => kv::status::run(arguments).map(printed),
         Tool::Health => kv::health::run(arguments).map(printed),
-        Tool::Snapshot => snapshot::run(arguments),
+Tool::Member => admin::member::run(arguments),Tool::Alarm => admin::alarm::run(arguments),Tool::Compact => admin::maintenance::compact(arguments),Tool::MoveLeader => admin::maintenance::move_leader(arguments),Tool::Lease => admin::lease::run(arguments),Tool::User => admin::user::run(arguments),Tool::Role => admin::role::run(arguments),Tool::Auth => admin::auth::run(arguments),Tool::Endpoint => endpoint(arguments),Tool::Snapshot => snapshot::run(arguments),
         Tool::History => keys::history::run(arguments),
         Tool::Diff => keys::diff::run(arguments),
         Tool::Undo => undo::run(arguments),
         Tool::DiskUsage => keys::disk_usage::run(arguments),
         Tool::Level => level::run(arguments),
         Tool::Check => check::run(arguments),
-        Tool::Defrag => defrag::run(arguments),
+        Tool::Defrag if defrag::is_offline(arguments) => defrag::run(arguments),
+Tool::Defrag => admin::maintenance::defrag(arguments),
         Tool::HashKv => hashkv::run(arguments),
         Tool::Inspect => inspect::run(arguments),
         Tool::Settings => settings::run(arguments),
@@ -94,9 +96,29 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
     }
 }
 
+/// [`tools::split_command`] has taken `endpoint status` and `endpoint health`.
+fn endpoint(arguments: &[OsString]) -> Result<String, ToolExit> {
+ const USAGE: &str = "Usage: holdfast endpoint status|health|hashkv [OPTIONS]";
+ match arguments.split_first() {
+  Some((word, rest)) if word == "hashkv" => admin::maintenance::hash_kv(rest),
+  Some((word, _)) if word == "--help" || word == "-h" => Ok(format!("{USAGE}\n\nAdd --cluster for all members, or --help for all flags.\n")),
+  _ => Err(CommandError::usage(USAGE).into()),
+ }
+}
+
 /// Parses the arguments of the tool `name`, such as "holdfast check".
 fn parse<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
-    let mut command = with_json_flag(without_empty_variables(A::command()));
+parse_command(A::command(), name, arguments)
+}
+
+/// Like [`parse`], for a tool whose flags apply to all its subcommands.
+fn parse_nested<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
+ parse_command(A::command().mut_args(|argument| argument.global(true)), name, arguments)
+}
+
+fn parse_command<A: Parser>(command: clap::Command, name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
+// As in etcdctl, the last of repeated flags counts.
+    let mut command = with_json_flag(without_empty_variables(command)).args_override_self(true);
     let named = [OsString::from(name)]
         .into_iter()
         .chain(without_switch_values(&command, arguments));
@@ -147,7 +169,7 @@ fn with_json_flag(command: clap::Command) -> clap::Command {
         .long("json")
         .help("The same as --write-out=json")
         .action(clap::ArgAction::SetTrue)
-        .overrides_with(WRITE_OUT);
+.global(command.has_subcommands()).overrides_with(WRITE_OUT);
     command
         .arg(json)
         .mut_arg(WRITE_OUT, |format| format.default_value_if("json", "true", "json"))

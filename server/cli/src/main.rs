@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use holdfast::tools::{self, Tool};
+use holdfast::tools::{Tool, ProgramName, self};
 use holdfast_server::config::{Config, ConfigError, Invocation};
 use holdfast_server::console::{print, print_error};
 use holdfast_server::serve::{self, Signals};
@@ -48,11 +48,6 @@ fn cannot_start_thread(error: &std::io::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The container image has links with these names. They must never start a server.
-fn is_called_as_client() -> bool {
-    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-    program.ends_with("etcdctl") || program.ends_with("etcdutl")
-}
 
 fn run() -> ExitCode {
     let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
@@ -60,20 +55,25 @@ fn run() -> ExitCode {
     if arguments.first().is_some_and(|word| word == "help") {
         arguments.remove(0);
         arguments.push("--help".into());
-    } else if arguments == ["version"] {
-        arguments[0] = "--version".into();
-    }
+} else if tools::split_command(&arguments).is_some_and(|(word, _)| word == "version") {
+arguments = vec!["--version".into()];
+}
+let program = ProgramName::current();
+if let Some(version) = program.etcd_version().filter(|_| arguments == ["--version"]) { return print(&version); }
+// Under these names it must never start a server.
+let is_client = matches!(program, ProgramName::Etcdctl | ProgramName::Etcdutl);
+if is_client && arguments.iter().all(|word| word == "--help" || word == "-h") { return print(&tools::usage()); }
     if let Some((word, rest)) = tools::split_command(&arguments) {
         if let Some(tool) = Tool::from_name(word) {
             Signals::unblock();
             return holdfast::run(tool, &rest);
         }
-        if let Some(advice) = tools::advice_for(word).filter(|_| !is_called_as_client()) {
+        if let Some(advice) = tools::advice_for(word).filter(|_| !is_client) {
             print_error(&format!("holdfast: {advice}"));
             return ExitCode::from(ConfigError::EXIT_CODE);
         }
     }
-    if is_called_as_client() && !arguments.iter().any(|word| word == "--version") {
+    if is_client {
         print_error(
             "holdfast: under this name only some of the tools of etcdctl and etcdutl are available; see holdfast --help, or use the real ones",
         );

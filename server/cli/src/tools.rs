@@ -1,10 +1,14 @@
 //! The names of the tools, and how a command line selects one.
 
+use std::path::PathBuf;
 use std::ffi::OsString;
 
+use holdfast_server::config::{ETCD_VERSION, HOLDFAST_VERSION};
+
+
 /// Flags without a value that users may write before a tool's name. None of them takes a value in the server.
-const SWITCHES: [&str; 6] = [
-    "--json",
+const SWITCHES: [&str; 7] = [
+"--cluster",    "--json",
     "--prefix",
     "--debug",
     "--hex",
@@ -20,8 +24,7 @@ pub enum Tool {
     Del,
     Watch,
     Status,
-    Health,
-    Snapshot,
+    Health,Member,Alarm,Compact,MoveLeader,Lease,User,Role,Auth,Endpoint,Snapshot,
     History,
     Diff,
     Undo,
@@ -34,6 +37,37 @@ pub enum Tool {
     Settings,
 }
 
+/// The name under which the binary runs. The container image has links with etcd's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProgramName { Holdfast, Etcd, Etcdctl, Etcdutl }
+
+impl ProgramName {
+/// The name of this process.
+#[must_use]
+pub fn current() -> ProgramName {
+ let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+ match program.file_name().and_then(|name| name.to_str()) {
+  Some("etcd") => ProgramName::Etcd,
+  Some("etcdctl") => ProgramName::Etcdctl,
+  Some("etcdutl") => ProgramName::Etcdutl,
+  _ => ProgramName::Holdfast,
+ }
+}
+
+/// The version as etcd's program of this name prints it, because scripts parse the first line.
+#[must_use]
+pub fn etcd_version(self) -> Option<String> {
+ let (api, _) = ETCD_VERSION.rsplit_once('.')?;
+ let first = match self {
+  ProgramName::Holdfast => return None,
+  ProgramName::Etcd => format!("etcd Version: {ETCD_VERSION}"),
+  ProgramName::Etcdctl => format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}"),
+  ProgramName::Etcdutl => format!("etcdutl version: {ETCD_VERSION}\nAPI version: {api}"),
+ };
+ Some(format!("{first}\nholdfast Version: {HOLDFAST_VERSION}\n"))
+}
+}
+
 /// The first part of `holdfast --help`. The flags of the server follow it.
 pub fn usage() -> String {
     let mut text = String::from(
@@ -43,7 +77,7 @@ pub fn usage() -> String {
          Tools:\n",
     );
     for tool in Tool::ALL {
-        text.push_str(&format!("  {:10}{}\n", tool.name(), tool.summary()));
+        text.push_str(&format!("  {:13}{}\n", tool.name(), tool.summary()));
     }
     text
 }
@@ -59,16 +93,20 @@ pub fn split_command(arguments: &[OsString]) -> Option<(&str, Vec<OsString>)> {
     let is_command =
         |index: &usize| !is_flag(&arguments[*index]) && !arguments[..*index].last().is_some_and(takes_value);
     let index = (0..arguments.len()).find(is_command)?;
-    let (flags, word, rest) = (&arguments[..index], arguments[index].to_str()?, &arguments[index + 1..]);
-    // etcdctl's names of two tools.
-    let is_endpoint_tool = |next: &&str| word == "endpoint" && ["health", "status"].contains(next);
-    if let Some(tool) = rest.first().and_then(|next| next.to_str()).filter(is_endpoint_tool) {
-        return Some((tool, [flags, &rest[1..]].concat()));
-    }
-    // The flags of `snapshot` belong to its subcommands.
-    let has_subcommand = word == Tool::Snapshot.name() && rest.first().is_some_and(|next| !is_flag(next));
-    let (subcommand, rest) = rest.split_at(usize::from(has_subcommand));
-    Some((word, [subcommand, flags, rest].concat()))
+let mut rest = arguments.to_vec();
+rest.remove(index);
+let word = arguments[index].to_str()?;
+let has_subcommands = ["snapshot", "endpoint", "member", "alarm", "lease", "user", "role", "auth"].contains(&word);
+let Some(next) = (index + 1..arguments.len()).find(is_command).filter(|_| has_subcommands) else {
+ return Some((word, rest));
+};
+let subcommand = rest.remove(next - 1);
+// etcdctl's names of two tools.
+if word == "endpoint" && (subcommand == "health" || subcommand == "status") {
+ return Some((arguments[next].to_str()?, rest));
+}
+rest.insert(0, subcommand);
+Some((word, rest))
 }
 
 /// A hint for a command that users may try with `holdfast`, but that is misspelled or belongs to another program.
@@ -77,9 +115,7 @@ pub fn advice_for(word: &str) -> Option<String> {
     const ETCDCTL: &str =
         "etcdctl works with Holdfast unchanged; it is in the package etcd-client and in etcd's releases";
     let command = match word {
-        "txn" | "lease" | "lock" | "elect" | "member" | "alarm" | "auth" | "user" | "role" | "compaction"
-        | "move-leader" | "make-mirror" | "downgrade" => format!("`etcdctl {word}`"),
-        "endpoint" => "`holdfast status`, or `etcdctl endpoint`".to_owned(),
+        "txn" | "lock" | "elect" | "make-mirror" | "downgrade" => format!("`etcdctl {word}`"),
         "delete" | "rm" => {
             return Some(format!("there is no command \"{word}\"; use `holdfast del`"));
         }
@@ -106,14 +142,14 @@ fn is_typo(word: &[u8], name: &[u8]) -> bool {
 
 impl Tool {
     /// All tools, in the order of the help.
-    pub const ALL: [Tool; 17] = [
+    pub const ALL: [Tool; 26] = [
         Tool::Get,
         Tool::Put,
         Tool::Del,
         Tool::Watch,
         Tool::Status,
         Tool::Health,
-        Tool::Snapshot,
+Tool::Member,Tool::Alarm,Tool::Compact,Tool::MoveLeader,Tool::Lease,Tool::User,Tool::Role,Tool::Auth,Tool::Endpoint,Tool::Snapshot,
         Tool::History,
         Tool::Diff,
         Tool::Undo,
@@ -129,7 +165,8 @@ impl Tool {
     /// The tool with this name on the command line.
     #[must_use]
     pub fn from_name(word: &str) -> Option<Tool> {
-        Tool::ALL.into_iter().find(|tool| tool.name() == word)
+let word = if word == "compaction" { "compact" } else { word };
+Tool::ALL.into_iter().find(|tool| tool.name() == word)
     }
 
     /// The tool's name on the command line.
@@ -152,7 +189,7 @@ impl Tool {
             Tool::Watch => ("watch", "print the changes of keys as they happen"),
             Tool::Status => ("status", "show the status of members"),
             Tool::Health => ("health", "check that members can serve requests"),
-            Tool::Snapshot => ("snapshot", "save, inspect and restore backups"),
+Tool::Member => ("member", "list and change the members"),Tool::Alarm => ("alarm", "list and clear alarms"),Tool::Compact => ("compact", "discard the history before a revision"),Tool::MoveLeader => ("move-leader", "transfer the leadership"),Tool::Lease => ("lease", "grant, renew, list and revoke leases"),Tool::User => ("user", "manage users"),Tool::Role => ("role", "manage roles and their permissions"),Tool::Auth => ("auth", "enable or disable authentication"),Tool::Endpoint => ("endpoint", "status, health or hashkv of running members"),Tool::Snapshot => ("snapshot", "save, inspect and restore backups"),
             Tool::History => ("history", "show the past versions of keys"),
             Tool::Diff => ("diff", "show what has changed in keys since a time"),
             Tool::Undo => ("undo", "bring keys back to what they were at a time"),
@@ -162,7 +199,7 @@ impl Tool {
                 "show or change which etcd versions can open the cluster's data",
             ),
             Tool::Check => ("check", "verify all data of a stopped member"),
-            Tool::Defrag => ("defrag", "defragment the database of a stopped member"),
+            Tool::Defrag => ("defrag", "defragment running members, or a stopped one"),
             Tool::HashKv => (
                 "hashkv",
                 "print the hash of a stopped member's keys, to compare members",
@@ -191,6 +228,7 @@ mod tests {
             ("-w json snapshot status f", Some("snapshot status -w json f")),
             ("--user a endpoint health -x", Some("health --user a -x")),
             ("endpoint hashkv", Some("endpoint hashkv")),
+("endpoint --cluster -w json status", Some("status --cluster -w json")),("--cert c user --key k add a", Some("user add --cert c --key k a")),
             ("--name get", None),
             ("--client-cert-auth --data-dir status", None),
         ] {

@@ -355,7 +355,7 @@ impl<'a> HostJoinEnvironment<'a> {
                 // reads.
                 let peer: HttpUrl = peer.parse().map_err(|why| {
                     ClusterError::Unsafe(format!(
-                        "member {:x} of the cluster has a peer URL that this host cannot use: {why}; correct it with etcdctl member update",
+                        "member {:x} of the cluster has a peer URL that this host cannot use: {why}; correct it with holdfast member update",
                         member.id
                     ))
                 })?;

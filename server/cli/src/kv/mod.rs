@@ -4,7 +4,7 @@
 pub(super) mod del;
 pub(super) mod get;
 pub(super) mod health;
-mod output;
+pub(super) mod output;
 pub(super) mod put;
 pub(super) mod status;
 pub(super) mod watch;
@@ -21,7 +21,7 @@ use super::{CommandError, ToolExit};
 
 /// A key or a range of keys.
 #[derive(clap::Args)]
-struct RangeArguments {
+pub(super) struct RangeArguments {
     /// The key, or the first key of the range.
     #[arg(value_name = "KEY")]
     name: OsString,
@@ -35,7 +35,7 @@ struct RangeArguments {
 
 impl RangeArguments {
     /// The `key` and `range_end` of a request. `from_key` selects all keys from the first one on.
-    fn bounds(&self, from_key: bool) -> Result<(Bytes, Bytes), CommandError> {
+    pub(super) fn bounds(&self, from_key: bool) -> Result<(Bytes, Bytes), CommandError> {
         let key = self.name.as_bytes();
         let (key, end) = if self.prefix || (from_key && key.is_empty()) {
             prefix_range(key)

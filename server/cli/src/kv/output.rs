@@ -11,7 +11,7 @@ use proto::mvccpb::KeyValue;
 use crate::ToolExit;
 
 /// Prints each item and a line break, unchanged, because keys and values need not be text.
-pub(super) fn print_lines<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Result<(), ToolExit> {
+pub(crate) fn print_lines<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Result<(), ToolExit> {
     let mut stdout = BufWriter::new(io::stdout().lock());
     let written = lines.into_iter().try_for_each(|line| {
         stdout.write_all(line)?;
@@ -20,31 +20,31 @@ pub(super) fn print_lines<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Resu
     written.and_then(|()| stdout.flush()).map_err(ToolExit::Output)
 }
 
-pub(super) fn print_line(line: &impl Display) -> Result<(), ToolExit> {
+pub(crate) fn print_line(line: &impl Display) -> Result<(), ToolExit> {
     print_lines([line.to_string().as_bytes()])
 }
 
-pub(super) fn key_and_value(pair: &KeyValue) -> [&[u8]; 2] {
+pub(crate) fn key_and_value(pair: &KeyValue) -> [&[u8]; 2] {
     [&pair.key, &pair.value]
 }
 
 /// A JSON object as Go encodes it: the fields keep their order, and most are omitted if they have their zero value.
 #[derive(Default)]
-pub(super) struct JsonObject(Vec<String>);
+pub(crate) struct JsonObject(Vec<String>);
 
 impl JsonObject {
     /// An object that begins with the header of a response.
-    pub(super) fn response(header: Option<&ResponseHeader>) -> JsonObject {
+    pub(crate) fn response(header: Option<&ResponseHeader>) -> JsonObject {
         JsonObject::default().optional("header", header.map(header_json))
     }
 
     /// Adds a field whose value is already JSON.
-    pub(super) fn always(mut self, name: &str, json: impl Display) -> JsonObject {
+    pub(crate) fn always(mut self, name: &str, json: impl Display) -> JsonObject {
         self.0.push(format!("\"{name}\":{json}"));
         self
     }
 
-    pub(super) fn optional(self, name: &str, json: Option<impl Display>) -> JsonObject {
+    pub(crate) fn optional(self, name: &str, json: Option<impl Display>) -> JsonObject {
         match json {
             Some(json) => self.always(name, json),
             None => self,
@@ -52,19 +52,21 @@ impl JsonObject {
     }
 
     /// Adds a number or a boolean.
-    pub(super) fn scalar<T: Display + Default + PartialEq>(self, name: &str, value: T) -> JsonObject {
+    pub(crate) fn scalar<T: Display + Default + PartialEq>(self, name: &str, value: T) -> JsonObject {
         self.optional(name, Some(value).filter(|value| *value != T::default()))
     }
 
-    pub(super) fn text(self, name: &str, text: &str) -> JsonObject {
+    pub(crate) fn text(self, name: &str, text: &str) -> JsonObject {
         self.optional(name, (!text.is_empty()).then(|| serde_json::Value::from(text)))
     }
 
-    pub(super) fn list(self, name: &str, items: impl ExactSizeIterator<Item = impl Display>) -> JsonObject {
+    pub(crate) fn list(self, name: &str, items: impl ExactSizeIterator<Item = impl Display>) -> JsonObject {
         self.optional(name, (items.len() > 0).then(|| json_array(items)))
     }
 
-    fn bytes(self, name: &str, bytes: &[u8]) -> JsonObject {
+pub(crate) fn texts(self, name: &str, texts: &[String]) -> JsonObject { self.list(name, texts.iter().map(|text| serde_json::Value::from(text.as_str()))) }
+
+pub(crate) fn bytes(self, name: &str, bytes: &[u8]) -> JsonObject {
         self.text(name, &BASE64_STANDARD.encode(bytes))
     }
 }
@@ -75,12 +77,12 @@ impl Display for JsonObject {
     }
 }
 
-pub(super) fn json_array(items: impl Iterator<Item = impl Display>) -> String {
+pub(crate) fn json_array(items: impl Iterator<Item = impl Display>) -> String {
     let items: Vec<String> = items.map(|item| item.to_string()).collect();
     format!("[{}]", items.join(","))
 }
 
-pub(super) fn header_json(header: &ResponseHeader) -> JsonObject {
+pub(crate) fn header_json(header: &ResponseHeader) -> JsonObject {
     JsonObject::default()
         .scalar("cluster_id", header.cluster_id)
         .scalar("member_id", header.member_id)
@@ -88,7 +90,7 @@ pub(super) fn header_json(header: &ResponseHeader) -> JsonObject {
         .scalar("raft_term", header.raft_term)
 }
 
-pub(super) fn pair_json(pair: &KeyValue) -> JsonObject {
+pub(crate) fn pair_json(pair: &KeyValue) -> JsonObject {
     JsonObject::default()
         .bytes("key", &pair.key)
         .scalar("create_revision", pair.create_revision)
@@ -97,3 +99,13 @@ pub(super) fn pair_json(pair: &KeyValue) -> JsonObject {
         .bytes("value", &pair.value)
         .scalar("lease", pair.lease)
 }
+
+/// A line of the format `fields`.
+pub(crate) fn field(name: &str, value: impl fmt::Debug) -> String { format!("\"{name}\" : {value:?}\n") }
+
+pub(crate) fn header_fields(header: &ResponseHeader) -> String {
+ let mut text = field("ClusterID", header.cluster_id) + &field("MemberID", header.member_id);
+ text.extend((header.revision > 0).then(|| field("Revision", header.revision)));
+ text + &field("RaftTerm", header.raft_term)
+}
+

@@ -1,5 +1,6 @@
 //! `holdfast status`: the status of members, as `etcdctl endpoint status` prints it.
 
+use std::io::IsTerminal;
 use std::ffi::OsString;
 
 use clap::{Parser, ValueEnum};
@@ -10,11 +11,12 @@ use proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use serde_json::Value;
 use tokio::time::timeout_at;
 
-use super::output::{JsonObject, json_array, print_line, print_lines};
+use crate::tools::ProgramName;
+use super::output::{JsonObject, json_array, print_line, print_lines, field, header_fields};
 use super::parse;
-use crate::client::{ClientArguments, block_on};
+use crate::client::{ClientArguments, block_on, Connection};
 use crate::failover::{ANY_KEY, Consistency};
-use crate::output_format::{decimal_size, table};
+use crate::output_format::{decimal_size, table, OutputFormat};
 use crate::{CommandError, ToolExit};
 
 const TITLES: [&str; 16] = [
@@ -35,6 +37,8 @@ const TITLES: [&str; 16] = [
     "downgrade target version",
     "downgrade enabled",
 ];
+/// The columns that fit on a terminal.
+const SHORT_COLUMNS: [usize; 7] = [0, 1, 4, 5, 8, 11, 13];
 
 /// Show the status of each endpoint, as `etcdctl endpoint status` does; `-w table` names the columns. The exit code is
 /// 1 if an endpoint does not respond.
@@ -46,20 +50,11 @@ struct Arguments {
     all_members: bool,
     #[command(flatten)]
     client: ClientArguments,
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Format::Simple, value_name = "FORM")]
-    write_out: Format,
+    /// Output format. The default is a short table on a terminal, and otherwise simple.
+    #[arg(short, long, value_enum, value_name = "FORM")]
+    write_out: Option<OutputFormat>,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum Format {
-    /// One line of comma-separated values for each endpoint.
-    Simple,
-    /// A JSON array.
-    Json,
-    /// A table.
-    Table,
-}
 
 pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     let arguments: Arguments = parse("status", arguments)?;
@@ -75,12 +70,17 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
         .map(|(endpoint, status)| row(endpoint, status))
         .collect();
     let printed = match arguments.write_out {
-        Format::Simple => {
+None if std::io::stdout().is_terminal() && ProgramName::current() == ProgramName::Holdfast => {
+ let short: Vec<_> = rows.iter().map(|row| SHORT_COLUMNS.map(|column| row[column].clone()).to_vec()).collect();
+ print_line(&table(&SHORT_COLUMNS.map(|column| TITLES[column]), &short).trim_end())
+}
+Some(OutputFormat::Fields) => statuses.iter().try_for_each(|(endpoint, status)| print_line(&fields(endpoint, status))),
+None | Some(OutputFormat::Simple) => {
             let lines: Vec<_> = rows.iter().map(|row| row.join(", ")).collect();
             print_lines(lines.iter().map(String::as_bytes))
         }
-        Format::Table => print_line(&table(&TITLES, &rows).trim_end()),
-        Format::Json => print_line(&json_array(statuses.iter().map(|(endpoint, status)| {
+        Some(OutputFormat::Table) => print_line(&table(&TITLES, &rows).trim_end()),
+        Some(OutputFormat::Json) => print_line(&json_array(statuses.iter().map(|(endpoint, status)| {
             JsonObject::default()
                 .text("Endpoint", endpoint)
                 .always("Status", json(status))
@@ -109,7 +109,7 @@ async fn query_all(arguments: &Arguments) -> Result<Vec<EndpointStatus>, Command
 }
 
 /// The given endpoints or the client URLs of all members, and whether the password may only be sent over TLS.
-pub(super) async fn selected_endpoints(
+pub(crate) async fn selected_endpoints(
     client: &ClientArguments,
     all_members: bool,
 ) -> Result<(Vec<String>, bool), CommandError> {
@@ -133,7 +133,8 @@ pub(super) async fn selected_endpoints(
     Ok((urls.collect(), is_tls && client.has_user()))
 }
 
-async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> Result<StatusResponse, CommandError> {
+/// Connects to one of the [`selected_endpoints`].
+pub(crate) async fn connect_to_listed(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> Result<Connection, CommandError> {
     let mut connection = client.dial(endpoint).await?;
     if requires_tls && !connection.is_tls {
         return Err(CommandError::environment(format!(
@@ -142,6 +143,11 @@ async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> 
     }
     let logged_in = client.log_in(&mut connection).await;
     logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
+Ok(connection)
+}
+
+async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> Result<StatusResponse, CommandError> {
+let connection = connect_to_listed(client, endpoint, requires_tls).await?;
     let mut maintenance = MaintenanceClient::new(connection.channel.clone());
     let response = maintenance
         .status(connection.request(StatusRequest {}))
@@ -188,10 +194,16 @@ fn json(status: &StatusResponse) -> JsonObject {
         .scalar("raftIndex", status.raft_index)
         .scalar("raftTerm", status.raft_term)
         .scalar("raftAppliedIndex", status.raft_applied_index)
-        .list("errors", status.errors.iter().map(|error| Value::from(error.as_str())))
+        .texts("errors", &status.errors)
         .scalar("dbSizeInUse", status.db_size_in_use)
         .scalar("isLearner", status.is_learner)
         .text("storageVersion", &status.storage_version)
         .scalar("dbSizeQuota", status.db_size_quota)
         .optional("downgradeInfo", downgrade)
 }
+
+fn fields(endpoint: &str, status: &StatusResponse) -> String {
+ let downgrade = status.downgrade_info.clone().unwrap_or_default();
+ [header_fields(&status.header.unwrap_or_default()), field("Version", &status.version), field("StorageVersion", &status.storage_version), field("DBSize", status.db_size), field("DBSizeInUse", status.db_size_in_use), field("DBSizeQuota", status.db_size_quota), field("Leader", status.leader), field("IsLearner", status.is_learner), field("RaftIndex", status.raft_index), field("RaftAppliedIndex", status.raft_applied_index), field("Errors", format_args!("[{}]", status.errors.join(" "))), field("Endpoint", endpoint), field("DowngradeTargetVersion", downgrade.target_version), field("DowngradeEnabled", downgrade.enabled)].concat()
+}
+

@@ -14,8 +14,9 @@ mod status;
 
 use std::ffi::OsString;
 
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, Arg, CommandFactory};
 
+use crate::parse_command;
 use super::{ToolExit, parse};
 
 pub(super) use pairs::SnapshotKeys;
@@ -40,7 +41,7 @@ enum SnapshotCommand {
 }
 
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast snapshot", arguments)?;
+    let arguments: Arguments = parse_command(command(), "holdfast snapshot", arguments)?;
     Ok(match arguments.what {
         SnapshotCommand::Save(arguments) => save::run(&arguments)?,
         SnapshotCommand::Status(arguments) => status::run(&arguments)?,
@@ -49,3 +50,15 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
         SnapshotCommand::History(arguments) => history::run(&arguments)?,
     })
 }
+
+/// Also accepts the flags that etcdctl has on all commands, and that guides pass where they have no effect.
+fn command() -> clap::Command {
+ let ignored = |name: &'static str| Arg::new(name).long(name).hide(true);
+ let connection = ["endpoints", "cacert", "cert", "key", "user", "password", "command-timeout", "dial-timeout"].map(ignored);
+ Arguments::command().mut_subcommands(|command| match command.get_name() {
+  "save" => command.arg(ignored("write-out").short('w')),
+  "status" | "restore" => command.args(&connection),
+  _ => command,
+ })
+}
+

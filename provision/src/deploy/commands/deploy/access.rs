@@ -97,7 +97,7 @@ fn refuse_lockout(executor: &Executor<'_>, state: &AccessState) -> Result<(), De
         return Ok(());
     }
     let text = format!(
-        "[[clients]] enables authentication, which would lock out {:?}, who connected within the last day. Add each to the file, or accept it with: etcdctl user add NAME --no-password",
+        "[[clients]] enables authentication, which would lock out {:?}, who connected within the last day. Add each to the file, or accept it with: holdfast user add NAME --no-password",
         Vec::from_iter(unknown)
     );
     Err(DeployError::new(Exit::RefusedForSafety, text))
