@@ -284,8 +284,8 @@ durations: binaries ## Copy the times of the last test runs to tests/durations.t
 	@$(RUNNER) all --update-durations
 
 .PHONY: manual
-manual: binaries ## Regenerate the reference of flags and settings in docs/reference
-	UPDATE_GOLDEN=1 cargo test --workspace --test it -- generated_reference_pages_are_current
+manual: binaries ## Regenerate the generated pages in docs/reference
+	UPDATE_GOLDEN=1 cargo test --workspace --test it --bin provision -- generated_reference_pages_are_current
 
 .PHONY: test-code
 test-code: ready ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files

@@ -693,8 +693,8 @@ fn setting_tables() -> String {
         let part = |heading: &str| explained["parts"][heading].as_str();
         let value = |heading: &str| Some(code(part(heading)?.split_once(" = ")?.1));
         let purpose = part("purpose").expect("a comment").to_owned();
-        let is_repeated = purpose == last_purpose;
-        let mut meaning = if is_repeated { "See above." } else { &purpose }.to_owned();
+        assert_ne!(purpose, last_purpose, "{name} needs a comment of its own");
+        let mut meaning = purpose.clone();
         if let Some(example) = value("not set by default; for example") {
             meaning += &format!("<br>Example: {example}");
         }

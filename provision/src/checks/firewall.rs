@@ -83,12 +83,18 @@ fn evaluate_rules(manager: FirewallManager, ports: &BTreeSet<u16>, opens: Option
 /// The ports on which the server listens for other hosts.
 fn ports(spec: &Spec) -> BTreeSet<u16> {
     let listen = &spec.listen;
-    let mut urls = vec![&listen.client, &listen.metrics];
+    let mut urls = Vec::from_iter(&listen.client);
+    // `deploy` listens for scrapes on all addresses by default, and a closed port must not keep a host from joining.
+    urls.extend(
+        listen
+            .metrics
+            .iter()
+            .filter(|url| spec.cluster == Cluster::Single || !url.is_wildcard()),
+    );
     if spec.cluster != Cluster::Single {
-        urls.push(&listen.peer);
+        urls.extend(&listen.peer);
     }
     urls.into_iter()
-        .flatten()
         .filter(|url| !url.is_loopback())
         .map(HttpUrl::port)
         .collect()

@@ -12,7 +12,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Everyday",
         &["status", "members", "check", "plan", "apply", "explain", "report"],
     ),
-    ("Setup", &["init-config", "deploy", "bootstrap", "adopt", "render"]),
+    (
+        "Setup",
+        &["init-config", "deploy", "bootstrap", "adopt", "render", "teardown"],
+    ),
     ("Maintenance", &["restart", "upgrade", "update-os", "defrag", "lock"]),
     ("Backup and recovery", &["backup", "restore", "recover-quorum"]),
     (

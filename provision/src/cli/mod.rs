@@ -3,6 +3,8 @@
 mod explain;
 mod help;
 mod manual;
+#[cfg(test)]
+mod reference_tests;
 
 use std::ffi::OsString;
 
@@ -13,11 +15,12 @@ use crate::backup::commands as backup;
 use crate::backup::commands::{recover_quorum, restore};
 use crate::checks::command as check;
 use crate::cluster::commands::{defrag, lock, members, restart, update_os, upgrade};
+use crate::deploy::commands::all_hosts::Scope;
 use crate::deploy::commands::{
     all_hosts, create_backup, deploy, init_config, inspect, set_clients, starter, update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
 use crate::image::commands::{grow_data, image, package, seeds};
 use crate::image::first_boot;
 use crate::output::{Output, print_clap_error};
@@ -51,6 +54,8 @@ enum Command {
     InitConfig(starter::StarterArguments),
     /// Set up or change a whole cluster over ssh, from one file
     Deploy(deploy::DeployArguments),
+    /// Stop and disable a whole cluster over ssh, after a last backup
+    Teardown(deploy::teardown::TeardownArguments),
     /// Print this host's state for provision deploy
     #[command(hide = true)]
     Inspect,
@@ -64,7 +69,7 @@ enum Command {
     /// Install files, user, directories and units; restart a running server if necessary
     Apply(apply::ApplyArguments),
     /// Check this host: disk, memory, clock, limits, ports, network to the other members
-    Check(check::CheckArguments),
+    Check(WithCluster<check::CheckArguments>),
     /// Turn a fresh host into a running member: check, apply, start, wait, enable timers
     Bootstrap(bootstrap::BootstrapArguments),
     /// Join a running cluster: as a learner first, then as a voting member
@@ -78,7 +83,7 @@ enum Command {
     /// Take over an etcd that runs on this host, with its data and settings
     Adopt(adopt::AdoptArguments),
     /// List the members of the cluster
-    Members(members::MembersArguments),
+    Members(WithCluster<members::MembersArguments>),
     /// Write for each host of a cluster file the seed with which an image forms the cluster at its first boot
     Seeds(seeds::SeedsArguments),
     /// Determine this host's identity and make it a member; run by a unit of the image
@@ -92,9 +97,9 @@ enum Command {
     /// Write status, checks, settings, logs and more into one file, to read or send when something is wrong
     Report(report::ReportArguments),
     /// Return free space of the database to the disk, if it is worth it
-    Defrag(defrag::DefragArguments),
+    Defrag(WithCluster<defrag::DefragArguments>),
     /// Restart this host's member in a rolling restart: wait for the other members, hand over leadership
-    Restart(restart::RestartArguments),
+    Restart(WithCluster<restart::RestartArguments>),
     /// Upgrade the server when it is this host's turn; roll back if the new version does not become healthy
     Upgrade(upgrade::UpgradeArguments),
     /// Install the operating system's security updates when it is this host's turn, and reboot if necessary
@@ -131,6 +136,22 @@ enum Command {
 }
 
 impl Command {
+    /// The call for the hosts, if `--cluster` only passes this command on.
+    fn forwarded(&self, command_line: &[OsString]) -> Option<(ClusterCall<'_>, Scope)> {
+        let (hosts, scope) = match self {
+            Command::Members(WithCluster { hosts, .. }) | Command::Defrag(WithCluster { hosts, .. }) => {
+                (hosts, Scope::Any)
+            }
+            Command::Check(WithCluster { hosts, .. })
+            | Command::Pki(pki::PkiCommand::Status(hosts) | pki::PkiCommand::Renew(WithCluster { hosts, .. })) => {
+                (hosts, Scope::Each)
+            }
+            Command::Restart(WithCluster { hosts, .. }) => (hosts, Scope::Rolling),
+            _ => return None,
+        };
+        Some((hosts.forward(command_line)?, scope))
+    }
+
     /// Whether the command's files belong to the caller rather than to the host, so that the caller's umask applies.
     fn writes_for_caller(&self) -> bool {
         matches!(
@@ -170,29 +191,33 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let output = Output::from_process(line.global.json);
     let global = &line.global;
     let result = match &line.command {
+        command if let Some((call, scope)) = command.forwarded(&arguments) => {
+            all_hosts::run_in_turn(global, &call, scope, &output)
+        }
         Command::InitConfig(arguments) => init_config::run(global, arguments, &output),
         Command::Deploy(arguments) => deploy::run(global, arguments, &output),
         Command::SetClients => set_clients::run(global, &output),
+        Command::Teardown(arguments) => deploy::teardown::run(global, arguments, &output),
         Command::Inspect => inspect::run(global, &output),
         Command::Render(arguments) => render::run(global, arguments, &output),
         Command::Plan(arguments) => plan::run(global, arguments, &output),
         Command::Apply(arguments) => apply::run(global, arguments, &output),
-        Command::Check(arguments) => check::run(global, arguments, &output),
+        Command::Check(arguments) => check::run(global, &arguments.local, &output),
         Command::Bootstrap(arguments) => bootstrap::run(global, arguments, &output),
         Command::Join(arguments) => join::run_join(global, arguments, &output),
         Command::Replace(arguments) => join::run_replace(global, arguments, &output),
         Command::Repair => repair::run(global, &output),
         Command::Remove(arguments) => remove::run(global, arguments, &output),
         Command::Adopt(arguments) => adopt::run(global, arguments, &output),
-        Command::Members(arguments) => members::run(global, arguments, &output),
+        Command::Members(arguments) => members::run(global, &arguments.local, &output),
         Command::Seeds(arguments) => seeds::run(arguments, &output),
         Command::FirstBoot => first_boot::run(global, &output),
         Command::GrowData => grow_data::run(global, &output),
         Command::Status(arguments) => status::run(global, arguments, &output),
         Command::Greet => greet::run(global, &output),
         Command::Report(arguments) => report::run(global, arguments, &output),
-        Command::Defrag(arguments) => defrag::run(global, arguments, &output),
-        Command::Restart(arguments) => restart::run(global, arguments, &output),
+        Command::Defrag(arguments) => defrag::run(global, &arguments.local, &output),
+        Command::Restart(arguments) => restart::run(global, &arguments.local, &output),
         Command::Upgrade(arguments) => upgrade::run(global, arguments, &output),
         Command::UpdateOs(arguments) => match arguments.cluster_call() {
             Some(call) => update_all_hosts::run(global, &call, arguments.plan, &output),

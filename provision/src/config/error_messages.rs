@@ -101,7 +101,7 @@ fn suggest_line(line: &str) -> Option<String> {
     };
     let suggestion = format!("{key} = {value}");
     let is_good = toml::from_str::<toml::Table>(&suggestion).is_ok();
-    (is_good && suggestion != line).then_some(suggestion)
+    (is_good && suggestion.replace(' ', "") != line.replace(' ', "")).then_some(suggestion)
 }
 
 /// Converts a value to TOML notation if it has no quotes, or has quotes that TOML does not recognise.

@@ -242,7 +242,10 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         let message = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users";
         return Err(vec![issue(message.to_owned())]);
     }
-    let resolve = |relative: &PathBuf| path.parent().unwrap_or(Path::new("")).join(relative);
+    let resolve = |given: &PathBuf| match given.strip_prefix("~").ok().zip(std::env::home_dir()) {
+        Some((rest, home)) => home.join(rest),
+        None => path.parent().unwrap_or(Path::new("")).join(given),
+    };
     for host in &mut hosts {
         let remote = host.spec.backup.remote.as_ref();
         let credentials = remote.and_then(|remote| match &remote.credentials {
@@ -375,6 +378,7 @@ fn with_defaults(address: &Host, given: &Settings) -> Settings {
         let urls = vec![format!("{scheme}://{any}:{port}")];
         defaults.set(&format!("listen.{kind}"), urls);
     }
+    defaults.set("listen.metrics", vec![format!("http://{any}:2381")]);
     defaults.merged(given)
 }
 

@@ -1,5 +1,6 @@
 //! The connections to all hosts of a cluster's file, and the commands that run there.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
@@ -7,7 +8,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::ssh::HeldSession;
 use crate::client::parallel_map;
+use crate::clock;
 use crate::command::CommandError;
 use crate::deploy::outcome::{Outcome, exit_for, failure_text};
 use crate::deploy::{ClusterFile, ControlDir, DeployError, HostEntry, HostState, Input, Package, Reply, Ssh};
@@ -29,7 +32,7 @@ pub(crate) const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
 /// Prints the facts that are needed before `provision` can run. Needs no privileges.
 const PROBE: &str = r#"
     echo "uid=$(id -u)";
-    if [ "$(id -u)" != 0 ]; then echo "sudo=$(sudo -n sh -c 'echo ok' 2>&1 | head -n 1)"; fi;
+    if [ "$(id -u)" != 0 ]; then echo "sudo=$(sudo -n sh -c 'echo ok' 2>&1 | tail -n 1)"; fi;
     echo "boot=$(cat /proc/sys/kernel/random/boot_id) $(uname -n)";
     if [ -d /run/systemd/system ]; then echo systemd=yes; fi;
     echo "architecture=$(dpkg --print-architecture 2>/dev/null)";
@@ -43,6 +46,11 @@ const LOCK: &str = r#"
         echo "Waiting for a command of another run of provision deploy" >&2;
         flock -w "$lock_seconds" 9 || { echo "another run of provision deploy is still working here; try again later, or with a longer --wait" >&2; exit 5; };
     fi;"#;
+/// Holds the lock of a whole run, until the operator's machine closes the session or is silent for five minutes.
+const LOCK_RUN: &str = r#"
+    mkdir -p /run/provision; exec 8>/run/provision/run.lock;
+    if ! flock -n 8; then echo "Waiting for another run on this cluster to finish"; flock -w "$1" 8; fi;
+    echo held; while [ -n "$(timeout 300 head -c 1)" ]; do :; done"#;
 const IS_STAGED: &str = r#"if [ -d "$1" ]; then echo yes; fi"#;
 const STAGE_PACKAGE: &str = r#"
     rm -rf "$1.part"; mkdir -p "$1.part"; cat >"$1.part/holdfast.deb";
@@ -51,14 +59,15 @@ const STAGE_PACKAGE: &str = r#"
     "$1.part/root/usr/bin/provision" --version >/dev/null;
     sync -f "$1.part"; rm -rf "$1"; mv "$1.part" "$1""#;
 const STAGE_CONFIG: &str = r#"
-    umask 077; cat >"$1.part";
-    echo "$2  $1.part" | sha256sum --check --quiet >&2; mv "$1.part" "$1""#;
+    mkdir -p /run/provision; umask 077; cat >"$1.$$";
+    echo "$2  $1.$$" | sha256sum --check --quiet >&2; mv "$1.$$" "$1""#;
 const REMOVE_STAGED: &str = r#"rm -rf "$1""#;
 const RUN: &str = r#"exec env "$@""#;
 
 /// The hosts of a file, in its order.
 pub(crate) struct Fleet<'a> {
     pub(crate) file: &'a ClusterFile,
+    run_locks: Vec<HeldSession>,
     pub(crate) hosts: Vec<Remote<'a>>,
     /// Dropped after the connections.
     _control: ControlDir,
@@ -76,7 +85,14 @@ pub(crate) struct Remote<'a> {
     pub(crate) package: Option<Package>,
     pub(crate) needs_install: bool,
     /// The staged configuration.
-    config: Option<String>,
+    config: Option<StagedConfig>,
+    staging_dir: String,
+}
+
+#[derive(PartialEq)]
+struct StagedConfig {
+    path: String,
+    text: String,
 }
 
 /// Receives the progress of a command.
@@ -97,6 +113,11 @@ impl<'a> Fleet<'a> {
     pub(crate) fn new(file: &'a ClusterFile, lock_timeout: Option<Duration>) -> Result<Fleet<'a>, DeployError> {
         let control = ControlDir::create()
             .map_err(|error| DeployError::new(Exit::Failed, format!("cannot create a directory in /tmp: {error}")))?;
+        // A run without locks must not touch the files of one that has them.
+        let staging_dir = match lock_timeout {
+            Some(_) => STAGING_DIR.to_owned(),
+            None => format!("{STAGING_DIR}.{}", clock::unix_time().as_nanos()),
+        };
         let remote = |(number, entry): (usize, &'a HostEntry)| Remote {
             entry,
             ssh: control.ssh(number, &entry.ssh, file.ssh_config.as_deref()),
@@ -105,29 +126,34 @@ impl<'a> Fleet<'a> {
             package: None,
             needs_install: false,
             config: None,
+            staging_dir: staging_dir.clone(),
         };
         Ok(Fleet {
             file,
             hosts: file.hosts.iter().enumerate().map(remote).collect(),
+            run_locks: Vec::new(),
             _control: control,
         })
     }
 
-    /// Logs in to all hosts, and chooses their packages.
+    /// Logs in to all hosts, and waits until no other run changes them.
     pub(crate) fn connect(
         file: &'a ClusterFile,
         lock_timeout: Duration,
         output: &Output,
     ) -> Result<Fleet<'a>, DeployError> {
-        let paths = file.packages.iter();
-        let packages = DeployError::collect(paths.map(|path| Package::read(path)))?;
-        let mut fleet = Fleet::new(file, Some(lock_timeout))?;
-        fleet.on_all("connect", output, |host, progress| {
+        Fleet::new(file, Some(lock_timeout))?.log_in(output)
+    }
+
+    /// Logs in, chooses the packages, and takes the locks of the run unless it only reads.
+    pub(crate) fn log_in(mut self, output: &Output) -> Result<Fleet<'a>, DeployError> {
+        let packages = DeployError::collect(self.file.packages.iter().map(|path| Package::read(path)))?;
+        self.on_all("connect", output, |host, progress| {
             progress("logging in");
             host.probe(&packages)
         })?;
-        for (position, host) in fleet.hosts.iter().enumerate() {
-            if let Some(other) = fleet.hosts[..position].iter().find(|it| it.boot == host.boot) {
+        for (position, host) in self.hosts.iter().enumerate() {
+            if let Some(other) = self.hosts[..position].iter().find(|it| it.boot == host.boot) {
                 let text = format!(
                     "{} is the same machine as {} ({}); correct its address or ssh destination",
                     host.entry.ssh, other.entry.name, other.entry.ssh
@@ -135,7 +161,38 @@ impl<'a> Fleet<'a> {
                 return Err(host.error(Exit::BadConfiguration, &text));
             }
         }
-        Ok(fleet)
+        if self.lock_run(output)? {
+            self.on_all("connect", output, |host, _| host.probe(&packages))?;
+        }
+        Ok(self)
+    }
+
+    /// Returns whether it has waited for another run, which may have installed a package.
+    fn lock_run(&mut self, output: &Output) -> Result<bool, DeployError> {
+        let has_waited = Cell::new(false);
+        let on_wait = |line: &str| {
+            if !has_waited.replace(true) {
+                output.progress(line);
+            }
+        };
+        // All runs take the locks in the same order, whatever that of their files.
+        let mut hosts = Vec::from_iter(&self.hosts);
+        hosts.sort_by_key(|host| &host.boot);
+        for host in hosts {
+            let Some(timeout) = host.lock_timeout else { continue };
+            let held = host.ssh.hold(LOCK_RUN, &[&timeout.as_secs().to_string()], &on_wait);
+            match held.map_err(|error| host.error(Exit::Failed, &format!("cannot run ssh: {error}")))? {
+                Some(session) => self.run_locks.push(session),
+                None if has_waited.get() => {
+                    return Err(host.error(
+                        Exit::Deferred,
+                        "another run is still working on this cluster; try again later, or with a longer --wait",
+                    ));
+                }
+                None => return Err(host.error(Exit::Failed, "cannot lock /run/provision/run.lock")),
+            }
+        }
+        Ok(has_waited.get())
     }
 
     /// Runs `work` for all hosts in parallel, and reports every host on which it fails.
@@ -156,7 +213,7 @@ impl<'a> Fleet<'a> {
     pub(crate) fn remove_staged_files(&self) {
         parallel_map(&self.hosts, |host| {
             // The files are only a cache.
-            let _ = host.script(REMOVE_STAGED, &[STAGING_DIR], Input::None, &|_| {});
+            let _ = host.script(REMOVE_STAGED, &[&host.staging_dir], Input::None, &|_| {});
         });
     }
 }
@@ -223,7 +280,7 @@ impl Remote<'_> {
     /// The directory of the unpacked package, while that is not installed.
     pub(crate) fn staged_package(&self) -> Option<String> {
         let package = self.package.as_ref().filter(|_| self.needs_install)?;
-        Some(format!("{STAGING_DIR}/{}", &package.sha256.as_str()[..16]))
+        Some(format!("{}/{}", self.staging_dir, &package.sha256.as_str()[..16]))
     }
 
     /// Copies the package to the host and unpacks it, unless it is installed or was copied before.
@@ -247,11 +304,26 @@ impl Remote<'_> {
     pub(crate) fn stage_config(&mut self, text: &str) -> Result<(), DeployError> {
         let hash = Sha256Hex::of(text.as_bytes());
         let path = format!("/run/provision/deploy-{}.toml", &hash.as_str()[..16]);
-        if self.config.as_ref() != Some(&path) {
-            self.script(STAGE_CONFIG, &[&path, hash.as_str()], Input::Text(text), &|_| {})?;
-            self.config = Some(path);
+        let config = StagedConfig {
+            path,
+            text: text.to_owned(),
+        };
+        if self.config.as_ref() != Some(&config) {
+            self.copy_config(&config)?;
+            self.config = Some(config);
         }
         Ok(())
+    }
+
+    fn copy_config(&self, config: &StagedConfig) -> Result<(), DeployError> {
+        let hash = Sha256Hex::of(config.text.as_bytes());
+        self.script(
+            STAGE_CONFIG,
+            &[&config.path, hash.as_str()],
+            Input::Text(&config.text),
+            &|_| {},
+        )
+        .map(drop)
     }
 
     fn run(
@@ -296,10 +368,10 @@ impl Remote<'_> {
         format!("{}{INSTALLED_PROVISION}", root.unwrap_or_default())
     }
 
-    /// Runs `provision` with its usual output.
-    pub(crate) fn provision_text(&self, arguments: &[&str]) -> Result<Reply, DeployError> {
+    /// Runs `provision` with its usual output. `on_line` gets each line of it as it arrives.
+    pub(crate) fn provision_text(&self, arguments: &[&str], on_line: Progress<'_>) -> Result<Reply, DeployError> {
         let line = [&[INSTALLED_PROVISION], arguments].concat();
-        self.run(RUN, &line, Input::None, SHORT_LIMIT, &mut |_, _| {})
+        self.run(RUN, &line, Input::None, LONG_LIMIT, &mut |line, _| on_line(line))
     }
 
     /// Runs `provision --json` with the staged configuration, if there is one.
@@ -312,10 +384,22 @@ impl Remote<'_> {
         let arguments: Vec<&str> = self
             .config
             .iter()
-            .flat_map(|path| ["--config", path])
+            .flat_map(|config| ["--config", &config.path])
             .chain(arguments.iter().copied())
             .collect();
-        self.provision_as_configured(&arguments, input, progress)
+        let outcome = self.provision_as_configured(&arguments, input, progress)?;
+        match &self.config {
+            // A reboot has emptied /run.
+            Some(config)
+                if outcome
+                    .error
+                    .starts_with(&format!("cannot read the configuration {}", config.path)) =>
+            {
+                self.copy_config(config)?;
+                self.provision_as_configured(&arguments, input, progress)
+            }
+            _ => Ok(outcome),
+        }
     }
 
     /// Runs `provision --json` with the host's present configuration.

@@ -33,6 +33,9 @@ pub(crate) struct HostState {
     /// The members of its cluster; empty without a quorum.
     pub(crate) members: Vec<ClusterMember>,
     pub(crate) pki: PkiInventory,
+    /// Why the server would reject the intended configuration.
+    #[serde(default)]
+    pub(crate) rejection: Option<String>,
     /// The users and roles, or why they are unknown; absent without a quorum, and from earlier releases.
     #[serde(default)]
     pub(crate) access: Option<Result<AccessState, String>>,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::split::describe_split;
+use super::split::{describe_foreign, describe_split};
 use super::{ClusterMember, DeployError, HostEntry, HostState, SettingChange};
 use crate::config::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, Stage, TlsMode, quorum};
 use crate::exit_code::Exit;
@@ -45,6 +45,12 @@ pub(crate) struct Intent {
     pub(crate) overwrite_drift: bool,
     /// The id of the cluster that was last deployed from this file.
     pub(crate) known_cluster: Option<String>,
+    /// The id of another cluster that the operator has confirmed as this file's.
+    pub(crate) accepted_cluster: Option<String>,
+    /// Whether this run has changed hosts, and so may have created the cluster that it finds.
+    pub(crate) has_begun: bool,
+    /// The hosts of the file that are left alone.
+    pub(crate) skipped: Vec<String>,
     /// The fingerprint of the CA whose key the operator's machine has.
     pub(crate) saved_ca: Option<String>,
 }
@@ -136,6 +142,10 @@ pub(crate) fn plan(hosts: &[Observed<'_>], intent: &Intent) -> Result<DeployPlan
         planner.problems.push(problem);
     } else if let Some(members) = planner.running_cluster() {
         planner.converge(members);
+    } else if !intent.skipped.is_empty() {
+        planner
+            .problems
+            .push("--skip needs a running cluster; see provision status --cluster".to_owned());
     } else {
         planner.start();
     }
@@ -181,8 +191,13 @@ impl Observed<'_> {
 
     /// The URL at which clients on other hosts reach the member.
     pub(crate) fn client_url(&self) -> HttpUrl {
-        let spec = &self.entry.spec;
-        first_url(&spec.listen.advertise_client).unwrap_or_else(|| spec.local_client())
+        self.entry.client_url()
+    }
+}
+
+impl HostEntry {
+    pub(crate) fn client_url(&self) -> HttpUrl {
+        first_url(&self.spec.listen.advertise_client).unwrap_or_else(|| self.spec.local_client())
     }
 }
 
@@ -206,6 +221,7 @@ impl<'a> Planner<'a> {
             problems: Vec::new(),
         };
         for host in hosts {
+            planner.problems.extend(describe_foreign(host, intent));
             planner.check_identity(host);
             planner.check_settings(host);
         }
@@ -291,6 +307,12 @@ impl<'a> Planner<'a> {
     }
 
     fn check_settings(&mut self, host: &Observed<'_>) {
+        if host.needs_apply || host.needs_install {
+            if let Some(why) = &host.state.rejection {
+                self.refuse(host, &format!("the server rejects its settings: {why}"));
+            }
+            self.check_listeners(host);
+        }
         for conflict in &host.conflicts {
             self.refuse(host, conflict);
         }
@@ -321,6 +343,19 @@ impl<'a> Planner<'a> {
                 "{path} was edited by hand; move the change into the cluster's file, or discard it with --overwrite-drift"
             );
             self.refuse(host, &text);
+        }
+    }
+
+    /// A server waits for an address that its host does not have, and the address of another host never comes.
+    fn check_listeners(&mut self, host: &Observed<'_>) {
+        let listen = &host.entry.spec.listen;
+        for url in [&listen.client, &listen.peer, &listen.metrics].into_iter().flatten() {
+            if let Host::Ip(ip) = url.host()
+                && !host.state.addresses.contains(ip)
+                && let Some(owner) = self.hosts.iter().find(|it| it.state.addresses.contains(ip))
+            {
+                self.refuse(host, &format!("it cannot listen on {url}, which is an address of {}; use 0.0.0.0, or set it in that host's table", owner.name()));
+            }
         }
     }
 
@@ -473,6 +508,7 @@ impl<'a> Planner<'a> {
         let surplus: Vec<&ClusterMember> = members
             .iter()
             .filter(|member| !self.hosts.iter().any(|host| is_listed(member, host)))
+            .filter(|member| !self.intent.skipped.contains(&member.name))
             .collect();
         for name in surplus.iter().map(|member| member.label()) {
             if !self.intent.remove.iter().any(|allowed| allowed == name) {
@@ -548,7 +584,7 @@ impl<'a> Planner<'a> {
         }
         if members.len() > 1 {
             let restarts = |it: &Observed<'_>| it.needs_restart || needs_upgrade(it);
-            if hosts.len() == 2 && serving.iter().any(|host| restarts(&hosts[*host])) {
+            if hosts.len() + self.intent.skipped.len() == 2 && serving.iter().any(|host| restarts(&hosts[*host])) {
                 self.problems.push(
                     "two members lose their quorum while one restarts; add a third host, or remove one".to_owned(),
                 );
@@ -647,8 +683,13 @@ impl<'a> Planner<'a> {
         let foreign: Vec<usize> = wanted.iter().copied().filter(is_foreign).collect();
         let is_unusable = |it: &usize| foreign.contains(it) || hosts[*it].state.pki.is_incomplete;
         let is_saved = is_trusted(&self.intent.saved_ca);
-        if holder.is_none() && is_in_use && !is_saved {
-            let text = "no host has the CA's key, so no certificate can be issued or renewed. Copy your copy of it to /etc/holdfast/pki/authority/ca.key on a member";
+        let may_be_skipped = !self.intent.skipped.is_empty();
+        if holder.is_none() && is_in_use && (!is_saved || may_be_skipped) {
+            let text = if may_be_skipped {
+                "the CA is on none of the hosts of this run, so it issues no certificates"
+            } else {
+                "no host has the CA's key, so no certificate can be issued or renewed. Copy your copy of it to /etc/holdfast/pki/authority/ca.key on a member"
+            };
             let list = if wanted.iter().any(is_unusable) {
                 &mut self.problems
             } else {

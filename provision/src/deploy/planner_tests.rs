@@ -390,3 +390,39 @@ fn host_with_the_only_copy_of_the_ca_is_not_removed() {
     };
     check_refused(&cluster(&file, "abcd", ""), &intent, "a: its host has the only copy");
 }
+
+#[test]
+fn another_cluster_needs_the_same_ca_or_a_flag() {
+    let file = file("abc");
+    let hosts = cluster(&file, "abc", "");
+    let other = || Intent {
+        known_cluster: Some("c0".to_owned()),
+        ..Intent::default()
+    };
+    check_refused(&hosts, &other(), "--accept-cluster c1");
+    assert!(plan_before_restore(&hosts, &other()).is_err());
+    for intent in [
+        Intent {
+            saved_ca: Some(CA.to_owned()),
+            ..other()
+        },
+        Intent {
+            accepted_cluster: Some("c1".to_owned()),
+            ..other()
+        },
+    ] {
+        assert_eq!(outcome(&hosts, &intent), "");
+    }
+}
+
+#[test]
+fn skipped_host_keeps_its_member_and_its_ca() {
+    let file = file("bc");
+    let intent = Intent {
+        skipped: names("a"),
+        saved_ca: Some(CA.to_owned()),
+        ..Intent::default()
+    };
+    assert_eq!(outcome(&cluster(&file, "Abc", ""), &intent), "");
+    check_refused(&cluster(&file, "abc", "bc"), &intent, "needs a running cluster");
+}

@@ -8,7 +8,7 @@ use std::fs::{DirBuilder, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ const MARKER: &str = "provision-output-begins";
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 /// How many lines may wait for the thread that collects them.
 const LINES_QUEUED_MAX: usize = 256;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const OPTIONS: [&str; 9] = [
     // The hosts are contacted in parallel, so their prompts would mix.
     "BatchMode=yes",
@@ -50,6 +51,19 @@ pub(crate) struct Ssh {
     socket: PathBuf,
     /// Whether scripts run through `sudo`.
     pub(crate) use_sudo: bool,
+}
+
+/// A script that runs until this is dropped.
+pub(crate) struct HeldSession {
+    child: Child,
+    _heartbeat: mpsc::Sender<()>,
+}
+
+impl Drop for HeldSession {
+    fn drop(&mut self) {
+        // The connection may be gone already.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
 }
 
 /// The standard input of a script.
@@ -192,6 +206,46 @@ impl Ssh {
         }
     }
 
+    /// Starts `script`, and returns once it prints `held`; `None` if it ends instead. It gets a byte every few seconds on
+    /// its standard input, until the session is dropped.
+    pub(crate) fn hold(
+        &self,
+        script: &str,
+        arguments: &[&str],
+        on_line: &dyn Fn(&str),
+    ) -> std::io::Result<Option<HeldSession>> {
+        let mut child = self
+            .command(&[])
+            .arg(remote_command(self.use_sudo, script, arguments))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()?;
+        let mut stdin = child.stdin.take().expect("it is piped");
+        let lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n');
+        let (heartbeat, stopped) = mpsc::channel();
+        std::thread::spawn(move || {
+            while stopped.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout)
+                && stdin.write_all(b".").is_ok()
+            {}
+        });
+        let session = HeldSession {
+            child,
+            _heartbeat: heartbeat,
+        };
+        for line in lines
+            .map_while(Result::ok)
+            .skip_while(|line| line != MARKER.as_bytes())
+            .skip(1)
+        {
+            if line == b"held" {
+                return Ok(Some(session));
+            }
+            on_line(&String::from_utf8_lossy(&line));
+        }
+        Ok(None)
+    }
+
     /// Copies the file at `path` from the host. The caller verifies the content.
     pub(crate) fn download(&self, path: &str, to: &mut impl Write) -> std::io::Result<()> {
         let mut child = self
@@ -240,7 +294,7 @@ impl Ssh {
             )
         } else {
             format!(
-                "it is unreachable ({last}). Check: {login}. If the host is gone for good, delete it from the file and use --remove"
+                "it is unreachable ({last}). Check: {login}. deploy --skip NAME leaves it out. If it is gone for good, delete it from the file and use --remove"
             )
         }
     }

@@ -1,5 +1,6 @@
 //! Arguments that several commands take.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -64,9 +65,18 @@ pub(crate) fn reject_root_flag(global: &GlobalArguments, command: &str) -> Resul
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgument {
-    /// Run over ssh on all hosts of this file; see provision deploy
+    /// Run over ssh on the hosts of this file; see provision deploy
     #[arg(long, value_name = "FILE")]
     pub(crate) cluster: Option<PathBuf>,
+}
+
+// The arguments of a command that `--cluster` passes on to the hosts as they were typed.
+#[derive(Debug, Args)]
+pub(crate) struct WithCluster<A: Args> {
+    #[command(flatten)]
+    pub(crate) local: A,
+    #[command(flatten)]
+    pub(crate) hosts: ClusterArgument,
 }
 
 /// A command that was given `--cluster`.
@@ -77,6 +87,20 @@ pub(crate) struct ClusterCall<'a> {
 }
 
 impl ClusterArgument {
+    /// The call with this process's command line, if `--cluster` is given.
+    pub(crate) fn forward(&self, command_line: &[OsString]) -> Option<ClusterCall<'_>> {
+        let mut call = self.call(&[])?;
+        let mut words = command_line.iter().skip(1).map(|word| word.to_string_lossy());
+        while let Some(word) = words.next() {
+            if word == "--cluster" {
+                words.next();
+            } else if word != "--json" && !word.starts_with("--cluster=") {
+                call.arguments.push(word.into_owned());
+            }
+        }
+        Some(call)
+    }
+
     /// The call of `provision` with `arguments` on all hosts, if `--cluster` is given.
     pub(crate) fn call(&self, arguments: &[&str]) -> Option<ClusterCall<'_>> {
         Some(ClusterCall {

@@ -256,6 +256,9 @@ pub(crate) enum HostError {
     /// The server did not start.
     #[error("{0}")]
     NotServing(String),
+    /// The server has exited, as opposed to waiting for something.
+    #[error("{0}")]
+    ServerFailed(String),
     /// Only in tests: a simulated power failure.
     #[cfg(test)]
     #[error("the power is off")]
@@ -265,7 +268,7 @@ pub(crate) enum HostError {
 impl Failure for HostError {
     fn exit(&self) -> Exit {
         match self {
-            HostError::NotServing(_) => Exit::Unhealthy,
+            HostError::NotServing(_) | HostError::ServerFailed(_) => Exit::Unhealthy,
             HostError::NotBaked(_) => Exit::RefusedForSafety,
             _ => Exit::Failed,
         }

@@ -279,6 +279,7 @@ impl Host for RealHost {
         let start_time = clock::now();
         let deadline = start_time + limit;
         let mut shown = String::new();
+        let mut restarts_before = u32::MAX;
         loop {
             let health = client::health(client);
             if health.is_ok_and(|health| health.is_serving())
@@ -287,8 +288,11 @@ impl Host for RealHost {
                 return Ok(());
             }
             let state = systemd::server_state(SERVER_UNIT)?;
-            if state.active_state == "failed" {
-                return Err(HostError::NotServing(why_failed(&state)));
+            // The first failure may be that of the previous process. One after a further start is a crash loop.
+            restarts_before = restarts_before.min(state.restarts);
+            let is_looping = state.restarts > restarts_before && systemd::describe_failure(&state).is_some();
+            if state.active_state == "failed" || is_looping {
+                return Err(HostError::ServerFailed(why_failed(&state)));
             }
             if clock::now() >= deadline {
                 return Err(HostError::NotServing(format!(

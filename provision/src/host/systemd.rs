@@ -152,10 +152,12 @@ pub(crate) struct ServerState {
     pub(super) result: String,
     pub(super) exit_code: Option<i32>,
     pub(super) status_text: String,
+    /// How often systemd has restarted the unit after a failure.
+    pub(super) restarts: u32,
 }
 
 pub(crate) fn server_state(name: &str) -> Result<ServerState, HostError> {
-    let properties = "--property=ActiveState,Result,ExecMainStatus,StatusText";
+    let properties = "--property=ActiveState,Result,ExecMainStatus,StatusText,NRestarts";
     let output = show(name, properties)?;
     let value = |key| property(&output, key).to_owned();
     Ok(ServerState {
@@ -163,6 +165,7 @@ pub(crate) fn server_state(name: &str) -> Result<ServerState, HostError> {
         result: value("Result"),
         exit_code: value("ExecMainStatus").parse().ok(),
         status_text: value("StatusText"),
+        restarts: value("NRestarts").parse().unwrap_or(0),
     })
 }
 
@@ -191,7 +194,7 @@ pub(crate) fn unit_failure(name: &str) -> Option<String> {
 
 /// Describes how a unit failed; `None` if it did not fail. A unit that is already restarting after a failure also
 /// counts as failed.
-fn describe_failure(state: &ServerState) -> Option<String> {
+pub(super) fn describe_failure(state: &ServerState) -> Option<String> {
     let word = match (state.active_state.as_str(), state.result.as_str()) {
         (_, "" | "success") => return None,
         ("failed", _) => "failed",
@@ -291,6 +294,7 @@ mod tests {
     fn failed_unit_reports_exit_reason() {
         let how = |active_state: &str, result: &str, exit_code| {
             describe_failure(&ServerState {
+                restarts: 0,
                 active_state: active_state.to_owned(),
                 result: result.to_owned(),
                 exit_code,

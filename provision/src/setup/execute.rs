@@ -1,4 +1,5 @@
-//! Executes the steps of a plan in order, and rolls them back if one fails before the server is touched.
+//! Executes the steps of a plan in order, and rolls them back if one fails before the server is touched, or if a
+//! working server does not survive its restart.
 
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ use crate::host::state::{Sha256Hex, State, UnfinishedRun};
 use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
 use crate::setup::plan::{Phase, Plan, Step, WriteReason};
 use crate::{clock, paths};
+
+/// How long the server may take to serve with its previous settings.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The outcome of one step.
 #[derive(Debug)]
@@ -104,6 +108,7 @@ pub(crate) fn execute(
     if !plan.steps.is_empty() {
         record_intent(host, &before, plan)?;
     }
+    let was_serving = plan.restarts_server() && is_server_ready(host);
     let mut undos = Vec::new();
     for (index, step) in plan.steps.iter().enumerate() {
         let start_time = clock::now();
@@ -114,7 +119,12 @@ pub(crate) fn execute(
             elapsed: start_time.elapsed(),
         });
         if let Err(cause) = result {
-            let failure = StepFailure { step, cause, index };
+            let failure = StepFailure {
+                step,
+                cause,
+                index,
+                was_serving,
+            };
             return Err(handle_failure(host, desired, plan, &before, undos, failure));
         }
     }
@@ -305,6 +315,7 @@ struct StepFailure<'a> {
     step: &'a Step,
     cause: HostError,
     index: usize,
+    was_serving: bool,
 }
 
 fn handle_failure(
@@ -315,9 +326,18 @@ fn handle_failure(
     undos: Vec<Undo>,
     failure: StepFailure<'_>,
 ) -> ApplyError {
-    let StepFailure { step, cause, index } = failure;
-    if step.phase() < Phase::Start {
-        let failed = undo_all(host, undos);
+    let StepFailure {
+        step,
+        cause,
+        index,
+        was_serving,
+    } = failure;
+    let has_broken_server = was_serving && matches!(cause, HostError::ServerFailed(_));
+    if step.phase() < Phase::Start || has_broken_server {
+        let mut failed = undo_all(host, undos);
+        if has_broken_server && !restart_server(host) {
+            failed.push("the stop of the server, which does not serve with its previous settings either".to_owned());
+        }
         // If the state file cannot be restored, it keeps the record of the unfinished run, which identifies the files
         // that the run wrote.
         let state_kept = restore_state(host, before).is_err();
@@ -358,6 +378,16 @@ fn handle_failure(
         not_done: plan.steps[index..].iter().map(Step::to_string).collect(),
         hint,
     }))
+}
+
+fn is_server_ready(host: &dyn Host) -> bool {
+    host.unit(paths::SERVER_UNIT).is_ok_and(|unit| unit.ready)
+}
+
+/// Returns whether the server serves again.
+fn restart_server(host: &mut dyn Host) -> bool {
+    host.act_on_unit(paths::SERVER_UNIT, UnitAction::Restart).is_ok()
+        && clock::wait_for(ROLLBACK_TIMEOUT, || is_server_ready(host).then_some(())).is_some()
 }
 
 /// Rolls the steps back in reverse order. Returns the changes that could not be rolled back.

@@ -1,12 +1,11 @@
 //! The `holdfast` binary: the server and its tools.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use holdfast::tools::{Tool, ProgramName, self};
+use holdfast::tools::{self, ProgramName, Tool};
 use holdfast_server::config::{Config, ConfigError, Invocation};
 use holdfast_server::console::{print, print_error};
 use holdfast_server::serve::{self, Signals};
@@ -48,21 +47,24 @@ fn cannot_start_thread(error: &std::io::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-
 fn run() -> ExitCode {
     let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     // `help undo` is `undo --help`, and `version` is `--version`.
     if arguments.first().is_some_and(|word| word == "help") {
         arguments.remove(0);
         arguments.push("--help".into());
-} else if tools::split_command(&arguments).is_some_and(|(word, _)| word == "version") {
-arguments = vec!["--version".into()];
-}
-let program = ProgramName::current();
-if let Some(version) = program.etcd_version().filter(|_| arguments == ["--version"]) { return print(&version); }
-// Under these names it must never start a server.
-let is_client = matches!(program, ProgramName::Etcdctl | ProgramName::Etcdutl);
-if is_client && arguments.iter().all(|word| word == "--help" || word == "-h") { return print(&tools::usage()); }
+    } else if tools::split_command(&arguments).is_some_and(|(word, _)| word == "version") {
+        arguments = vec!["--version".into()];
+    }
+    let program = ProgramName::current();
+    if let Some(version) = program.etcd_version().filter(|_| arguments == ["--version"]) {
+        return print(&version);
+    }
+    // Under these names it must never start a server.
+    let is_client = matches!(program, ProgramName::Etcdctl | ProgramName::Etcdutl);
+    if is_client && arguments.iter().all(|word| word == "--help" || word == "-h") {
+        return print(&tools::usage());
+    }
     if let Some((word, rest)) = tools::split_command(&arguments) {
         if let Some(tool) = Tool::from_name(word) {
             Signals::unblock();

@@ -4,20 +4,24 @@
 use std::ffi::OsString;
 
 use clap::Parser;
-use holdfast_server::config::EffectiveSettings;
+use holdfast_server::config::{Config, EffectiveSettings, Invocation, Notice};
 use serde_json::{Map, json};
 
 use super::{ToolExit, parse};
+use crate::CommandError;
 
 /// Show the settings of a server with these flags and the current ETCD_ variables. Each setting has the name of its
-/// flag, whether it comes from a flag, a variable or a configuration file. No server is started, and values are not
-/// validated.
+/// flag, whether it comes from a flag, a variable or a configuration file. No server is started, and without --check values
+/// are not validated.
 #[derive(Parser)]
 #[command(name = "holdfast settings", disable_version_flag = true)]
 struct Arguments {
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
+    /// Exit with code 2 if the server would reject a setting, or does not know a variable.
+    #[arg(long)]
+    check: bool,
     /// Flags of the server, after `--`.
     #[arg(last = true, value_name = "FLAG")]
     flags: Vec<OsString>,
@@ -26,6 +30,9 @@ struct Arguments {
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast settings", arguments)?;
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
+    if arguments.check {
+        check(&arguments.flags, &environment)?;
+    }
     let effective = EffectiveSettings::from_process(&arguments.flags, &environment)?;
     if arguments.json {
         let settings: Map<_, _> = effective
@@ -42,4 +49,20 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
         .map(|(name, value)| format!("--{name}={value}\n"));
     let ignored = effective.ignored.iter().map(|name| format!("# no effect: {name}\n"));
     Ok(settings.chain(ignored).collect())
+}
+
+fn check(flags: &[OsString], environment: &[(OsString, OsString)]) -> Result<(), CommandError> {
+    let Invocation::Serve(config) = Config::from_process(flags, environment)? else {
+        return Ok(());
+    };
+    for notice in &config.notes {
+        if let Notice::VariableUnknown { name, meant } = notice {
+            let hint = meant
+                .as_ref()
+                .map(|meant| format!("; did you mean {meant}?"))
+                .unwrap_or_default();
+            return Err(CommandError::usage(format!("{name} is not a setting{hint}")));
+        }
+    }
+    Ok(())
 }

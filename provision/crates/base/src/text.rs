@@ -52,3 +52,17 @@ pub fn shell_quote(word: &str) -> String {
     }
     quoted + "'"
 }
+
+/// The rows as lines, with each column as wide as its longest cell.
+#[must_use]
+pub fn align_columns<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
+    let line = |row: &[String; COLUMNS]| {
+        let cells = row
+            .iter()
+            .enumerate()
+            .map(|(column, cell)| format!("{cell:<0$}  ", width(column)));
+        cells.collect::<String>().trim_end().to_owned()
+    };
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}

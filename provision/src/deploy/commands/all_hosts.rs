@@ -1,16 +1,17 @@
-//! `--cluster FILE`: runs a command that only reads on all hosts of a cluster's file.
+//! `--cluster FILE`: runs a command of a host on the hosts of a cluster's file.
 //!
-//! These commands are needed most when a host is down, so an unreachable host is reported and the others still run.
+//! Commands that only read are needed most when a host is down, so an unreachable host is reported and the others still run.
 
+use std::cmp::Reverse;
 use std::path::Path;
 
 use serde_json::{Value, json};
 
 use crate::client::parallel_map;
 use crate::command::CommandError;
-use crate::deploy::fleet::{Fleet, read_file};
+use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT, read_file};
 use crate::deploy::outcome::exit_for;
-use crate::deploy::{DeployError, Reply};
+use crate::deploy::{DeployError, HostState, Reply};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments};
 use crate::output::Output;
@@ -27,23 +28,102 @@ pub(crate) fn collect(
     let file = read_file(global, path)?;
     let mut fleet = Fleet::new(&file, None)?;
     Ok(parallel_map(&mut fleet.hosts, |host| {
-        let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments));
+        let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments, &|_| {}));
         (host.entry.name.to_string(), reply)
     }))
 }
 
-/// Prints the output of each host under its name. With `--json`, each event gets the key `host`.
+/// On which hosts a command runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// On the first whose member runs, because the command covers the whole cluster.
+    Any,
+    /// On one after the other, whatever their results.
+    Each,
+    /// Under the lock of the run: on one after the other, the leader last, up to the first failure.
+    Rolling,
+}
+
+/// Runs the command on all hosts in parallel, and prints the output of each under its name.
 pub(crate) fn run(global: &GlobalArguments, call: &ClusterCall<'_>, output: &Output) -> Result<Exit, CommandError> {
-    let mut arguments: Vec<&str> = call.arguments.iter().map(String::as_str).collect();
-    arguments.extend(output.is_json().then_some("--json"));
-    let mut results = serde_json::Map::new();
-    let mut exits = Vec::new();
-    for (name, reply) in collect(global, call.file, &arguments)? {
-        output.line(&output.paint("1", &format!("=== {name}")));
+    let mut results = Results::default();
+    for (name, reply) in collect(global, call.file, &command_line(call, output))? {
+        show_heading(&name, output);
+        if let Ok(reply) = &reply {
+            output.line(&format!("{}{}", reply.stdout, reply.stderr));
+        }
+        results.add(name, reply, output);
+    }
+    Ok(results.finish(output))
+}
+
+/// Runs the command on one host at a time, and prints its output as it arrives.
+pub(crate) fn run_in_turn(
+    global: &GlobalArguments,
+    call: &ClusterCall<'_>,
+    scope: Scope,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let mut file = read_file(global, call.file)?;
+    file.packages.clear();
+    let mut fleet = match scope {
+        Scope::Rolling => Fleet::connect(&file, LOCK_TIMEOUT, output)?,
+        Scope::Any | Scope::Each => Fleet::new(&file, None)?,
+    };
+    let states = parallel_map(&mut fleet.hosts, |host| {
+        host.probe(&[])?;
+        // Without an answer, only the order of the hosts suffers.
+        let state = (scope != Scope::Each).then(|| host.inspect(&|_| {}).ok());
+        Ok::<_, DeployError>(state.flatten().unwrap_or_default())
+    });
+    let mut hosts: Vec<_> = fleet.hosts.iter().zip(states).collect();
+    match scope {
+        Scope::Any => {
+            hosts.sort_by_key(|(_, state)| Reverse(state.as_ref().ok().map(|it| it.member.is_some())));
+            hosts.truncate(1);
+        }
+        Scope::Rolling => hosts.sort_by_key(|(_, state)| state.as_ref().is_ok_and(HostState::is_leader)),
+        Scope::Each => {}
+    }
+    let mut results = Results::default();
+    for (host, state) in hosts {
+        let name = host.entry.name.to_string();
+        show_heading(&name, output);
+        let reply = state.and_then(|_| host.provision_text(&command_line(call, output), &|line| output.line(line)));
+        let exit = results.add(name, reply, output);
+        if scope == Scope::Rolling && !matches!(exit, Exit::Done | Exit::ChangesPending) {
+            output.line("The remaining hosts were left alone.");
+            break;
+        }
+    }
+    Ok(results.finish(output))
+}
+
+fn command_line<'a>(call: &'a ClusterCall<'_>, output: &Output) -> Vec<&'a str> {
+    call.arguments
+        .iter()
+        .map(String::as_str)
+        .chain(output.is_json().then_some("--json"))
+        .collect()
+}
+
+fn show_heading(name: &str, output: &Output) {
+    output.line(&output.paint("1", &format!("=== {name}")));
+}
+
+#[derive(Default)]
+struct Results {
+    by_host: serde_json::Map<String, Value>,
+    exits: Vec<Exit>,
+}
+
+impl Results {
+    /// With `--json`, prints the host's events with the key `host`.
+    fn add(&mut self, name: String, reply: Result<Reply, DeployError>, output: &Output) -> Exit {
         let mut result = Value::Null;
-        let exit = match reply {
+        let exit = exit_of(&reply);
+        match reply {
             Ok(reply) => {
-                output.line(&format!("{}{}", reply.stdout, reply.stderr));
                 let events = reply.stdout.lines().map(serde_json::from_str::<Value>);
                 for mut event in events.flatten().filter(Value::is_object) {
                     if let Some(own) = event.get_mut("result") {
@@ -53,18 +133,27 @@ pub(crate) fn run(global: &GlobalArguments, call: &ClusterCall<'_>, output: &Out
                         output.event(event);
                     }
                 }
-                exit_for(reply.code)
             }
-            Err(error) => {
-                output.error(&error.to_string());
-                Exit::Unhealthy
-            }
-        };
-        results.insert(name, json!({ "exit": exit.code(), "result": result }));
-        exits.push(exit);
+            Err(error) => output.error(&error.to_string()),
+        }
+        self.by_host
+            .insert(name, json!({ "exit": exit.code(), "result": result }));
+        self.exits.push(exit);
+        exit
     }
-    output.result(json!({ "hosts": results }));
-    // Any failure outweighs pending changes.
+
+    fn finish(self, output: &Output) -> Exit {
+        output.result(json!({ "hosts": self.by_host }));
+        worst(self.exits)
+    }
+}
+
+pub(crate) fn exit_of(reply: &Result<Reply, DeployError>) -> Exit {
+    reply.as_ref().map_or(Exit::Unhealthy, |reply| exit_for(reply.code))
+}
+
+/// Any failure outweighs pending changes.
+pub(crate) fn worst(exits: impl IntoIterator<Item = Exit>) -> Exit {
     let rank = |exit: &Exit| (*exit != Exit::Done, *exit != Exit::ChangesPending, exit.code());
-    Ok(exits.into_iter().max_by_key(rank).unwrap_or(Exit::Done))
+    exits.into_iter().max_by_key(rank).unwrap_or(Exit::Done)
 }

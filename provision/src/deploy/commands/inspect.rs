@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use crate::checks::{has_data, own_addresses};
@@ -15,7 +16,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
 use crate::host::prepare::{WhenMissing, configuration};
-use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted};
+use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, render};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory};
 use crate::setup::commands::adopt;
@@ -57,6 +58,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             .is_some_and(|running| ServerBinary::is_on_trial() || installed.is_none_or(|it| it.hash != running.hash)),
         running_version: running.map(|running| running.version),
         pki: PkiInventory::read(&wanted, &pki::host_name(), clock::unix_seconds())?,
+        rejection: rejection(&wanted)?,
         ..HostState::default()
     };
     if state.running_version.is_some() {
@@ -69,6 +71,30 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     output.line("This command is for provision deploy, and needs --json.");
     output.result(json!(state));
     Ok(Exit::Done)
+}
+
+/// Has the server beside this program, which may be a staged one, validate the settings.
+fn rejection(spec: &Spec) -> Result<Option<String>, CommandError> {
+    // The quoting of these files is also that of the shell.
+    const CHECK: &str = r#"set -a; eval "$(cat)"; exec "$0" settings --check"#;
+    const INVALID_SETTINGS: i32 = 2;
+    let mut files = render::desired(spec, "")?.files;
+    files.retain(|file| [paths::CLUSTER_FILE, paths::ENVIRONMENT_FILE].contains(&file.path.as_str()));
+    let variables: String = files.into_iter().map(|file| file.content).collect();
+    let server = std::env::current_exe()
+        .map_err(file_error("find", "this program"))?
+        .with_file_name("holdfast");
+    let checked = Subprocess::new("sh")
+        .args(["-c", CHECK])
+        .arg(server)
+        .without_variables("ETCD_")
+        .input(variables)
+        .run_unchecked();
+    // A server that cannot run at all fails its trial, and one of an earlier release lacks the flag.
+    Ok(checked
+        .ok()
+        .filter(|it| it.status.code() == Some(INVALID_SETTINGS))
+        .and_then(|it| Some(it.message().split_once("holdfast settings: ")?.1.to_owned())))
 }
 
 /// Adds the member and its cluster to `state`, if the member has a leader.

@@ -30,7 +30,7 @@ pub(crate) fn run(
         packages: Vec::new(),
         ..read_file(global, call.file)?
     };
-    let mut fleet = Fleet::connect(&file, LOCK_TIMEOUT, output)?;
+    let mut fleet = Fleet::new(&file, (!is_plan).then_some(LOCK_TIMEOUT))?.log_in(output)?;
     let states = fleet.on_all("inspect", output, |host, progress| host.inspect(progress))?;
     let mut hosts: Vec<(&mut Remote<'_>, HostState)> = fleet.hosts.iter_mut().zip(states).collect();
     let health = hosts.iter().map(|(host, state)| match unhealthy(state) {

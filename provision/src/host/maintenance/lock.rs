@@ -4,11 +4,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::command::CommandError;
-use crate::host::lock;
+use crate::host::render::SCHEDULED_LOCK_WAIT;
+use crate::host::{file_error, lock};
 use crate::output::Output;
 use crate::{clock, paths};
 
-/// The reason for deferring a timer-triggered run; the next run retries.
+/// Units set this variable. Their next run may be a week away, so they wait for the lock, and fail if they never get it.
+const SCHEDULED_VARIABLE: &str = "PROVISION_SCHEDULED";
+
+/// The reason for deferring a command that no unit has started.
 pub(crate) const MAINTENANCE_BUSY: &str = "another maintenance command is running on this host; try again later";
 
 /// The result of an attempt to take the maintenance lock.
@@ -26,6 +30,13 @@ pub(crate) fn try_lock_maintenance(dir: &Path, needed: bool) -> Result<LockAttem
     }
     if !dir.exists() {
         return Err(CommandError::NotSetUp(dir.display().to_string()));
+    }
+    if std::env::var_os(SCHEDULED_VARIABLE).is_some() {
+        let held = clock::wait_for(SCHEDULED_LOCK_WAIT.as_duration(), || {
+            lock::try_lock(&lock_file(dir)).transpose()
+        });
+        let timed_out = || file_error("lock", lock_file(dir).display())(std::io::Error::other(MAINTENANCE_BUSY));
+        return Ok(LockAttempt::Acquired(held.ok_or_else(timed_out)??));
     }
     Ok(match lock::try_lock(&lock_file(dir))? {
         Some(lock) => LockAttempt::Acquired(lock),

@@ -16,8 +16,10 @@ const SWAPPINESS: u32 = 10;
 const DIRTY_BACKGROUND_BYTES: u64 = 64 << 20;
 /// Connections that can wait to be accepted: enough for all clients of a large cluster to reconnect at once.
 const LISTEN_BACKLOG: u32 = 8192;
+/// How long a scheduled maintenance command waits for another one.
+pub(crate) const SCHEDULED_LOCK_WAIT: TimeSpan = TimeSpan::from_hours(1);
 /// Extra time that systemd allows a maintenance command beyond the command's own timeout.
-pub(super) const UNIT_GRACE: TimeSpan = TimeSpan::from_secs(60);
+pub(super) const UNIT_GRACE: TimeSpan = SCHEDULED_LOCK_WAIT.plus(TimeSpan::from_secs(60));
 /// Largest cluster size that the defrag timeout allows for.
 const MEMBERS_MAX: u32 = 7;
 

@@ -16,7 +16,7 @@ use clap::Subcommand;
 use crate::command::CommandError;
 use crate::config::{Spec, TlsMode};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ClusterArgument, GlobalArguments, WithCluster};
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 
@@ -27,9 +27,9 @@ pub(crate) enum PkiCommand {
     /// Create certificates for another host or a client, in a directory to copy there
     Issue(issue::IssueArguments),
     /// Show every certificate: names, days left, who renews it. Exit code 1 if one needs attention
-    Status,
+    Status(ClusterArgument),
     /// Renew the certificates that are due; the timer does this every day
-    Renew(renew::RenewArguments),
+    Renew(WithCluster<renew::RenewArguments>),
     /// On an application's host: renew its certificate if that is due, or install a timer that does
     RenewClient(renew_client::RenewClientArguments),
     /// Sign certificates for hosts that join with a token or have joined; exits when there are none
@@ -56,8 +56,8 @@ pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Outpu
         PkiCommand::RenewClient(arguments) => renew_client::run(arguments, output),
         PkiCommand::Init => init::run(global, &spec()?, output),
         PkiCommand::Issue(arguments) => issue::run(&spec()?, arguments, output),
-        PkiCommand::Status => Ok(status::run(&spec()?, output)),
-        PkiCommand::Renew(arguments) => renew::run(global, &spec()?, arguments, output),
+        PkiCommand::Status(_) => Ok(status::run(&spec()?, output)),
+        PkiCommand::Renew(arguments) => renew::run(global, &spec()?, &arguments.local, output),
         PkiCommand::Serve(arguments) => serve::run(&spec()?, arguments, output),
         PkiCommand::Join(arguments) => join::run(global, &spec()?, arguments, output),
         PkiCommand::RotateCa(arguments) => rotate::run(global, &spec()?, arguments, output),
@@ -67,7 +67,7 @@ pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Outpu
 
 fn require_tls(spec: &Spec, command: &PkiCommand) -> Result<(), CommandError> {
     let message = match (spec.tls.mode, command) {
-        (TlsMode::ClusterCa, _) | (TlsMode::Files, PkiCommand::Status) => return Ok(()),
+        (TlsMode::ClusterCa, _) | (TlsMode::Files, PkiCommand::Status(_)) => return Ok(()),
         (TlsMode::Files, PkiCommand::Renew(_) | PkiCommand::FinishRenewal) if spec.tls.is_renewed() => {
             return Ok(());
         }

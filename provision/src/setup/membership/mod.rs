@@ -74,7 +74,7 @@ impl Failure for ClusterError {
             ClusterError::Unavailable(_)
             | ClusterError::NoQuorum(_)
             | ClusterError::Member(MemberError::Unreachable { .. })
-            | ClusterError::Host(HostError::NotServing(_)) => Exit::Unhealthy,
+            | ClusterError::Host(HostError::NotServing(_) | HostError::ServerFailed(_)) => Exit::Unhealthy,
             ClusterError::Contact(error) => error.exit(),
             ClusterError::Dns(error) => error.exit(),
             ClusterError::Busy(_) => Exit::Deferred,

@@ -6,4 +6,5 @@ pub(crate) mod report;
 pub(crate) mod status;
 mod status_archive;
 mod status_certificates;
+mod status_cluster;
 mod status_conditions;

@@ -46,6 +46,9 @@ pub(crate) struct StatusArguments {
     times: Option<u64>,
     #[command(flatten)]
     all_hosts: ClusterArgument,
+    /// With --cluster: print every row of every host
+    #[arg(long, requires = "cluster")]
+    all: bool,
 }
 
 pub(crate) fn run(
@@ -55,7 +58,11 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, "status")?;
     if let Some(call) = arguments.all_hosts.call(&["status"]) {
-        return all_hosts::run(global, &call, output);
+        return if output.is_json() || arguments.all {
+            all_hosts::run(global, &call, output)
+        } else {
+            super::status_cluster::run(global, call.file, output)
+        };
     }
     let prepared = match prepare(global, WhenMissing::Refuse) {
         Err(error) if matches!(error.downcast_ref(), Some(HostError::NoSystemd)) => {
@@ -305,7 +312,8 @@ fn show_member(spec: &Spec, output: &Output) -> bool {
     } else {
         format!("{url} {}; {}", describe(&status), health.problem())
     };
-    report(healthy, &text);
+    let facts = json!({ "healthy": healthy, "role": role(&status), "revision": status.revision });
+    show(output, healthy, "member", &text, facts);
     show_database(spec, &status, output);
     healthy
 }

@@ -1,22 +1,21 @@
 //! `holdfast status`: the status of members, as `etcdctl endpoint status` prints it.
 
-use std::io::IsTerminal;
 use std::ffi::OsString;
+use std::io::IsTerminal;
 
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 use futures_util::future::join_all;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
-use serde_json::Value;
 use tokio::time::timeout_at;
 
-use crate::tools::ProgramName;
-use super::output::{JsonObject, json_array, print_line, print_lines, field, header_fields};
+use super::output::{JsonObject, field, header_fields, json_array, print_line, print_lines};
 use super::parse;
-use crate::client::{ClientArguments, block_on, Connection};
+use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::{ANY_KEY, Consistency};
-use crate::output_format::{decimal_size, table, OutputFormat};
+use crate::output_format::{OutputFormat, decimal_size, table};
+use crate::tools::ProgramName;
 use crate::{CommandError, ToolExit};
 
 const TITLES: [&str; 16] = [
@@ -55,7 +54,6 @@ struct Arguments {
     write_out: Option<OutputFormat>,
 }
 
-
 pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     let arguments: Arguments = parse("status", arguments)?;
     let (mut statuses, mut failures) = (Vec::new(), Vec::new());
@@ -70,12 +68,17 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
         .map(|(endpoint, status)| row(endpoint, status))
         .collect();
     let printed = match arguments.write_out {
-None if std::io::stdout().is_terminal() && ProgramName::current() == ProgramName::Holdfast => {
- let short: Vec<_> = rows.iter().map(|row| SHORT_COLUMNS.map(|column| row[column].clone()).to_vec()).collect();
- print_line(&table(&SHORT_COLUMNS.map(|column| TITLES[column]), &short).trim_end())
-}
-Some(OutputFormat::Fields) => statuses.iter().try_for_each(|(endpoint, status)| print_line(&fields(endpoint, status))),
-None | Some(OutputFormat::Simple) => {
+        None if std::io::stdout().is_terminal() && ProgramName::current() == ProgramName::Holdfast => {
+            let short: Vec<_> = rows
+                .iter()
+                .map(|row| SHORT_COLUMNS.map(|column| row[column].clone()).to_vec())
+                .collect();
+            print_line(&table(&SHORT_COLUMNS.map(|column| TITLES[column]), &short).trim_end())
+        }
+        Some(OutputFormat::Fields) => statuses
+            .iter()
+            .try_for_each(|(endpoint, status)| print_line(&fields(endpoint, status))),
+        None | Some(OutputFormat::Simple) => {
             let lines: Vec<_> = rows.iter().map(|row| row.join(", ")).collect();
             print_lines(lines.iter().map(String::as_bytes))
         }
@@ -134,7 +137,11 @@ pub(crate) async fn selected_endpoints(
 }
 
 /// Connects to one of the [`selected_endpoints`].
-pub(crate) async fn connect_to_listed(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> Result<Connection, CommandError> {
+pub(crate) async fn connect_to_listed(
+    client: &ClientArguments,
+    endpoint: &str,
+    requires_tls: bool,
+) -> Result<Connection, CommandError> {
     let mut connection = client.dial(endpoint).await?;
     if requires_tls && !connection.is_tls {
         return Err(CommandError::environment(format!(
@@ -143,11 +150,11 @@ pub(crate) async fn connect_to_listed(client: &ClientArguments, endpoint: &str, 
     }
     let logged_in = client.log_in(&mut connection).await;
     logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
-Ok(connection)
+    Ok(connection)
 }
 
 async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> Result<StatusResponse, CommandError> {
-let connection = connect_to_listed(client, endpoint, requires_tls).await?;
+    let connection = connect_to_listed(client, endpoint, requires_tls).await?;
     let mut maintenance = MaintenanceClient::new(connection.channel.clone());
     let response = maintenance
         .status(connection.request(StatusRequest {}))
@@ -203,7 +210,22 @@ fn json(status: &StatusResponse) -> JsonObject {
 }
 
 fn fields(endpoint: &str, status: &StatusResponse) -> String {
- let downgrade = status.downgrade_info.clone().unwrap_or_default();
- [header_fields(&status.header.unwrap_or_default()), field("Version", &status.version), field("StorageVersion", &status.storage_version), field("DBSize", status.db_size), field("DBSizeInUse", status.db_size_in_use), field("DBSizeQuota", status.db_size_quota), field("Leader", status.leader), field("IsLearner", status.is_learner), field("RaftIndex", status.raft_index), field("RaftAppliedIndex", status.raft_applied_index), field("Errors", format_args!("[{}]", status.errors.join(" "))), field("Endpoint", endpoint), field("DowngradeTargetVersion", downgrade.target_version), field("DowngradeEnabled", downgrade.enabled)].concat()
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
+    [
+        header_fields(&status.header.unwrap_or_default()),
+        field("Version", &status.version),
+        field("StorageVersion", &status.storage_version),
+        field("DBSize", status.db_size),
+        field("DBSizeInUse", status.db_size_in_use),
+        field("DBSizeQuota", status.db_size_quota),
+        field("Leader", status.leader),
+        field("IsLearner", status.is_learner),
+        field("RaftIndex", status.raft_index),
+        field("RaftAppliedIndex", status.raft_applied_index),
+        field("Errors", format_args!("[{}]", status.errors.join(" "))),
+        field("Endpoint", endpoint),
+        field("DowngradeTargetVersion", downgrade.target_version),
+        field("DowngradeEnabled", downgrade.enabled),
+    ]
+    .concat()
 }
-

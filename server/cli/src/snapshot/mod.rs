@@ -14,10 +14,10 @@ mod status;
 
 use std::ffi::OsString;
 
-use clap::{Parser, Subcommand, Arg, CommandFactory};
+use clap::{Arg, CommandFactory, Parser, Subcommand};
 
+use super::ToolExit;
 use crate::parse_command;
-use super::{ToolExit, parse};
 
 pub(super) use pairs::SnapshotKeys;
 pub use rebuild::{HashCheck, check_backup};
@@ -53,12 +53,21 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
 
 /// Also accepts the flags that etcdctl has on all commands, and that guides pass where they have no effect.
 fn command() -> clap::Command {
- let ignored = |name: &'static str| Arg::new(name).long(name).hide(true);
- let connection = ["endpoints", "cacert", "cert", "key", "user", "password", "command-timeout", "dial-timeout"].map(ignored);
- Arguments::command().mut_subcommands(|command| match command.get_name() {
-  "save" => command.arg(ignored("write-out").short('w')),
-  "status" | "restore" => command.args(&connection),
-  _ => command,
- })
+    let ignored = |name: &'static str| Arg::new(name).long(name).hide(true);
+    let connection = [
+        "endpoints",
+        "cacert",
+        "cert",
+        "key",
+        "user",
+        "password",
+        "command-timeout",
+        "dial-timeout",
+    ]
+    .map(ignored);
+    Arguments::command().mut_subcommands(|command| match command.get_name() {
+        "save" => command.arg(ignored("write-out").short('w')),
+        "status" | "restore" => command.args(&connection),
+        _ => command,
+    })
 }
-

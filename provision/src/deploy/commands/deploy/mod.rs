@@ -8,6 +8,7 @@ pub(crate) mod rotation;
 mod steps;
 mod summary;
 mod survey;
+pub(crate) mod teardown;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -44,6 +45,12 @@ pub(crate) struct DeployArguments {
     /// Replace this host's member although the host has data, unless the member is healthy; the data is moved aside
     #[arg(long, value_name = "NAME")]
     replace: Vec<String>,
+    /// Leave this host and its member alone, for example while it is unreachable; can be repeated
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["restore", "adopt"])]
+    skip: Vec<String>,
+    /// Confirm that the cluster with this id is the file's, although another one was deployed from it
+    #[arg(long, value_name = "ID")]
+    accept_cluster: Option<String>,
     /// Replace etcd with holdfast on the hosts that run it, as provision adopt does
     #[arg(long)]
     adopt: bool,
@@ -129,6 +136,9 @@ impl RunState {
             adopt: arguments.adopt,
             recreate: arguments.recreate,
             overwrite_drift: arguments.overwrite_drift,
+            accepted_cluster: arguments.accept_cluster.clone(),
+            has_begun: self.changes > 0,
+            skipped: arguments.skip.clone(),
             known_cluster: secrets.cluster_id()?,
             saved_ca: secrets.ca()?.map(|ca| ca.fingerprint()),
         })
@@ -144,13 +154,32 @@ pub(crate) fn run(
     check_names(&file, arguments)?;
     let source = arguments.restore.as_deref().map(recovery::Source::parse).transpose()?;
     let mut run = RunState::new(arguments);
-    let result = Fleet::connect(&file, arguments.wait.as_duration(), output)
-        .map_err(CommandError::from)
-        .and_then(|mut fleet| match &source {
-            Some(source) => recovery::restore(&mut fleet, source, arguments, &mut run, output),
-            None => converge(&mut fleet, arguments, &mut run, output),
-        });
+    let result = connect_and_run(&file, source.as_ref(), arguments, &mut run, output);
     with_next_step(result, &file, &run, source.is_some())
+}
+
+fn connect_and_run(
+    file: &ClusterFile,
+    source: Option<&recovery::Source>,
+    arguments: &DeployArguments,
+    run: &mut RunState,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    // The plan of a restore fetches and verifies the data on the hosts.
+    let only_reads = arguments.plan && source.is_none();
+    let mut fleet = Fleet::new(file, (!only_reads).then_some(arguments.wait.as_duration()))?;
+    fleet
+        .hosts
+        .retain(|host| !arguments.skip.contains(&host.entry.name.to_string()));
+    let mut fleet = fleet.log_in(output)?;
+    let result = match source {
+        Some(source) => recovery::restore(&mut fleet, source, arguments, run, output),
+        None => converge(&mut fleet, arguments, run, output),
+    };
+    if only_reads {
+        fleet.remove_staged_files();
+    }
+    result
 }
 
 /// Adds to a failure how the operator continues.
@@ -195,9 +224,10 @@ fn check_names(file: &ClusterFile, arguments: &DeployArguments) -> Result<(), Co
         let text = format!("--remove {name}: delete this host from {path} first");
         return Err(CommandError::Usage(text));
     }
-    if let Some(name) = arguments.replace.iter().find(|name| !is_listed(name)) {
-        let text = format!("--replace {name}: {path} has no such host");
-        return Err(CommandError::Usage(text));
+    for (flag, names) in [("--replace", &arguments.replace), ("--skip", &arguments.skip)] {
+        if let Some(name) = names.iter().find(|name| !is_listed(name)) {
+            return Err(CommandError::Usage(format!("{flag} {name}: {path} has no such host")));
+        }
     }
     Ok(())
 }
@@ -245,7 +275,6 @@ fn converge(
             access => access,
         };
         if arguments.plan {
-            fleet.remove_staged_files();
             return Ok(summary::show_plan(&executor, &plan, &access?.changes));
         }
         secrets.create()?;

@@ -7,7 +7,7 @@ use crate::deploy::{ClusterFile, DeployError, HostEntry, Input, PresentConfig};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
-const DISABLE_UNITS: &str = r#"
+pub(super) const DISABLE_UNITS: &str = r#"
     for unit in $(systemctl list-unit-files --no-legend --state=enabled 'holdfast*' | cut -d ' ' -f 1); do
         case $unit in holdfast-client-*) ;; *) systemctl disable --quiet --now "$unit" ;; esac;
     done"#;

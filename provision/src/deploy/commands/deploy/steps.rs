@@ -105,7 +105,12 @@ impl Executor<'_> {
     }
 
     pub(super) fn endpoints(&self) -> Vec<String> {
-        self.hosts.iter().map(|it| it.client_url().to_string()).collect()
+        self.fleet
+            .file
+            .hosts
+            .iter()
+            .map(|it| it.client_url().to_string())
+            .collect()
     }
 
     /// Prints a line about a host.

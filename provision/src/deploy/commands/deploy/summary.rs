@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use provision_base::text::pluralize;
+use provision_base::text::{align_columns, pluralize};
 use serde_json::json;
 
 use super::access;
@@ -27,7 +27,7 @@ pub(super) fn show_settings(hosts: &[Observed<'_>], output: &Output) {
 }
 
 fn show_notes(executor: &Executor<'_>, plan: &DeployPlan) {
-    let size = size_warning(executor.hosts.len());
+    let size = size_warning(executor.fleet.file.hosts.len());
     let of_hosts = executor.hosts.iter().flat_map(|host| {
         let rotation = host.state.pki.rotation.as_ref().map(ToString::to_string);
         rotation
@@ -125,6 +125,10 @@ pub(super) fn finish(
         return Ok(Exit::Unhealthy);
     }
     output.line(&match changes {
+        _ if !executor.arguments.skip.is_empty() => format!(
+            "Cluster {cluster_id} serves clients. Skipped: {}.",
+            executor.arguments.skip.join(", ")
+        ),
         0 => format!("Nothing changed: cluster {cluster_id} matches the file and is healthy."),
         _ => format!("Cluster {cluster_id} is healthy after {} s.", elapsed.as_secs()),
     });
@@ -135,7 +139,7 @@ pub(super) fn finish(
     if issued > 0 {
         output.line("Applications without a renewal timer: copy each directory to its host, and run there: provision pki renew-client DIR --install");
     }
-    if tls.is_on() && plan.signer.is_none() {
+    if tls.mode == TlsMode::Files {
         output.line("Also set ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY to files from your CA.");
     }
     Ok(Exit::Done)
@@ -166,14 +170,7 @@ fn show_members(hosts: &[Observed<'_>], output: &Output) -> Vec<serde_json::Valu
         ]);
     }
     output.line("");
-    for row in &rows {
-        let width = |column: usize| rows.iter().map(|row| row[column].len()).max();
-        let cells = row
-            .iter()
-            .enumerate()
-            .map(|(column, cell)| format!("{cell:<0$}  ", width(column).unwrap_or(0)));
-        output.line(cells.collect::<String>().trim_end());
-    }
+    output.line(&align_columns(&rows));
     output.line("");
     members
 }

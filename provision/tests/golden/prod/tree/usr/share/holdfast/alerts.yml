@@ -321,7 +321,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }} has an even number of members'
           description: 'An even number tolerates no more failures than one member fewer, but needs one more for a quorum.'
-          runbook: 'Add a member or remove one: etcdctl member add, etcdctl member remove.'
+          runbook: 'Add a member or remove one: holdfast member add, holdfast member remove.'
   # Host metrics, which `provision metrics` exports through node exporter.
   - name: holdfast-hosts
     rules:
@@ -347,7 +347,7 @@ groups:
         annotations:
           summary: 'The alarm {{ $labels.alarm }} is raised'
           description: 'NOSPACE: all writes fail until the database is below its quota. CORRUPT: the data of the members differs.'
-          runbook: 'provision status names the member. NOSPACE: delete keys, then provision defrag --now. CORRUPT: compare the hashes of etcdctl endpoint hashkv --cluster and replace the member that differs.'
+          runbook: 'provision status names the member. NOSPACE: delete keys, then provision defrag --now. CORRUPT: compare the hashes of holdfast endpoint hashkv --cluster and replace the member that differs.'
       - alert: EtcdMemberDamaged
         expr: holdfast_member_damaged > 0
         for: 10m

@@ -1,0 +1,124 @@
+//! Generates the reference pages for commands, checks, alerts and host metrics. `make manual` rewrites them.
+
+use std::fs;
+use std::path::Path;
+
+use crate::config::{self, CheckId};
+use crate::host::render;
+use crate::status::metrics::METRICS;
+
+#[test]
+fn generated_reference_pages_are_current() {
+    let pages = [
+        ("provision.md", commands("provision", &super::definition())),
+        ("checks.md", checks()),
+        ("alerts.md", alerts() + &host_metrics()),
+    ];
+    for (name, generated) in pages {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../docs/reference")
+            .join(name);
+        let page = fs::read_to_string(&path).expect("a page");
+        let (introduction, old) = page.split_once("-->\n").expect("a marker");
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            fs::write(&path, format!("{introduction}-->\n{generated}")).expect("written");
+        } else {
+            assert!(old == generated, "{name} is stale; run `make manual`");
+        }
+    }
+}
+
+fn table<const COLUMNS: usize>(titles: [&str; COLUMNS], rows: impl Iterator<Item = [String; COLUMNS]>) -> String {
+    let rows: String = rows
+        .map(|row| format!("| {} |\n", row.map(|cell| cell.replace('|', "\\|")).join(" | ")))
+        .collect();
+    if rows.is_empty() {
+        return rows;
+    }
+    format!("\n| {} |\n{}|\n{rows}", titles.join(" | "), "|---".repeat(COLUMNS))
+}
+
+fn commands(name: &str, command: &clap::Command) -> String {
+    let arguments = command.get_arguments().filter(|it| !it.is_hide_set()).map(|argument| {
+        let value = argument
+            .get_value_names()
+            .filter(|_| argument.get_action().takes_values())
+            .map(|names| names[0].to_string());
+        let words: Vec<String> = argument
+            .get_long()
+            .map(|long| format!("--{long}"))
+            .into_iter()
+            .chain(value)
+            .collect();
+        let separator = if argument.is_require_equals_set() { "=" } else { " " };
+        let mut help = argument.get_help().map(ToString::to_string).unwrap_or_default();
+        help.extend(
+            argument
+                .get_default_values()
+                .iter()
+                .map(|default| format!(" (default: {})", default.display())),
+        );
+        [format!("`{}`", words.join(separator)), help]
+    });
+    let mut text = format!(
+        "\n## {name}\n\n{}.\n{}",
+        command.get_about().expect("a summary"),
+        table(["argument", "meaning"], arguments)
+    );
+    for inner in command.get_subcommands().filter(|it| !it.is_hide_set()) {
+        text += &commands(&format!("{name} {}", inner.get_name()), inner);
+    }
+    text
+}
+
+fn checks() -> String {
+    let rows = CheckId::ALL.into_iter().map(CheckId::about).map(|it| {
+        [
+            format!("`{}`", it.name),
+            it.question.to_owned(),
+            it.threshold.to_owned(),
+        ]
+    });
+    table(["check", "question", "threshold"], rows)
+}
+
+fn alerts() -> String {
+    let files = render::desired(&config::parse("", None).expect("valid"), "")
+        .expect("rendered")
+        .files;
+    let rules = files
+        .iter()
+        .find(|file| file.path.ends_with("/alerts.yml"))
+        .expect("the rules");
+    let rows = rules.content.split("- alert: ").skip(1).map(|rule| {
+        let after = |key: &str, ends: &[char]| {
+            let (_, rest) = rule.split_once(key).expect("every rule has it");
+            let value = rest
+                .split(ends)
+                .next()
+                .unwrap_or_default()
+                .trim_matches('\'')
+                .replace("''", "'");
+            // Prometheus fills in the expressions in braces.
+            let parts: Vec<&str> = value.split("{{").filter_map(|part| part.rsplit("}}").next()).collect();
+            parts.join("…")
+        };
+        [
+            format!("`{}`", after("", &['\n'])),
+            after("severity: ", &[' ', ',']),
+            after("summary: ", &['\n']).replacen("…: ", "", 1),
+            after("runbook: ", &['\n']),
+        ]
+    });
+    format!(
+        "\n## Alerts\n{}",
+        table(["alert", "severity", "summary", "what to do"], rows)
+    )
+}
+
+fn host_metrics() -> String {
+    let rows = METRICS
+        .iter()
+        .map(|(name, help)| [format!("`{name}`"), (*help).to_owned()]);
+    format!("\n## Host metrics\n{}", table(["metric", "meaning"], rows))
+}

@@ -1,0 +1,126 @@
+//! `provision status --cluster` on one screen: a verdict, a row for each member, and what needs attention.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use provision_base::text::{align_columns, pluralize};
+use serde::Deserialize;
+
+use crate::command::CommandError;
+use crate::config::ByteSize;
+use crate::deploy::commands::all_hosts::{self, HostReply, exit_of, worst};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::output::{Output, StepEvent, StepStatus};
+
+/// What the table takes from the rows of a host. Earlier releases report only some of it.
+#[derive(Deserialize)]
+struct Facts {
+    healthy: Option<bool>,
+    role: Option<String>,
+    revision: Option<i64>,
+    size: Option<u64>,
+}
+
+pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Result<Exit, CommandError> {
+    let replies = all_hosts::collect(global, file, &["status", "--json"])?;
+    let exit = worst(replies.iter().map(|(_, reply)| exit_of(reply)));
+    output.line(&screen(&replies, exit));
+    Ok(exit)
+}
+
+fn screen(replies: &[HostReply], exit: Exit) -> String {
+    let mut table = vec![["NAME", "STATE", "ROLE", "REVISION", "DATABASE"].map(str::to_owned)];
+    let mut failures = Vec::new();
+    let mut warnings: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut serving = 0;
+    for (name, reply) in replies {
+        let lines = reply.iter().flat_map(|reply| reply.stdout.lines());
+        let rows: Vec<StepEvent<Facts>> = lines.flat_map(serde_json::from_str).collect();
+        for row in rows.iter().filter(|row| row.status != StepStatus::Ok) {
+            warnings
+                .entry(format!("{}: {}", row.phase, row.detail))
+                .or_default()
+                .push(name);
+        }
+        let facts = |phase: &str| rows.iter().find(|row| row.phase == phase).map(|row| &row.facts);
+        let member = facts("member");
+        let state = match (reply, member.and_then(|it| it.healthy)) {
+            (Err(error), _) => {
+                failures.push(error.to_string());
+                "unreachable"
+            }
+            (Ok(reply), None) => {
+                failures.push(format!("{name}: {}{}", reply.stdout.trim(), reply.stderr.trim()));
+                "unknown"
+            }
+            (Ok(_), Some(false)) => "unhealthy",
+            (Ok(_), Some(true)) => {
+                serving += 1;
+                "healthy"
+            }
+        };
+        let cells = [
+            Some(name.clone()),
+            Some(state.to_owned()),
+            member.and_then(|it| it.role.clone()),
+            member.and_then(|it| it.revision).map(|it| it.to_string()),
+            facts("database")
+                .and_then(|it| it.size)
+                .map(|size| ByteSize::from_bytes(size).rounded()),
+        ];
+        table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
+    }
+    let verdict = match exit {
+        Exit::Done if warnings.is_empty() => "Healthy",
+        Exit::Done | Exit::ChangesPending => "Healthy, with warnings",
+        _ => "Needs attention",
+    };
+    failures.extend(
+        warnings
+            .iter()
+            .map(|(text, hosts)| format!("{}: {text}", hosts.join(", "))),
+    );
+    let text = format!(
+        "{verdict}: {serving} of {} serving.\n\n{}\n\n{}",
+        pluralize(replies.len(), "member"),
+        align_columns(&table),
+        failures.join("\n")
+    );
+    text.trim_end().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::deploy::{DeployError, Reply};
+
+    #[test]
+    fn warning_of_several_hosts_is_shown_once() {
+        let host = |name: &str| {
+            let member = json!({ "phase": "member", "status": StepStatus::Ok, "detail": "", "healthy": true });
+            let warning = json!({ "phase": "cluster", "status": StepStatus::Warning, "detail": "c is down" });
+            (
+                name.to_owned(),
+                Ok(Reply {
+                    stdout: format!("{member}\n{warning}"),
+                    ..Reply::default()
+                }),
+            )
+        };
+        let lost = ("c".to_owned(), Err(DeployError::on("c", Exit::Failed, "no route")));
+        let expected = "\
+Needs attention: 2 of 3 members serving.
+
+NAME  STATE        ROLE  REVISION  DATABASE
+a     healthy      -     -         -
+b     healthy      -     -         -
+c     unreachable  -     -         -
+
+c: no route
+a, b: cluster: c is down";
+        assert_eq!(screen(&[host("a"), host("b"), lost], Exit::Unhealthy), expected);
+    }
+}
