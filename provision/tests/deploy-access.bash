@@ -23,8 +23,9 @@ CONFIG
 }
 
 install_web() {
-    operate 0 "holdfast-client-renew-web.timer" \
+    operate 0 ".timer renews it" \
         "cp -r cluster.secrets/clients/web /srv && provision pki renew-client /srv/web --install"
+    WEB_TIMER=$(grep -o 'holdfast-client-renew-[^.]*' <<<"$OUTPUT")
 }
 
 # with_files DIR CODE WORDS COMMAND-LINE: runs a client with the settings in DIR.
@@ -75,6 +76,9 @@ no_old_credential_survives_the_remedy_for_a_leak() {
         systemd-run --quiet --unit=spy bash -c '. /srv/leaked/client.env; etcdctl watch --rev=2 --prefix /web/ >/root/seen'"
     wait_for /web/a operator cat /root/seen
 
+    # As after a run that was interrupted at its start.
+    expect 0 "" db-1 provision pki rotate-ca --start-with-new-keys
+    operate 0 "is unfinished" "provision deploy cluster.toml"
     operate 7 "Paused" "provision pki rotate-ca --cluster cluster.toml"
     with_files /srv/web 0 OK "holdfast put /web/old-files 1"
     install_web
@@ -163,7 +167,7 @@ SCRIPT
         for node in "${NODES[@]}"; do
             run_timer "$node" holdfast-cert-renew
         done
-        run_timer operator holdfast-client-renew-web
+        run_timer operator "$WEB_TIMER"
         # systemd allows five starts of a unit in ten seconds.
         sleep 2
     done

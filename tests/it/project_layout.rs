@@ -29,6 +29,7 @@ fn crate_dependencies_follow_the_layering() {
             "holdfast",
             &[
                 "holdfast-server",
+                "certificates",
                 "consensus",
                 "dialer",
                 "member",

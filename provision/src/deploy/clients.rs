@@ -51,6 +51,8 @@ impl ClientEntry {
             "it needs read, write or kubernetes = true".to_owned()
         } else if self.budget.is_some() && self.budgets().next().is_none() {
             "a budget needs a prefix in write".to_owned()
+        } else if self.budgets().any(|(prefix, _)| prefix.is_empty()) {
+            "a budget cannot cover all keys; storage.quota does".to_owned()
         } else if self
             .validity
             .is_some_and(|it| !(VALIDITY_MIN..=VALIDITY_MAX).contains(&it))
@@ -110,7 +112,7 @@ pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Res
         let name = &user.name;
         if state.users.contains_key(name) && !state.managed.contains_key(name) {
             return Err(format!(
-                "the user {name} was made by hand; rename the client, or let deploy manage that user and replace its roles: holdfast role add {}",
+                "the user {name} was made by hand; rename the client, or let deploy replace that user's roles, but not its password: holdfast role add {}",
                 role_of(name)
             ));
         }

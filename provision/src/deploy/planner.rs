@@ -687,6 +687,8 @@ impl<'a> Planner<'a> {
         if holder.is_none() && is_in_use && (!is_saved || may_be_skipped) {
             let text = if may_be_skipped {
                 "the CA is on none of the hosts of this run, so it issues no certificates"
+            } else if self.intent.saved_ca.is_some() {
+                "no host has the CA's key, and the copy on this machine is of an earlier CA, which must not be used. Deploy from the machine that has replaced it"
             } else {
                 "no host has the CA's key, so no certificate can be issued or renewed. Copy your copy of it to /etc/holdfast/pki/authority/ca.key on a member"
             };

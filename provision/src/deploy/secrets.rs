@@ -21,6 +21,7 @@ use crate::pki::{CertificateAuthority, LeafCertificate, TrustedCas, client_env, 
 
 const CA_KEY: &str = "ca.key";
 const CLUSTER_ID: &str = "cluster-id";
+const PAUSED_FOR: &str = "paused-for-ca";
 const CLIENT_ENV: &str = "client/client.env";
 const CLIENT_FILES: [&str; 3] = ["client/ca.crt", "client/client.crt", "client/client.key"];
 
@@ -105,6 +106,13 @@ impl SecretsDir {
             pair: Some((certificate, key)),
         });
         self.write(CLIENT_ENV, &client_env(endpoints, tls.as_ref()))
+    }
+
+    /// Records that a rotation to this CA pauses for the applications. Returns false if it has already done so.
+    pub(crate) fn record_pause(&self, ca: &str) -> Result<bool, HostError> {
+        let is_new = self.read(PAUSED_FOR)?.as_deref() != Some(ca);
+        self.write(PAUSED_FOR, ca)?;
+        Ok(is_new)
     }
 
     pub(crate) fn applications_path(&self) -> PathBuf {

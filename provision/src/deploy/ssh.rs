@@ -206,8 +206,8 @@ impl Ssh {
         }
     }
 
-    /// Starts `script`, and returns once it prints `held`; `None` if it ends instead. It gets a byte every few seconds on
-    /// its standard input, until the session is dropped.
+    /// Starts `script`, and returns once it prints `held`; `None` if it ends instead. It gets a byte every few seconds
+    /// on its standard input, until the session is dropped.
     pub(crate) fn hold(
         &self,
         script: &str,

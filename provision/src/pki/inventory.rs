@@ -33,6 +33,15 @@ pub(crate) struct PkiInventory {
 }
 
 impl PkiInventory {
+    /// On the host with the CA: a warning if a rotation is unfinished, or was lost with an earlier such host.
+    pub(crate) fn rotation_warning(&self) -> Option<String> {
+        const LOST: &str = "the members trust several CAs, but no replacement is in progress. If one was lost with its host, old keys still work; repeat it: provision pki rotate-ca --cluster FILE";
+        match &self.rotation {
+            Some(rotation) => Some(rotation.to_string()),
+            None => (self.authority.is_some() && self.trusted.len() > 1).then(|| LOST.to_owned()),
+        }
+    }
+
     /// Compares the files of the host named `host` with `spec`. Empty unless the cluster has its own CA.
     pub(crate) fn read(spec: &Spec, host: &str, now: u64) -> Result<PkiInventory, PkiError> {
         if spec.tls.mode != TlsMode::ClusterCa {

@@ -109,8 +109,7 @@ pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64)
     match rotation.phase {
         RotationPhase::BundleHasBoth => {
             let (old, new) = (dir.authority()?, dir.authority_named("next")?);
-            let both = format!("{}{}", new.pem(), old.pem());
-            publish_bundle(dir, &both)?;
+            let both = add_to_bundle(dir, &new)?;
             let pending = failing_members(spec, |url, role| {
                 let config = probe_config(&new, role, &both, now)?;
                 probe_version(url, config).map_err(|error| error.to_string())
@@ -195,7 +194,7 @@ fn start_rotation(dir: &CertDir, spec: &Spec, keys: KeyPolicy, now: u64) -> Resu
         new: new.fingerprint(),
         replaces_keys,
     };
-    publish_bundle(dir, &format!("{}{}", new.pem(), old.pem()))?;
+    add_to_bundle(dir, &new)?;
     rotation.write(dir)?;
     Ok(RotationProgress::Reached(RotationPhase::BundleHasBoth))
 }
@@ -214,6 +213,18 @@ fn reissue(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Result<(), PkiEr
         dir.write_authority("ca", &next)?;
     }
     renew(dir, spec, host, now).map(|_| ())
+}
+
+/// Keeps the other CAs: applications may have certificates from the new CA of a rotation that was lost.
+fn add_to_bundle(dir: &CertDir, new: &CertificateAuthority) -> Result<String, PkiError> {
+    let mut bundle = cert_dir::read(&dir.bundle_path())?.unwrap_or_default();
+    for pem in [dir.authority()?.pem(), new.pem()] {
+        if !bundle.contains(pem) {
+            bundle.insert_str(0, pem);
+        }
+    }
+    publish_bundle(dir, &bundle)?;
+    Ok(bundle)
 }
 
 fn publish_bundle(dir: &CertDir, bundle: &str) -> Result<(), PkiError> {

@@ -4,7 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::names::advertised_names;
-use super::{CertDir, LeafCertificate, PkiError, Rotation, certificate_spec, check_signer, kubeadm};
+use super::{CertDir, LeafCertificate, PkiError, PkiInventory, certificate_spec, check_signer, host_name, kubeadm};
+use crate::clock;
 use crate::config::{LeafRole, Spec, TlsMode};
 
 /// A certificate needs attention if it expires in fewer than this many days.
@@ -91,9 +92,8 @@ pub(crate) fn renewal_warnings(spec: &Spec) -> Vec<String> {
     if let Some(Err(error)) = check_signer(spec) {
         warnings.push(format!("a renewal would fail: {error}"));
     }
-    if let Ok(Some(rotation)) = Rotation::read(&CertDir::for_host(&spec.tls)) {
-        warnings.push(rotation.to_string());
-    }
+    let inventory = PkiInventory::read(spec, &host_name(), clock::unix_seconds());
+    warnings.extend(inventory.ok().and_then(|it| it.rotation_warning()));
     warnings
 }
 

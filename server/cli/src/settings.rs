@@ -11,8 +11,8 @@ use super::{ToolExit, parse};
 use crate::CommandError;
 
 /// Show the settings of a server with these flags and the current ETCD_ variables. Each setting has the name of its
-/// flag, whether it comes from a flag, a variable or a configuration file. No server is started, and without --check values
-/// are not validated.
+/// flag, whether it comes from a flag, a variable or a configuration file. No server is started, and without --check
+/// values are not validated.
 #[derive(Parser)]
 #[command(name = "holdfast settings", disable_version_flag = true)]
 struct Arguments {

@@ -1,6 +1,7 @@
 //! `--cluster FILE`: runs a command of a host on the hosts of a cluster's file.
 //!
-//! Commands that only read are needed most when a host is down, so an unreachable host is reported and the others still run.
+//! Commands that only read are needed most when a host is down, so an unreachable host is reported and the others still
+//! run.
 
 use std::cmp::Reverse;
 use std::path::Path;

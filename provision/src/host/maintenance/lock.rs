@@ -9,7 +9,8 @@ use crate::host::{file_error, lock};
 use crate::output::Output;
 use crate::{clock, paths};
 
-/// Units set this variable. Their next run may be a week away, so they wait for the lock, and fail if they never get it.
+/// Units set this variable. Their next run may be a week away, so they wait for the lock, and fail if they never get
+/// it.
 const SCHEDULED_VARIABLE: &str = "PROVISION_SCHEDULED";
 
 /// The reason for deferring a command that no unit has started.

@@ -11,6 +11,7 @@ use super::common::PHASE;
 use crate::command::CommandError;
 use crate::config::is_certificate_name;
 use crate::exit_code::Exit;
+use crate::host::state::Sha256Hex;
 use crate::host::{Ownership, file_error, replace_file};
 use crate::output::{Output, StepStatus};
 use crate::pki::{ApplicationDir, PkiError};
@@ -55,6 +56,11 @@ pub(super) fn run(arguments: &RenewClientArguments, output: &Output) -> Result<E
         // A mistyped name must not wait for the first renewal to show.
         systemctl(&["cat", "--", unit])?;
     }
+    // A later run repeats a reload that has failed or was interrupted.
+    let pending = dir.path().join("reload-pending");
+    if renews && arguments.reload.is_some() {
+        replace_file(&pending, b"", Ownership::current_user(0o600))?;
+    }
     dir.update(renews, now)?;
     let leaf = dir.leaf()?;
     let text = format!(
@@ -68,8 +74,9 @@ pub(super) fn run(arguments: &RenewClientArguments, output: &Output) -> Result<E
         &text,
         json!({}),
     );
-    if let Some(unit) = arguments.reload.as_ref().filter(|_| renews) {
+    if let Some(unit) = arguments.reload.as_ref().filter(|_| pending.exists()) {
         systemctl(&["try-reload-or-restart", "--", unit])?;
+        std::fs::remove_file(&pending).map_err(file_error("remove", pending.display()))?;
     }
     if now.cast_signed() - leaf.not_before < NEW_FOR_SECONDS {
         dir.connect_to_members();
@@ -94,7 +101,10 @@ fn install_timer(dir: &ApplicationDir, reload: Option<&str>) -> Result<String, C
         dir: &dir.path().to_string_lossy(),
         reload,
     };
-    let unit = |kind: &str| format!("holdfast-client-renew-{name}.{kind}");
+    // One host may have several copies for the same client.
+    let path = std::fs::canonicalize(dir.path()).map_err(file_error("find", dir.path().display()))?;
+    let hash = Sha256Hex::of(path.as_os_str().as_encoded_bytes());
+    let unit = |kind: &str| format!("holdfast-client-renew-{name}-{}.{kind}", &hash.as_str()[..6]);
     for (kind, text) in [("service", service.render()), ("timer", TimerUnit.render())] {
         let text =
             text.map_err(|_| CommandError::Usage("a path has characters that a unit cannot contain".to_owned()))?;

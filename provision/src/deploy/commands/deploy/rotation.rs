@@ -105,7 +105,11 @@ fn rotate(
             Some(rotation) => {
                 run.changes += 1;
                 let is_first_phase = rotation.phase == RotationPhase::BundleHasBoth;
-                if rotation.replaces_keys && update_credentials()? > 0 && is_first_phase && !request.now {
+                let has_issued = rotation.replaces_keys && update_credentials()? > 0;
+                let may_pause =
+                    rotation.replaces_keys && is_first_phase && !request.now && !fleet.file.clients.is_empty();
+                // A deploy or an interrupted run may have issued the files, without telling anybody to copy them.
+                if may_pause && (secrets.record_pause(&rotation.new)? || has_issued) {
                     output.result(json!({ "rotated": false, "phase": rotation.phase }));
                     output.line(&format!("Paused: old and new keys both work. Next: copy the new files in {} to the applications, restart them, and run this command again.", secrets.applications_path().display()));
                     return Ok(Exit::PartlyDone);

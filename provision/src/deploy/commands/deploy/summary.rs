@@ -29,7 +29,7 @@ pub(super) fn show_settings(hosts: &[Observed<'_>], output: &Output) {
 fn show_notes(executor: &Executor<'_>, plan: &DeployPlan) {
     let size = size_warning(executor.fleet.file.hosts.len());
     let of_hosts = executor.hosts.iter().flat_map(|host| {
-        let rotation = host.state.pki.rotation.as_ref().map(ToString::to_string);
+        let rotation = host.state.pki.rotation_warning();
         rotation
             .into_iter()
             .chain(shared_ca_note(&host.entry.spec.tls, &host.entry.spec.flags))
@@ -137,7 +137,7 @@ pub(super) fn finish(
         client_env.display()
     ));
     if issued > 0 {
-        output.line("Applications without a renewal timer: copy each directory to its host, and run there: provision pki renew-client DIR --install");
+        output.line("For a new application, one without a timer, or after a new CA: copy each directory to its host, and run there: provision pki renew-client DIR --install");
     }
     if tls.mode == TlsMode::Files {
         output.line("Also set ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY to files from your CA.");
