@@ -1,6 +1,5 @@
 //! Tests of whole servers, with a module for each feature.
 
-mod runbook_commands;
 mod access_control;
 mod audit;
 mod auth;
@@ -55,6 +54,7 @@ mod random_requests;
 mod range_stream;
 mod rejoining;
 mod replay;
+mod runbook_commands;
 mod scrub;
 mod service;
 mod single_voter;

@@ -90,83 +90,114 @@ const LINES: &str = "
     ? auth status
 ";
 
-struct Side { member: Member, new_id: String }
-
-impl Side {
- async fn start() -> Side {
-  let fixture = PRODUCTION.single_member("an election would change the output");
-  let member = fixture.start_with(Product::Holdfast, &["--bcrypt-cost=4"]).await;
-  let alarm = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 7, alarm: AlarmType::Nospace.into() };
-  member.client().maintenance.alarm(alarm).await.expect("raised");
-  Side { member, new_id: String::new() }
- }
-
- async fn run(&mut self, mut program: Command, line: &str) -> CommandOutput {
-  let line = line.replace("SELF", &format!("{:x}", self.member.id().await)).replace("NEW", &self.new_id);
-  program.args(["--endpoints", &self.member.url(), "--command-timeout=1m", "--dial-timeout=1m"]);
-  pki::add_credentials(&mut program);
-  let output = offline_tool::output(program.args(line.split(' ')));
-  if let [_, id, "added" | "granted", ..] = output.stdout.split_whitespace().collect::<Vec<_>>()[..] {
-   id.clone_into(&mut self.new_id);
-  }
-  output
- }
+struct Side {
+    member: Member,
+    new_id: String,
 }
 
-fn real() -> Command { Command::new(etcd_program(EtcdVersion::V3_7, "etcdctl")) }
+impl Side {
+    async fn start() -> Side {
+        let fixture = PRODUCTION.single_member("an election would change the output");
+        let member = fixture.start_with(Product::Holdfast, &["--bcrypt-cost=4"]).await;
+        let alarm = AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: 7,
+            alarm: AlarmType::Nospace.into(),
+        };
+        member.client().maintenance.alarm(alarm).await.expect("raised");
+        Side {
+            member,
+            new_id: String::new(),
+        }
+    }
+
+    async fn run(&mut self, mut program: Command, line: &str) -> CommandOutput {
+        let line = line
+            .replace("SELF", &format!("{:x}", self.member.id().await))
+            .replace("NEW", &self.new_id);
+        program.args([
+            "--endpoints",
+            &self.member.url(),
+            "--command-timeout=1m",
+            "--dial-timeout=1m",
+        ]);
+        pki::add_credentials(&mut program);
+        let output = offline_tool::output(program.args(line.split(' ')));
+        if let [_, id, "added" | "granted", ..] = output.stdout.split_whitespace().collect::<Vec<_>>()[..] {
+            id.clone_into(&mut self.new_id);
+        }
+        output
+    }
+}
+
+fn real() -> Command {
+    Command::new(etcd_program(EtcdVersion::V3_7, "etcdctl"))
+}
 
 fn ours(name: &str) -> Command {
- let mut command = offline_tool::command([""; 0]);
- command.arg0(name).env("ETCD_DATA_DIR", "/of/the/server");
- command
+    let mut command = offline_tool::command([""; 0]);
+    command.arg0(name).env("ETCD_DATA_DIR", "/of/the/server");
+    command
 }
 
 /// The words of an output, without what differs between clusters: IDs, ports, times, and the order of members.
 fn shape(output: &str) -> Vec<Vec<&str>> {
- let is_constant = |word: &&str| !word.is_empty() && !word.contains(|it: char| it.is_ascii_digit());
- output.lines().map(|line| {
-  let mut words: Vec<&str> = line.split([' ', ',', ':', '"', '=']).filter(is_constant).collect();
-  if line.starts_with("ETCD_INITIAL_CLUSTER=") { words.sort_unstable(); }
-  words
- }).collect()
+    let is_constant = |word: &&str| !word.is_empty() && !word.contains(|it: char| it.is_ascii_digit());
+    output
+        .lines()
+        .map(|line| {
+            let mut words: Vec<&str> = line.split([' ', ',', ':', '"', '=']).filter(is_constant).collect();
+            if line.starts_with("ETCD_INITIAL_CLUSTER=") {
+                words.sort_unstable();
+            }
+            words
+        })
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_lines_have_the_output_and_effect_of_etcdctl() {
- require!(EtcdVersion::V3_7);
- let mut reference = Side::start().await;
- let mut subject = Side::start().await;
- for row in LINES.trim().lines().map(str::trim) {
-  let line = row.trim_start_matches(['!', '?', ' ']);
-  let is_exact = row.starts_with('?');
-  let expected = if is_exact { &mut subject } else { &mut reference }.run(real(), line).await;
-  let found = subject.run(ours("etcdctl"), line).await;
-  for output in [&expected, &found] {
-   assert_eq!(output.code != 0, row.starts_with('!'), "{line}: {output:?}");
-  }
-  if is_exact {
-   assert_eq!(found.stdout, expected.stdout, "{line}");
-  } else {
-   assert_eq!(shape(&found.stdout), shape(&expected.stdout), "{line}");
-  }
- }
+    require!(EtcdVersion::V3_7);
+    let mut reference = Side::start().await;
+    let mut subject = Side::start().await;
+    for row in LINES.trim().lines().map(str::trim) {
+        let line = row.trim_start_matches(['!', '?', ' ']);
+        let is_exact = row.starts_with('?');
+        let expected = if is_exact { &mut subject } else { &mut reference }
+            .run(real(), line)
+            .await;
+        let found = subject.run(ours("etcdctl"), line).await;
+        for output in [&expected, &found] {
+            assert_eq!(output.code != 0, row.starts_with('!'), "{line}: {output:?}");
+        }
+        if is_exact {
+            assert_eq!(found.stdout, expected.stdout, "{line}");
+        } else {
+            assert_eq!(shape(&found.stdout), shape(&expected.stdout), "{line}");
+        }
+    }
 }
 
 #[test]
 fn first_line_of_the_version_is_etcds() {
- for (name, word, expected) in [("etcd", "--version", "etcd Version: 3."), ("etcdctl", "version", "etcdctl version: 3."), ("holdfast", "version", "holdfast Version: ")] {
-  let text = offline_tool::output(ours(name).arg(word)).success();
-  assert!(text.starts_with(expected), "{text}");
- }
+    for (name, word, expected) in [
+        ("etcd", "--version", "etcd Version: 3."),
+        ("etcdctl", "version", "etcdctl version: 3."),
+        ("holdfast", "version", "holdfast Version: "),
+    ] {
+        let text = offline_tool::output(ours(name).arg(word)).success();
+        assert!(text.starts_with(expected), "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_moves_through_a_follower() {
- let follower = PRODUCTION.start(Product::Holdfast).await;
- let id = follower.id().await;
- retry(async || {
-  let output = offline_tool::run(["move-leader", &format!("{id:x}"), "--endpoints", &follower.url()]);
-  let has_moved = output.code == 0 && follower.client().status().await.leader == id;
-  has_moved.then_some(()).ok_or_else(|| Status::unknown(output.stderr))
- }).await;
+    let follower = PRODUCTION.start(Product::Holdfast).await;
+    let id = follower.id().await;
+    retry(async || {
+        let output = offline_tool::run(["move-leader", &format!("{id:x}"), "--endpoints", &follower.url()]);
+        let has_moved = output.code == 0 && follower.client().status().await.leader == id;
+        has_moved.then_some(()).ok_or_else(|| Status::unknown(output.stderr))
+    })
+    .await;
 }

@@ -47,12 +47,7 @@ pub(super) struct ClientArguments {
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
     /// Password of the user.
-    #[arg(
-        long,
-        env = "ETCDCTL_PASSWORD",
-        hide_env_values = true,
-        value_name = "PASSWORD"
-    )]
+    #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
     password: Option<String>,
     /// Time to wait for a member to respond, such as 500ms or 1m.
     #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
@@ -61,16 +56,16 @@ pub(super) struct ClientArguments {
     #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "10s", value_parser = parse_timeout)]
     dial_timeout: Duration,
     /// Do not verify the member's certificate. Anyone on the network can then pose as the member.
-#[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL", value_parser = BoolishValueParser::new())]
-#[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-insecure_skip_tls_verify: Option<bool>,
-/// With false, an endpoint without a scheme uses TLS even if no certificate is given.
-#[arg(long, env = "ETCDCTL_INSECURE_TRANSPORT", value_name = "BOOL", value_parser = BoolishValueParser::new())]
-#[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-insecure_transport: Option<bool>,
-/// Accepted for etcdctl's command lines; has no effect.
-#[arg(long = "debug", hide = true)]
-_debug: bool,
+    #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_skip_tls_verify: Option<bool>,
+    /// With false, an endpoint without a scheme uses TLS even if no certificate is given.
+    #[arg(long, env = "ETCDCTL_INSECURE_TRANSPORT", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_transport: Option<bool>,
+    /// Accepted for etcdctl's command lines; has no effect.
+    #[arg(long = "debug", hide = true)]
+    _debug: bool,
     /// The password that was typed at the prompt.
     #[arg(skip)]
     typed_password: OnceLock<Option<String>>,
@@ -257,12 +252,12 @@ impl ClientArguments {
                 .chain(&tls.ca_file)
                 .try_for_each(|path| host::require_access(path))?;
         }
-let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default() || self.insecure_transport == Some(false));
-// As in Go, an empty host is this host.
-let endpoint = match text.strip_prefix(':') {
- Some(port) => format!("127.0.0.1:{port}"),
- None => text.replacen("://:", "://127.0.0.1:", 1),
-};
+        let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default() || self.insecure_transport == Some(false));
+        // As in Go, an empty host is this host.
+        let endpoint = match text.strip_prefix(':') {
+            Some(port) => format!("127.0.0.1:{port}"),
+            None => text.replacen("://:", "://127.0.0.1:", 1),
+        };
         DialTarget::new(&endpoint, tls).map_err(|reason| CommandError::usage(format!("--endpoints={text}: {reason}")))
     }
 }

@@ -9,10 +9,10 @@ use serde_json::json;
 use storage::disk::{Disk, OpenMode};
 use storage::{StorageError, Store};
 
-use crate::tools::ProgramName;
 use super::output_format::{Report, binary_size};
 use super::owner::OwnerPreservingDisk;
 use super::{CommandError, ToolExit, parse};
+use crate::tools::ProgramName;
 use member::{DEFRAGMENTED_PREFIX, DataDirPaths};
 
 /// Rewrite the database of a stopped member without the free space that deleted keys left. This needs as much free disk
@@ -30,14 +30,18 @@ struct Arguments {
 
 /// Whether the command line means a stopped member. A container often has `ETCD_DATA_DIR` set for its running server.
 pub(super) fn is_offline(arguments: &[OsString]) -> bool {
- let has = |flag: &str| arguments.iter().any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()));
- let has_variable = std::env::var_os("ETCD_DATA_DIR").is_some_and(|dir| !dir.is_empty());
- match ProgramName::current() {
-  _ if has("--data-dir") => true,
-  ProgramName::Etcdutl => true,
-  ProgramName::Etcdctl => false,
-  ProgramName::Holdfast | ProgramName::Etcd => has_variable && !has("--endpoints") && !has("--cluster"),
- }
+    let has = |flag: &str| {
+        arguments
+            .iter()
+            .any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()))
+    };
+    let has_variable = std::env::var_os("ETCD_DATA_DIR").is_some_and(|dir| !dir.is_empty());
+    match ProgramName::current() {
+        _ if has("--data-dir") => true,
+        ProgramName::Etcdutl => true,
+        ProgramName::Etcdctl => false,
+        ProgramName::Holdfast | ProgramName::Etcd => has_variable && !has("--endpoints") && !has("--cluster"),
+    }
 }
 
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {

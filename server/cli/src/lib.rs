@@ -66,7 +66,16 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
         Tool::Watch => kv::watch::run(arguments).map(printed),
         Tool::Status => kv::status::run(arguments).map(printed),
         Tool::Health => kv::health::run(arguments).map(printed),
-Tool::Member => admin::member::run(arguments),Tool::Alarm => admin::alarm::run(arguments),Tool::Compact => admin::maintenance::compact(arguments),Tool::MoveLeader => admin::maintenance::move_leader(arguments),Tool::Lease => admin::lease::run(arguments),Tool::User => admin::user::run(arguments),Tool::Role => admin::role::run(arguments),Tool::Auth => admin::auth::run(arguments),Tool::Endpoint => endpoint(arguments),Tool::Snapshot => snapshot::run(arguments),
+        Tool::Member => admin::member::run(arguments),
+        Tool::Alarm => admin::alarm::run(arguments),
+        Tool::Compact => admin::maintenance::compact(arguments),
+        Tool::MoveLeader => admin::maintenance::move_leader(arguments),
+        Tool::Lease => admin::lease::run(arguments),
+        Tool::User => admin::user::run(arguments),
+        Tool::Role => admin::role::run(arguments),
+        Tool::Auth => admin::auth::run(arguments),
+        Tool::Endpoint => endpoint(arguments),
+        Tool::Snapshot => snapshot::run(arguments),
         Tool::History => keys::history::run(arguments),
         Tool::Diff => keys::diff::run(arguments),
         Tool::Undo => undo::run(arguments),
@@ -74,7 +83,7 @@ Tool::Member => admin::member::run(arguments),Tool::Alarm => admin::alarm::run(a
         Tool::Level => level::run(arguments),
         Tool::Check => check::run(arguments),
         Tool::Defrag if defrag::is_offline(arguments) => defrag::run(arguments),
-Tool::Defrag => admin::maintenance::defrag(arguments),
+        Tool::Defrag => admin::maintenance::defrag(arguments),
         Tool::HashKv => hashkv::run(arguments),
         Tool::Inspect => inspect::run(arguments),
         Tool::Settings => settings::run(arguments),
@@ -98,26 +107,28 @@ Tool::Defrag => admin::maintenance::defrag(arguments),
 
 /// [`tools::split_command`] has taken `endpoint status` and `endpoint health`.
 fn endpoint(arguments: &[OsString]) -> Result<String, ToolExit> {
- const USAGE: &str = "Usage: holdfast endpoint status|health|hashkv [OPTIONS]";
- match arguments.split_first() {
-  Some((word, rest)) if word == "hashkv" => admin::maintenance::hash_kv(rest),
-  Some((word, _)) if word == "--help" || word == "-h" => Ok(format!("{USAGE}\n\nAdd --cluster for all members, or --help for all flags.\n")),
-  _ => Err(CommandError::usage(USAGE).into()),
- }
+    const USAGE: &str = "Usage: holdfast endpoint status|health|hashkv [OPTIONS]";
+    match arguments.split_first() {
+        Some((word, rest)) if word == "hashkv" => admin::maintenance::hash_kv(rest),
+        Some((word, _)) if word == "--help" || word == "-h" => Ok(format!(
+            "{USAGE}\n\nAdd --cluster for all members, or --help for all flags.\n"
+        )),
+        _ => Err(CommandError::usage(USAGE).into()),
+    }
 }
 
 /// Parses the arguments of the tool `name`, such as "holdfast check".
 fn parse<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
-parse_command(A::command(), name, arguments)
+    parse_command(A::command(), name, arguments)
 }
 
 /// Like [`parse`], for a tool whose flags apply to all its subcommands.
 fn parse_nested<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
- parse_command(A::command().mut_args(|argument| argument.global(true)), name, arguments)
+    parse_command(A::command().mut_args(|argument| argument.global(true)), name, arguments)
 }
 
 fn parse_command<A: Parser>(command: clap::Command, name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
-// As in etcdctl, the last of repeated flags counts.
+    // As in etcdctl, the last of repeated flags counts.
     let mut command = with_json_flag(without_empty_variables(command)).args_override_self(true);
     let named = [OsString::from(name)]
         .into_iter()
@@ -169,7 +180,8 @@ fn with_json_flag(command: clap::Command) -> clap::Command {
         .long("json")
         .help("The same as --write-out=json")
         .action(clap::ArgAction::SetTrue)
-.global(command.has_subcommands()).overrides_with(WRITE_OUT);
+        .global(command.has_subcommands())
+        .overrides_with(WRITE_OUT);
     command
         .arg(json)
         .mut_arg(WRITE_OUT, |format| format.default_value_if("json", "true", "json"))

@@ -1,14 +1,14 @@
 //! The names of the tools, and how a command line selects one.
 
-use std::path::PathBuf;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use holdfast_server::config::{ETCD_VERSION, HOLDFAST_VERSION};
 
-
 /// Flags without a value that users may write before a tool's name. None of them takes a value in the server.
 const SWITCHES: [&str; 7] = [
-"--cluster",    "--json",
+    "--cluster",
+    "--json",
     "--prefix",
     "--debug",
     "--hex",
@@ -24,7 +24,17 @@ pub enum Tool {
     Del,
     Watch,
     Status,
-    Health,Member,Alarm,Compact,MoveLeader,Lease,User,Role,Auth,Endpoint,Snapshot,
+    Health,
+    Member,
+    Alarm,
+    Compact,
+    MoveLeader,
+    Lease,
+    User,
+    Role,
+    Auth,
+    Endpoint,
+    Snapshot,
     History,
     Diff,
     Undo,
@@ -39,33 +49,38 @@ pub enum Tool {
 
 /// The name under which the binary runs. The container image has links with etcd's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProgramName { Holdfast, Etcd, Etcdctl, Etcdutl }
+pub enum ProgramName {
+    Holdfast,
+    Etcd,
+    Etcdctl,
+    Etcdutl,
+}
 
 impl ProgramName {
-/// The name of this process.
-#[must_use]
-pub fn current() -> ProgramName {
- let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
- match program.file_name().and_then(|name| name.to_str()) {
-  Some("etcd") => ProgramName::Etcd,
-  Some("etcdctl") => ProgramName::Etcdctl,
-  Some("etcdutl") => ProgramName::Etcdutl,
-  _ => ProgramName::Holdfast,
- }
-}
+    /// The name of this process.
+    #[must_use]
+    pub fn current() -> ProgramName {
+        let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+        match program.file_name().and_then(|name| name.to_str()) {
+            Some("etcd") => ProgramName::Etcd,
+            Some("etcdctl") => ProgramName::Etcdctl,
+            Some("etcdutl") => ProgramName::Etcdutl,
+            _ => ProgramName::Holdfast,
+        }
+    }
 
-/// The version as etcd's program of this name prints it, because scripts parse the first line.
-#[must_use]
-pub fn etcd_version(self) -> Option<String> {
- let (api, _) = ETCD_VERSION.rsplit_once('.')?;
- let first = match self {
-  ProgramName::Holdfast => return None,
-  ProgramName::Etcd => format!("etcd Version: {ETCD_VERSION}"),
-  ProgramName::Etcdctl => format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}"),
-  ProgramName::Etcdutl => format!("etcdutl version: {ETCD_VERSION}\nAPI version: {api}"),
- };
- Some(format!("{first}\nholdfast Version: {HOLDFAST_VERSION}\n"))
-}
+    /// The version as etcd's program of this name prints it, because scripts parse the first line.
+    #[must_use]
+    pub fn etcd_version(self) -> Option<String> {
+        let (api, _) = ETCD_VERSION.rsplit_once('.')?;
+        let first = match self {
+            ProgramName::Holdfast => return None,
+            ProgramName::Etcd => format!("etcd Version: {ETCD_VERSION}"),
+            ProgramName::Etcdctl => format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}"),
+            ProgramName::Etcdutl => format!("etcdutl version: {ETCD_VERSION}\nAPI version: {api}"),
+        };
+        Some(format!("{first}\nholdfast Version: {HOLDFAST_VERSION}\n"))
+    }
 }
 
 /// The first part of `holdfast --help`. The flags of the server follow it.
@@ -93,20 +108,26 @@ pub fn split_command(arguments: &[OsString]) -> Option<(&str, Vec<OsString>)> {
     let is_command =
         |index: &usize| !is_flag(&arguments[*index]) && !arguments[..*index].last().is_some_and(takes_value);
     let index = (0..arguments.len()).find(is_command)?;
-let mut rest = arguments.to_vec();
-rest.remove(index);
-let word = arguments[index].to_str()?;
-let has_subcommands = ["snapshot", "endpoint", "member", "alarm", "lease", "user", "role", "auth"].contains(&word);
-let Some(next) = (index + 1..arguments.len()).find(is_command).filter(|_| has_subcommands) else {
- return Some((word, rest));
-};
-let subcommand = rest.remove(next - 1);
-// etcdctl's names of two tools.
-if word == "endpoint" && (subcommand == "health" || subcommand == "status") {
- return Some((arguments[next].to_str()?, rest));
-}
-rest.insert(0, subcommand);
-Some((word, rest))
+    let mut rest = arguments.to_vec();
+    rest.remove(index);
+    let word = arguments[index].to_str()?;
+    let has_subcommands = [
+        "snapshot", "endpoint", "member", "alarm", "lease", "user", "role", "auth",
+    ]
+    .contains(&word);
+    let Some(next) = (index + 1..arguments.len())
+        .find(is_command)
+        .filter(|_| has_subcommands)
+    else {
+        return Some((word, rest));
+    };
+    let subcommand = rest.remove(next - 1);
+    // etcdctl's names of two tools.
+    if word == "endpoint" && (subcommand == "health" || subcommand == "status") {
+        return Some((arguments[next].to_str()?, rest));
+    }
+    rest.insert(0, subcommand);
+    Some((word, rest))
 }
 
 /// A hint for a command that users may try with `holdfast`, but that is misspelled or belongs to another program.
@@ -149,7 +170,16 @@ impl Tool {
         Tool::Watch,
         Tool::Status,
         Tool::Health,
-Tool::Member,Tool::Alarm,Tool::Compact,Tool::MoveLeader,Tool::Lease,Tool::User,Tool::Role,Tool::Auth,Tool::Endpoint,Tool::Snapshot,
+        Tool::Member,
+        Tool::Alarm,
+        Tool::Compact,
+        Tool::MoveLeader,
+        Tool::Lease,
+        Tool::User,
+        Tool::Role,
+        Tool::Auth,
+        Tool::Endpoint,
+        Tool::Snapshot,
         Tool::History,
         Tool::Diff,
         Tool::Undo,
@@ -165,8 +195,8 @@ Tool::Member,Tool::Alarm,Tool::Compact,Tool::MoveLeader,Tool::Lease,Tool::User,T
     /// The tool with this name on the command line.
     #[must_use]
     pub fn from_name(word: &str) -> Option<Tool> {
-let word = if word == "compaction" { "compact" } else { word };
-Tool::ALL.into_iter().find(|tool| tool.name() == word)
+        let word = if word == "compaction" { "compact" } else { word };
+        Tool::ALL.into_iter().find(|tool| tool.name() == word)
     }
 
     /// The tool's name on the command line.
@@ -189,7 +219,16 @@ Tool::ALL.into_iter().find(|tool| tool.name() == word)
             Tool::Watch => ("watch", "print the changes of keys as they happen"),
             Tool::Status => ("status", "show the status of members"),
             Tool::Health => ("health", "check that members can serve requests"),
-Tool::Member => ("member", "list and change the members"),Tool::Alarm => ("alarm", "list and clear alarms"),Tool::Compact => ("compact", "discard the history before a revision"),Tool::MoveLeader => ("move-leader", "transfer the leadership"),Tool::Lease => ("lease", "grant, renew, list and revoke leases"),Tool::User => ("user", "manage users"),Tool::Role => ("role", "manage roles and their permissions"),Tool::Auth => ("auth", "enable or disable authentication"),Tool::Endpoint => ("endpoint", "status, health or hashkv of running members"),Tool::Snapshot => ("snapshot", "save, inspect and restore backups"),
+            Tool::Member => ("member", "list and change the members"),
+            Tool::Alarm => ("alarm", "list and clear alarms"),
+            Tool::Compact => ("compact", "discard the history before a revision"),
+            Tool::MoveLeader => ("move-leader", "transfer the leadership"),
+            Tool::Lease => ("lease", "grant, renew, list and revoke leases"),
+            Tool::User => ("user", "manage users"),
+            Tool::Role => ("role", "manage roles and their permissions"),
+            Tool::Auth => ("auth", "enable or disable authentication"),
+            Tool::Endpoint => ("endpoint", "status, health or hashkv of running members"),
+            Tool::Snapshot => ("snapshot", "save, inspect and restore backups"),
             Tool::History => ("history", "show the past versions of keys"),
             Tool::Diff => ("diff", "show what has changed in keys since a time"),
             Tool::Undo => ("undo", "bring keys back to what they were at a time"),
@@ -228,7 +267,8 @@ mod tests {
             ("-w json snapshot status f", Some("snapshot status -w json f")),
             ("--user a endpoint health -x", Some("health --user a -x")),
             ("endpoint hashkv", Some("endpoint hashkv")),
-("endpoint --cluster -w json status", Some("status --cluster -w json")),("--cert c user --key k add a", Some("user add --cert c --key k a")),
+            ("endpoint --cluster -w json status", Some("status --cluster -w json")),
+            ("--cert c user --key k add a", Some("user add --cert c --key k a")),
             ("--name get", None),
             ("--client-cert-auth --data-dir status", None),
         ] {

@@ -2,9 +2,9 @@
 
 use std::ffi::OsString;
 
-use proto::etcdserverpb::alarm_request::AlarmAction;
 use clap::{Parser, Subcommand};
-use proto::etcdserverpb::{AlarmRequest};
+use proto::etcdserverpb::AlarmRequest;
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::{CommonArguments, Session};
@@ -15,36 +15,56 @@ use crate::{CommandError, ToolExit, parse_nested};
 #[derive(Parser)]
 #[command(name = "holdfast alarm", disable_version_flag = true)]
 struct Arguments {
- #[command(subcommand)]
- command: Command,
- #[command(flatten)]
- common: CommonArguments,
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    common: CommonArguments,
 }
 
 #[derive(Subcommand, PartialEq)]
 enum Command {
- /// List all alarms.
- List,
- /// Clear all alarms, and print them.
- Disarm,
+    /// List all alarms.
+    List,
+    /// Clear all alarms, and print them.
+    Disarm,
 }
 
 pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
- let Arguments { command, common } = parse_nested("holdfast alarm", arguments)?;
- Ok(common.run(async |session| execute(session, command).await)?)
+    let Arguments { command, common } = parse_nested("holdfast alarm", arguments)?;
+    Ok(common.run(async |session| execute(session, command).await)?)
 }
 
-
 async fn execute(session: &Session<'_>, command: Command) -> Result<String, CommandError> {
- let mut client = MaintenanceClient::new(session.channel());
- let mut listed = session.read("list the alarms", client.alarm(session.request(AlarmRequest::default()))).await?;
- if command == Command::Disarm {
-  for raised in std::mem::take(&mut listed).alarms {
-   let request = session.request(AlarmRequest { action: AlarmAction::Deactivate.into(), member_id: raised.member_id, alarm: raised.alarm });
-   listed.alarms.extend(session.change("clear an alarm", client.alarm(request)).await?.alarms);
-  }
- }
- let lines = listed.alarms.iter().map(|it| format!("memberID:{} alarm:{}", it.member_id, it.alarm().as_str_name()));
- let objects = listed.alarms.iter().map(|it| JsonObject::default().scalar("memberID", it.member_id).scalar("alarm", it.alarm));
- Ok(session.report(lines, &JsonObject::response(listed.header.as_ref()).list("alarms", objects)))
+    let mut client = MaintenanceClient::new(session.channel());
+    let mut listed = session
+        .read(
+            "list the alarms",
+            client.alarm(session.request(AlarmRequest::default())),
+        )
+        .await?;
+    if command == Command::Disarm {
+        for raised in std::mem::take(&mut listed).alarms {
+            let request = session.request(AlarmRequest {
+                action: AlarmAction::Deactivate.into(),
+                member_id: raised.member_id,
+                alarm: raised.alarm,
+            });
+            listed
+                .alarms
+                .extend(session.change("clear an alarm", client.alarm(request)).await?.alarms);
+        }
+    }
+    let lines = listed
+        .alarms
+        .iter()
+        .map(|it| format!("memberID:{} alarm:{}", it.member_id, it.alarm().as_str_name()));
+    let objects = listed.alarms.iter().map(|it| {
+        JsonObject::default()
+            .scalar("memberID", it.member_id)
+            .scalar("alarm", it.alarm)
+    });
+    Ok(session.report(
+        lines,
+        &JsonObject::response(listed.header.as_ref()).list("alarms", objects),
+    ))
 }

@@ -24,82 +24,109 @@ use crate::output_format::OutputFormat;
 /// The flags of all these commands.
 #[derive(clap::Args)]
 struct CommonArguments {
- #[command(flatten)]
- client: ClientArguments,
- /// Output format. Most commands have only simple and json.
- #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
- write_out: OutputFormat,
+    #[command(flatten)]
+    client: ClientArguments,
+    /// Output format. Most commands have only simple and json.
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
+    write_out: OutputFormat,
 }
 
 /// A connection on which each request is sent once, because a repeated change could undo a later one.
 struct Session<'a> {
- arguments: &'a CommonArguments,
- connection: Connection,
+    arguments: &'a CommonArguments,
+    connection: Connection,
 }
 
 impl CommonArguments {
- /// Refuses the other formats before anything is changed.
- fn require_text_or_json(&self) -> Result<(), CommandError> {
-  match self.write_out {
-   OutputFormat::Simple | OutputFormat::Json => Ok(()),
-   OutputFormat::Table | OutputFormat::Fields => Err(CommandError::usage("this command has only --write-out=simple and json")),
-  }
- }
+    /// Refuses the other formats before anything is changed.
+    fn require_text_or_json(&self) -> Result<(), CommandError> {
+        match self.write_out {
+            OutputFormat::Simple | OutputFormat::Json => Ok(()),
+            OutputFormat::Table | OutputFormat::Fields => {
+                Err(CommandError::usage("this command has only --write-out=simple and json"))
+            }
+        }
+    }
 
- /// Accepts a member without a quorum or with an alarm, because these commands are needed then.
- async fn connect(&self) -> Result<Session<'_>, CommandError> {
-  let connection = self.client.connect_responding(&self.client.endpoints()).await?;
-  Ok(Session { arguments: self, connection })
- }
+    /// Accepts a member without a quorum or with an alarm, because these commands are needed then.
+    async fn connect(&self) -> Result<Session<'_>, CommandError> {
+        let connection = self.client.connect_responding(&self.client.endpoints()).await?;
+        Ok(Session {
+            arguments: self,
+            connection,
+        })
+    }
 
- /// Runs a command that prints text or JSON.
- fn run(&self, command: impl AsyncFnOnce(&Session<'_>) -> Result<String, CommandError>) -> Result<String, CommandError> {
-  self.require_text_or_json()?;
-  block_on(async { command(&self.connect().await?).await })
- }
+    /// Runs a command that prints text or JSON.
+    fn run(
+        &self,
+        command: impl AsyncFnOnce(&Session<'_>) -> Result<String, CommandError>,
+    ) -> Result<String, CommandError> {
+        self.require_text_or_json()?;
+        block_on(async { command(&self.connect().await?).await })
+    }
 }
 
 impl Session<'_> {
- fn channel(&self) -> Channel { self.connection.channel.clone() }
+    fn channel(&self) -> Channel {
+        self.connection.channel.clone()
+    }
 
- fn request<T>(&self, message: T) -> Request<T> { self.connection.request(message) }
+    fn request<T>(&self, message: T) -> Request<T> {
+        self.connection.request(message)
+    }
 
- async fn read<T>(&self, action: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, CommandError> {
-  self.respond(call).await?.map_err(|status| self.connection.call_error(action, &status))
- }
+    async fn read<T>(
+        &self,
+        action: &str,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, CommandError> {
+        self.respond(call)
+            .await?
+            .map_err(|status| self.connection.call_error(action, &status))
+    }
 
- async fn change<T>(&self, action: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, CommandError> {
-  let error = match self.respond(call).await {
-   Ok(Ok(response)) => return Ok(response),
-   Ok(Err(status)) if is_rejection(&status) => return Err(self.connection.call_error(action, &status)),
-   Ok(Err(status)) => self.connection.call_error(action, &status),
-   Err(timed_out) => timed_out,
-  };
-  Err(error.with_advice("check the outcome before you repeat it"))
- }
+    async fn change<T>(
+        &self,
+        action: &str,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, CommandError> {
+        let error = match self.respond(call).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(status)) if is_rejection(&status) => return Err(self.connection.call_error(action, &status)),
+            Ok(Err(status)) => self.connection.call_error(action, &status),
+            Err(timed_out) => timed_out,
+        };
+        Err(error.with_advice("check the outcome before you repeat it"))
+    }
 
- /// The member's response, or an error after the timeout.
- async fn respond<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<Result<T, Status>, CommandError> {
-  let client = &self.arguments.client;
-  let response = timeout(client.command_timeout, call).await.map_err(|_| CommandError::environment(client.timed_out(&self.connection.endpoint)))?;
-  Ok(response.map(Response::into_inner))
- }
+    /// The member's response, or an error after the timeout.
+    async fn respond<T>(
+        &self,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<Result<T, Status>, CommandError> {
+        let client = &self.arguments.client;
+        let response = timeout(client.command_timeout, call)
+            .await
+            .map_err(|_| CommandError::environment(client.timed_out(&self.connection.endpoint)))?;
+        Ok(response.map(Response::into_inner))
+    }
 
- /// The output in the chosen format.
- fn report(&self, lines: impl IntoIterator<Item = impl Display>, json: &JsonObject) -> String {
-  if self.arguments.write_out == OutputFormat::Json {
-   format!("{json}\n")
-  } else {
-   lines.into_iter().map(|line| format!("{line}\n")).collect()
-  }
- }
+    /// The output in the chosen format.
+    fn report(&self, lines: impl IntoIterator<Item = impl Display>, json: &JsonObject) -> String {
+        if self.arguments.write_out == OutputFormat::Json {
+            format!("{json}\n")
+        } else {
+            lines.into_iter().map(|line| format!("{line}\n")).collect()
+        }
+    }
 
- /// The output for a response that has only a header.
- fn confirm(&self, text: &str, header: Option<ResponseHeader>) -> String {
-  self.report([text], &JsonObject::response(header.as_ref()))
- }
+    /// The output for a response that has only a header.
+    fn confirm(&self, text: &str, header: Option<ResponseHeader>) -> String {
+        self.report([text], &JsonObject::response(header.as_ref()))
+    }
 }
 
 fn parse_id(text: &str) -> Result<u64, String> {
- u64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal ID".to_owned())
+    u64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal ID".to_owned())
 }

@@ -6,9 +6,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_server::console::print_error;
 use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
+use holdfast_server::console::print_error;
 use holdfast_server::for_tools::clock;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
@@ -102,9 +102,9 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     if failures.is_empty() {
         return Ok(());
     }
-// Scripts take the endpoint from the first word of these lines.
-print_error(&failures.join("\n"));
-Err(CommandError::environment("unhealthy cluster").into())
+    // Scripts take the endpoint from the first word of these lines.
+    print_error(&failures.join("\n"));
+    Err(CommandError::environment("unhealthy cluster").into())
 }
 
 type Verdict = (String, Result<Duration, CommandError>);

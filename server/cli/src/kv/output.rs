@@ -64,9 +64,11 @@ impl JsonObject {
         self.optional(name, (items.len() > 0).then(|| json_array(items)))
     }
 
-pub(crate) fn texts(self, name: &str, texts: &[String]) -> JsonObject { self.list(name, texts.iter().map(|text| serde_json::Value::from(text.as_str()))) }
+    pub(crate) fn texts(self, name: &str, texts: &[String]) -> JsonObject {
+        self.list(name, texts.iter().map(|text| serde_json::Value::from(text.as_str())))
+    }
 
-pub(crate) fn bytes(self, name: &str, bytes: &[u8]) -> JsonObject {
+    pub(crate) fn bytes(self, name: &str, bytes: &[u8]) -> JsonObject {
         self.text(name, &BASE64_STANDARD.encode(bytes))
     }
 }
@@ -101,11 +103,12 @@ pub(crate) fn pair_json(pair: &KeyValue) -> JsonObject {
 }
 
 /// A line of the format `fields`.
-pub(crate) fn field(name: &str, value: impl fmt::Debug) -> String { format!("\"{name}\" : {value:?}\n") }
-
-pub(crate) fn header_fields(header: &ResponseHeader) -> String {
- let mut text = field("ClusterID", header.cluster_id) + &field("MemberID", header.member_id);
- text.extend((header.revision > 0).then(|| field("Revision", header.revision)));
- text + &field("RaftTerm", header.raft_term)
+pub(crate) fn field(name: &str, value: impl fmt::Debug) -> String {
+    format!("\"{name}\" : {value:?}\n")
 }
 
+pub(crate) fn header_fields(header: &ResponseHeader) -> String {
+    let mut text = field("ClusterID", header.cluster_id) + &field("MemberID", header.member_id);
+    text.extend((header.revision > 0).then(|| field("Revision", header.revision)));
+    text + &field("RaftTerm", header.raft_term)
+}
