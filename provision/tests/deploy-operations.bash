@@ -52,5 +52,5 @@ operations_need_no_login() {
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
     operate 6 "0 of 3 members serving" "provision status --cluster cluster.toml"
     operate 0 "is healthy" "provision deploy cluster.toml"
-    operate 0 "is valid until" "provision pki renew --all --cluster cluster.toml"
+    wait_for "is valid until" db-2 provision pki renew --all
 }

@@ -80,6 +80,11 @@ pub(crate) fn run(
             ready.plan = planning::make(prepared, Goal::Serving, arguments.overwrite_drift);
         }
         ready.execute(output)?;
+        let spec = &ready.prepared.configuration.spec;
+        if spec.tls.mode == TlsMode::ClusterCa {
+            // A teardown has disabled it.
+            token::start_signing(spec, output);
+        }
     }
     verify_serving(&mut ready.prepared, &ready.plan, output)
 }
