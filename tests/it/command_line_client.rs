@@ -572,7 +572,8 @@ async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
     for line in ["check", "hashkv", "inspect database"] {
         host(line).success();
     }
-    assert_contains(&host("defrag").failure(2), "--data-dir");
+    // It never rewrites the database of the host unless that is named.
+    assert_contains(&host("defrag").failure(1), "cannot connect");
     assert_contains(&run(["check"]).failure(2), "--data-dir");
 }
 
