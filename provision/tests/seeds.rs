@@ -96,7 +96,8 @@ fn seeds_are_private_and_have_only_their_own_token() {
     ));
     let printed = operator.check(&[], 0, "These seeds are new") + &operator.check(&["--json"], 0, "db-3.img");
     let files = operator.files();
-    assert_eq!(files.len(), 7, "{:?}", files.keys());
+    assert_eq!(files.len(), 8, "{:?}", files.keys());
+    assert_eq!(files[".gitignore"], b"*\n");
     for (name, content) in &files {
         let metadata = std::fs::metadata(operator.path("out").join(name)).expect("a file");
         assert_eq!(metadata.permissions().mode() & 0o777, 0o600, "{name}");
@@ -164,7 +165,7 @@ fn second_run_keeps_completes_or_refuses() {
 
     operator.describe("", &NAMES[..2]);
     operator.check(&["--replace"], 0, "These seeds are new");
-    assert_eq!(operator.files().len(), 5);
+    assert_eq!(operator.files().len(), 6);
     operator.write("out/seeds.json", "{");
     operator.check(&[], 8, "is damaged");
     std::fs::remove_file(operator.path("out/seeds.json")).expect("a file");
