@@ -167,3 +167,24 @@ async fn snapshot_save_streams_to_pipes_and_devices() {
     ]);
     assert!(error.failure(2).contains("is a directory; specify a file in it"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_out_selects_json() {
+    let member = FIXTURE.start(Product::subject()).await;
+    let (target, endpoint) = (member.dir().sibling_path("backup"), member.endpoint());
+    let save = |format| {
+        run([
+            "snapshot",
+            "save",
+            path_str(&target),
+            "--endpoints",
+            &endpoint,
+            "-w",
+            format,
+        ])
+        .success()
+    };
+    let printed: serde_json::Value = serde_json::from_str(&save("json")).expect("JSON");
+    assert_eq!(printed["file"], path_str(&target));
+    assert_contains(&save("table"), "Snapshot saved at");
+}

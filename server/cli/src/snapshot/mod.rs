@@ -66,7 +66,6 @@ fn command() -> clap::Command {
     ]
     .map(ignored);
     Arguments::command().mut_subcommands(|command| match command.get_name() {
-        "save" => command.arg(ignored("write-out").short('w')),
         "status" | "restore" => command.args(&connection),
         _ => command,
     })

@@ -30,9 +30,9 @@ pub(super) struct Arguments {
     /// are not included.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Print one JSON object.
-    #[arg(long)]
-    json: bool,
+    /// With json, print one JSON object. All other formats print text, as in etcdctl.
+    #[arg(short = 'w', long, value_name = "FORMAT")]
+    write_out: Option<String>,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
@@ -55,7 +55,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     }
     let version = Some(version).filter(|version| !version.is_empty());
     let json = json!({ "file": target.display().to_string(), "version": version });
-    Ok(Report { text, json }.format(arguments.json))
+    Ok(Report { text, json }.format(arguments.write_out.as_deref() == Some("json")))
 }
 
 /// Copies the newest state of a stopped member's database.
