@@ -430,6 +430,15 @@ fn documented_configurations_are_accepted() {
     for page in pages() {
         for block in page.blocks.iter().filter(|block| block.language == "toml") {
             let root = tempfile::tempdir().expect("a temporary directory");
+            if block
+                .text
+                .lines()
+                .next()
+                .is_some_and(|line| line.ends_with("/image.toml"))
+            {
+                // provision/tests/bake-own-image bakes it.
+                continue;
+            }
             if block.text.contains("[[hosts]]") {
                 // The name is checked after the file, and before any host is contacted.
                 let file = root.path().join("cluster.toml");
@@ -540,7 +549,8 @@ fn documented_paths_units_settings_and_metrics_exist() {
                 SpanKind::Path => has_path(span),
                 SpanKind::Flag(flag) => has_word(&flags, flag),
                 SpanKind::Setting => explained.contains(&span[..]),
-                SpanKind::Metric => source().contains(&format!("\"{span}")),
+                // The registry adds the suffix of counters.
+                SpanKind::Metric => source().contains(&format!("\"{}", span.trim_end_matches("_total"))),
                 SpanKind::Other => true,
             };
             if !exists {

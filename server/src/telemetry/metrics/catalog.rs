@@ -190,11 +190,11 @@ impl ServerMetrics {
         // These metrics are always 0. They exist because dashboards for etcd expect them.
         r.counter(
             "etcd_server_heartbeat_send_failures",
-            "Heartbeats that the leader sent late",
+            "Always 0; exists for dashboards that were made for etcd",
         );
         r.counter(
             "etcd_server_slow_read_indexes",
-            "Read index requests answered late or not at all",
+            "Always 0; exists for dashboards that were made for etcd",
         );
         ServerMetrics {
             has_leader: r.gauge("etcd_server_has_leader", "Whether a leader is known"),
@@ -334,7 +334,10 @@ pub(crate) struct MvccMetrics {
 impl MvccMetrics {
     fn new(r: &mut Registry) -> MvccMetrics {
         // This metric is always 0. It exists because dashboards for etcd expect it.
-        let _: Gauge = r.gauge("etcd_mvcc_db_open_read_transactions", "Open readers of the database");
+        let _: Gauge = r.gauge(
+            "etcd_mvcc_db_open_read_transactions",
+            "Always 0; exists for dashboards that were made for etcd",
+        );
         MvccMetrics {
             db_total_size_in_bytes: r.gauge(
                 "etcd_mvcc_db_total_size_in_bytes",
@@ -635,7 +638,7 @@ fn range_durations(registry: &mut Registry) -> [OperationDurations; 2] {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::BTreeMap;
     use std::time::Duration;
 
@@ -775,9 +778,12 @@ mod tests {
         ("process_virtual_memory_max_bytes", "gauge"),
     ];
 
-    /// Creates metrics in which every metric name has a value.
+    /// Creates metrics in which every metric of a single member has a value.
     fn populated_metrics() -> Metrics {
-        let metrics = Metrics::new();
+        populate(Metrics::new())
+    }
+
+    pub(in super::super) fn populate(metrics: Metrics) -> Metrics {
         let server = &metrics.server;
         server.set_member_id(0x8e9e_05c5_2164_694d);
         server.set_cluster_version("3.5");

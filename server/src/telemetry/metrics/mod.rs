@@ -10,6 +10,8 @@ mod lease;
 mod peer;
 mod prefixes;
 mod process;
+#[cfg(test)]
+mod reference_tests;
 mod requests;
 mod scrub;
 mod sharded;
