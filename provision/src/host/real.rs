@@ -279,7 +279,7 @@ impl Host for RealHost {
         let start_time = clock::now();
         let deadline = start_time + limit;
         let mut shown = String::new();
-        let mut restarts_before = u32::MAX;
+        let mut start = systemd::StartWatch::default();
         loop {
             let health = client::health(client);
             if health.is_ok_and(|health| health.is_serving())
@@ -288,10 +288,7 @@ impl Host for RealHost {
                 return Ok(());
             }
             let state = systemd::server_state(SERVER_UNIT)?;
-            // The first failure may be that of the previous process. One after a further start is a crash loop.
-            restarts_before = restarts_before.min(state.restarts);
-            let is_looping = state.restarts > restarts_before && systemd::describe_failure(&state).is_some();
-            if state.active_state == "failed" || is_looping {
+            if start.has_failed(&state) {
                 return Err(HostError::ServerFailed(why_failed(&state)));
             }
             if clock::now() >= deadline {

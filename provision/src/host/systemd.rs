@@ -156,6 +156,23 @@ pub(crate) struct ServerState {
     pub(super) restarts: u32,
 }
 
+/// Follows the states of a starting unit. With `Restart=`, a unit that crashes at every start may never be `failed`.
+#[derive(Default)]
+pub(super) struct StartWatch {
+    /// The lowest count of restarts so far; a manual start resets systemd's counter.
+    restarts: Option<u32>,
+}
+
+impl StartWatch {
+    /// Whether the unit has failed for good, or is in a crash loop.
+    pub(super) fn has_failed(&mut self, state: &ServerState) -> bool {
+        let before = self.restarts.unwrap_or(u32::MAX).min(state.restarts);
+        self.restarts = Some(before);
+        // The first failure may be that of the previous process. One after a further start is a crash loop.
+        state.active_state == "failed" || (state.restarts > before && describe_failure(state).is_some())
+    }
+}
+
 pub(crate) fn server_state(name: &str) -> Result<ServerState, HostError> {
     let properties = "--property=ActiveState,Result,ExecMainStatus,StatusText,NRestarts";
     let output = show(name, properties)?;
@@ -324,5 +341,31 @@ mod tests {
             `-  \twaiting for job 185 (slow.service/start) -     -\n";
         assert_eq!(parse_blocking_units(jobs), ["mid.target", "slow.service"]);
         assert_eq!(parse_blocking_units(""), [""; 0]);
+    }
+
+    #[test]
+    fn crash_loop_is_a_failure_after_a_further_start() {
+        let first_failure = |states: &[(&str, &str, u32)]| {
+            let mut watch = StartWatch::default();
+            states.iter().position(|&(active_state, result, restarts)| {
+                watch.has_failed(&ServerState {
+                    active_state: active_state.to_owned(),
+                    result: result.to_owned(),
+                    restarts,
+                    ..ServerState::default()
+                })
+            })
+        };
+        let starting = |restarts| ("activating", "success", restarts);
+        let crashed = |restarts| ("activating", "exit-code", restarts);
+        assert_eq!(
+            first_failure(&[starting(0), crashed(0), starting(1), crashed(1)]),
+            Some(3)
+        );
+        // The previous process was in a crash loop, and the new one only starts slowly.
+        assert_eq!(first_failure(&[crashed(7), crashed(7), starting(8), starting(8)]), None);
+        // A manual restart has reset the counter.
+        assert_eq!(first_failure(&[crashed(7), starting(0), crashed(1)]), Some(2));
+        assert_eq!(first_failure(&[("failed", "exit-code", 0)]), Some(0));
     }
 }
