@@ -12,7 +12,7 @@ use age::{Decryptor, Encryptor, IdentityFile};
 /// Why a backup could not be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EncryptionError {
-    #[error("backup.remote.identity is not an age identity: {0}; create one with age-keygen")]
+    #[error("backup.remote.identity is not an age identity: {0}; create one with provision backup keygen")]
     InvalidIdentity(String),
     #[error("the backup cannot be decrypted with backup.remote.identity: {0}")]
     DecryptFailed(String),

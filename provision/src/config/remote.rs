@@ -262,7 +262,7 @@ fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
         let text = recipient.get_ref();
         if let Err(why) = text.parse::<age::x25519::Recipient>() {
             let message = format!(
-                "backup.remote.encrypt_to has {text:?}, which is not an age recipient ({why}); create a key pair with age-keygen, which prints \"age1...\""
+                "backup.remote.encrypt_to has {text:?}, which is not an age recipient ({why}); create a key pair with provision backup keygen or age-keygen, which prints \"age1...\""
             );
             validator.reject(Some(recipient.span()), message);
         }

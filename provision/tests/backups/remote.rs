@@ -266,6 +266,34 @@ fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
 }
 
 #[test]
+fn generated_key_opens_the_backups_and_is_never_overwritten() {
+    let (dir, member) = follower(3, 10);
+    let store = S3Server::plain();
+    let identity = dir.path().join("identity.txt");
+    let keygen = || {
+        Command::new(env!("CARGO_BIN_EXE_provision"))
+            .args(["--json", "backup", "keygen", "--out"])
+            .arg(&identity)
+            .output()
+            .expect("it runs")
+    };
+    let printed: serde_json::Value = serde_json::from_slice(&keygen().stdout).expect("JSON");
+    assert_eq!(keygen().status.code(), Some(3));
+    let mode = std::os::unix::fs::MetadataExt::mode(&identity.metadata().expect("a file"));
+    assert_eq!(mode & 0o777, 0o600);
+
+    let config = format!(
+        "encrypt_to = [{}]\nidentity = \"{}\"",
+        printed["result"]["recipient"],
+        identity.display()
+    );
+    let host = host(dir.path(), &member, &store, &config);
+    host.backup("create", &[]).expect(0);
+    assert_eq!(store.objects("snapshot.db.gz.age").len(), 1);
+    host.backup("verify", &["--remote"]).expect(0);
+}
+
+#[test]
 fn backup_that_was_damaged_only_in_transit_counts_again_once_it_is_verified() {
     let (dir, member) = follower(3, 10);
     let store = S3Server::plain();

@@ -6,6 +6,7 @@ mod common;
 pub(crate) mod create;
 mod drill;
 mod history;
+mod keygen;
 mod list;
 mod point_in_time;
 mod prune;
@@ -43,21 +44,24 @@ pub(crate) enum BackupCommand {
     History(history::HistoryArguments),
     /// Revert keys of the running cluster to their values at a given time, using the log archive
     Undo(undo::UndoArguments),
+    /// Create the key pair for encrypted backups, in the format of age
+    Keygen(keygen::KeygenArguments),
     /// Continuously store the cluster's log next to the backups; run by holdfast-archive.service
     Archive(archiver::ArchiveArguments),
 }
 
 pub(crate) fn run(global: &GlobalArguments, command: &BackupCommand, output: &Output) -> Result<Exit, CommandError> {
-    let configuration = configuration(global, WhenMissing::Defaults)?;
-    let spec = &configuration.spec;
+    let configuration = || configuration(global, WhenMissing::Defaults);
+    let spec = || configuration().map(|configuration| configuration.spec);
     match command {
-        BackupCommand::Create(arguments) => create::run(&configuration, arguments, output),
-        BackupCommand::List(arguments) => list::run(spec, arguments, output),
-        BackupCommand::Undo(arguments) => undo::run(spec, arguments, output),
-        BackupCommand::Verify(arguments) => verify::run(spec, arguments, output),
-        BackupCommand::Prune(arguments) => prune::run(spec, arguments, output),
-        BackupCommand::Drill(arguments) => drill::run(spec, arguments, output),
-        BackupCommand::History(arguments) => history::run(spec, arguments, output),
-        BackupCommand::Archive(arguments) => archiver::run(global, &configuration, arguments, output),
+        BackupCommand::Create(arguments) => create::run(&configuration()?, arguments, output),
+        BackupCommand::List(arguments) => list::run(&spec()?, arguments, output),
+        BackupCommand::Undo(arguments) => undo::run(&spec()?, arguments, output),
+        BackupCommand::Verify(arguments) => verify::run(&spec()?, arguments, output),
+        BackupCommand::Prune(arguments) => prune::run(&spec()?, arguments, output),
+        BackupCommand::Drill(arguments) => drill::run(&spec()?, arguments, output),
+        BackupCommand::History(arguments) => history::run(&spec()?, arguments, output),
+        BackupCommand::Keygen(arguments) => keygen::run(arguments, output),
+        BackupCommand::Archive(arguments) => archiver::run(global, &configuration()?, arguments, output),
     }
 }

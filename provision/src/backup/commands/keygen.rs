@@ -1,0 +1,55 @@
+//! `provision backup keygen`: creates the key pair for encrypted backups.
+
+use std::fs::OpenOptions;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+
+use age::secrecy::ExposeSecret;
+use age::x25519::Identity;
+use clap::Args;
+use serde_json::json;
+
+use crate::command::CommandError;
+use crate::exit_code::Exit;
+use crate::host::{file_error, sync_parent};
+use crate::output::Output;
+
+#[derive(Debug, Args)]
+pub(crate) struct KeygenArguments {
+    /// The file for the private key; it must not exist
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
+pub(super) fn run(arguments: &KeygenArguments, output: &Output) -> Result<Exit, CommandError> {
+    let path = &arguments.out;
+    let mut file = match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            let text = format!(
+                "{} already exists, and earlier backups may need its key; choose another name",
+                path.display()
+            );
+            return Err(CommandError::Usage(text));
+        }
+        file => file.map_err(file_error("create", path.display()))?,
+    };
+    let identity = Identity::generate();
+    let recipient = identity.to_public().to_string();
+    // The format of age-keygen.
+    writeln!(
+        file,
+        "# public key: {recipient}\n{}",
+        identity.to_string().expose_secret()
+    )
+    .and_then(|()| file.sync_all())
+    .map_err(file_error("write", path.display()))?;
+    sync_parent(path)?;
+    output.result(json!({ "recipient": recipient, "file": path }));
+    output.line(&format!("Add to backup.remote: encrypt_to = [\"{recipient}\"]"));
+    output.line(&format!(
+        "Keep a copy of {} away from the hosts: without it, the backups cannot be read.",
+        path.display()
+    ));
+    Ok(Exit::Done)
+}
