@@ -19,6 +19,7 @@ use crate::deploy::commands::all_hosts::Scope;
 use crate::deploy::commands::{
     all_hosts, create_backup, deploy, init_config, inspect, set_clients, starter, update_os as update_all_hosts,
 };
+use crate::deploy::{LONG_LIMIT, SHORT_LIMIT};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
 use crate::image::commands::{grow_data, image, package, seeds};
@@ -139,9 +140,8 @@ impl Command {
     /// The call for the hosts, if `--cluster` only passes this command on.
     fn forwarded(&self, command_line: &[OsString]) -> Option<(ClusterCall<'_>, Scope)> {
         let (hosts, scope) = match self {
-            Command::Members(WithCluster { hosts, .. }) | Command::Defrag(WithCluster { hosts, .. }) => {
-                (hosts, Scope::Any)
-            }
+            Command::Members(WithCluster { hosts, .. }) => (hosts, Scope::Any(SHORT_LIMIT)),
+            Command::Defrag(WithCluster { hosts, .. }) => (hosts, Scope::Any(LONG_LIMIT)),
             Command::Check(WithCluster { hosts, .. })
             | Command::Pki(pki::PkiCommand::Status(hosts) | pki::PkiCommand::Renew(WithCluster { hosts, .. })) => {
                 (hosts, Scope::Each)
@@ -225,7 +225,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         },
         Command::Lock(command) => lock::run(global, command, &output),
         Command::Backup(backup::BackupCommand::List(arguments)) if let Some(call) = arguments.cluster_call() => {
-            all_hosts::run(global, &call, &output)
+            all_hosts::run(global, &call, SHORT_LIMIT, &output)
         }
         Command::Backup(backup::BackupCommand::Create(arguments)) if let Some(file) = &arguments.cluster => {
             create_backup::run(global, file, arguments, &output)
@@ -239,6 +239,9 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Metrics(arguments) => metrics::run(global, arguments, &output),
         Command::Pki(pki::PkiCommand::RotateCa(arguments)) if let Some(file) = &arguments.cluster => {
             deploy::rotation::run(global, file, arguments, &output)
+        }
+        Command::Pki(pki::PkiCommand::Issue(arguments)) if let Some(file) = &arguments.cluster => {
+            deploy::issue::run(global, file, arguments, &output)
         }
         Command::Pki(command) => pki::run(global, command, &output),
         Command::Token(command) => token::run(global, command, &output),

@@ -5,10 +5,10 @@ use super::nearest::nearest;
 /// The maximum number of characters that an error message quotes from a line.
 const LINE_CHARACTERS_MAX: usize = 120;
 
-/// The message for an error in `line`.
-pub(super) fn explain_error(message: &str, line: &str) -> String {
+/// The message for an error in `line`. An unknown key may also be a misspelling of one of `more_keys`.
+pub(super) fn explain_error(message: &str, line: &str, more_keys: &[&str]) -> String {
     let line = line.trim();
-    let known = unknown_word(message)
+    let known = unknown_word(message, more_keys)
         .or_else(|| wrong_type(message, line))
         .or_else(|| missing_field(message));
     known.unwrap_or_else(|| {
@@ -24,14 +24,14 @@ pub(super) fn explain_error(message: &str, line: &str) -> String {
 
 /// Rewrites serde's message "unknown field `x`, expected one of `a`, `b`". The list may also read "expected `a`" or
 /// "expected `a` or `b`". For a value, the message starts with "unknown variant".
-fn unknown_word(message: &str) -> Option<String> {
+fn unknown_word(message: &str, more_keys: &[&str]) -> Option<String> {
     let (rest, what) = match message.strip_prefix("unknown field ") {
         Some(rest) => (rest, "key"),
         None => (message.strip_prefix("unknown variant ")?, "value"),
     };
     let mut quoted = rest.split('`').skip(1).step_by(2);
     let unknown = quoted.next()?;
-    let known: Vec<&str> = quoted.collect();
+    let known: Vec<&str> = more_keys.iter().copied().chain(quoted).collect();
     let hint = match nearest(&unknown.to_ascii_lowercase(), known.iter().copied()) {
         Some(word) => format!("did you mean {word:?}?"),
         None => format!("known here: {}", known.join(", ")),

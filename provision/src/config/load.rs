@@ -180,11 +180,16 @@ pub(crate) fn line_of(text: &str, offset: usize) -> usize {
 
 /// An issue reported by the TOML parser or by a value's type.
 pub(crate) fn syntax_issue(text: &str, error: &toml::de::Error) -> ConfigIssue {
+    syntax_issue_with_keys(text, error, &[])
+}
+
+/// Like [`syntax_issue`], for a table that may also have `more_keys`.
+pub(crate) fn syntax_issue_with_keys(text: &str, error: &toml::de::Error, more_keys: &[&str]) -> ConfigIssue {
     let line = error.span().map(|span| line_of(text, span.start));
     let raw = line.and_then(|line| text.lines().nth(line - 1));
     ConfigIssue {
         line,
-        message: error_messages::explain_error(error.message(), raw.unwrap_or_default()),
+        message: error_messages::explain_error(error.message(), raw.unwrap_or_default(), more_keys),
     }
 }
 

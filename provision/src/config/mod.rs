@@ -35,7 +35,9 @@ pub(crate) use cluster_id::{cluster_id_from_flags, initial_cluster_id, member_id
 pub(crate) use cluster_record::{ClusterRecord, RecordedMember, Stage};
 pub(crate) use day::Day;
 pub(crate) use layers::{Layer, Origin, parse_layers};
-pub(crate) use load::{ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, text};
+pub(crate) use load::{
+    ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, syntax_issue_with_keys, text,
+};
 pub(crate) use names::{ClusterToken, DiskLabel, MemberName};
 pub(crate) use nearest::nearest;
 pub(crate) use os_updates::{OsUpdates, RebootPolicy};

@@ -173,7 +173,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     let syntax = |error| vec![config::syntax_issue(text, &error)];
     // A misspelled `address` is reported as missing, which helps more than a list of the keys of `provision.toml`.
     let raw: RawFile = toml::from_str(text).map_err(syntax)?;
-    check_setting_types(text).map_err(syntax)?;
+    check_setting_types(text).map_err(|issue| vec![issue])?;
     let table: Table = text.parse().map_err(syntax)?;
     let mut shared = without(&table, &FILE_KEYS);
     let own: Vec<Settings> = table
@@ -305,14 +305,20 @@ fn add_clients(text: &str, clients: &[Spanned<ClientEntry>], shared: &mut Settin
 }
 
 /// Checks the keys of `provision.toml` where they stand in the text, so that an error has its line number.
-fn check_setting_types(text: &str) -> Result<(), toml::de::Error> {
-    fn check(mut table: DeTable<'_>, span: Range<usize>, own: &[&str]) -> Result<(), toml::de::Error> {
+fn check_setting_types(text: &str) -> Result<(), ConfigIssue> {
+    let check = |mut table: DeTable<'_>, span: Range<usize>, own: &[&str]| {
         for key in own {
             table.remove(*key);
         }
-        RawSpec::deserialize(Deserializer::from(Spanned::new(span, table))).map(drop)
-    }
-    let root = DeTable::parse(text)?;
+        let keys: Vec<Range<usize>> = table.keys().map(Spanned::span).collect();
+        RawSpec::deserialize(Deserializer::from(Spanned::new(span, table)))
+            .map(drop)
+            .map_err(|error| {
+                let is_in_this_table = error.span().is_some_and(|span| keys.contains(&span));
+                config::syntax_issue_with_keys(text, &error, if is_in_this_table { own } else { &[] })
+            })
+    };
+    let root = DeTable::parse(text).map_err(|error| config::syntax_issue(text, &error))?;
     check(root.get_ref().clone(), root.span(), &FILE_KEYS)?;
     let hosts = root.get_ref().get("hosts").map(Spanned::get_ref);
     for host in hosts.and_then(DeValue::as_array).into_iter().flatten() {
@@ -458,6 +464,15 @@ mod tests {
             ),
             (format!("{HOSTS}node.waldir = \"/x\""), ":7: unknown key"),
             (format!("[deploy]\npackage = []\n{HOSTS}"), ":2: unknown key"),
+            (
+                HOSTS.replace("hosts", "host"),
+                "unknown key \"host\"; did you mean \"hosts\"?",
+            ),
+            (
+                format!("{HOSTS}user = \"admin\""),
+                "known here: name, address, ssh, seed, ",
+            ),
+            (format!("{HOSTS}log.colour = \"x\""), "known here: level, format"),
             (third("name = \"c\""), "address"),
             (
                 third("name = \"c\"\naddress = \"10.0.0.1\""),
@@ -484,5 +499,16 @@ mod tests {
             let error = parse(&text).expect_err(&text);
             assert!(error.contains(expected), "{text}\n{error}");
         }
+    }
+
+    #[test]
+    fn tilde_is_the_home_directory() {
+        let file = parse(&format!(
+            "[deploy]\npackages = [\"~/h.deb\"]\nssh_config = \"~/c\"\n{HOSTS}"
+        ))
+        .expect("valid");
+        let home = std::env::home_dir().expect("a home directory");
+        assert_eq!(file.packages, [home.join("h.deb")]);
+        assert_eq!(file.ssh_config, Some(home.join("c")));
     }
 }

@@ -20,9 +20,9 @@ use crate::host::state::Sha256Hex;
 use crate::output::{Output, PROGRESS_VARIABLE, StepLine, StepStatus};
 
 /// The time limit for a script that does little work, or installs the package.
-const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
+pub(crate) const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
 /// The time limit for a command that has its own timeouts, and may back up or copy a large database.
-const LONG_LIMIT: Duration = Duration::from_secs(6 * 3600);
+pub(crate) const LONG_LIMIT: Duration = Duration::from_secs(6 * 3600);
 /// How long commands other than `deploy` wait for a step of a running `deploy`.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const INSTALLED_PROVISION: &str = "/usr/bin/provision";
@@ -37,6 +37,7 @@ const PROBE: &str = r#"
     if [ -d /run/systemd/system ]; then echo systemd=yes; fi;
     echo "architecture=$(dpkg --print-architecture 2>/dev/null)";
     echo "package=$(dpkg-query --show --showformat='${db:Status-Status}' holdfast 2>/dev/null)";
+    echo "selection=$(dpkg-query --show --showformat='${db:Status-Want}' holdfast 2>/dev/null)";
     for name in holdfast provision; do echo "$name=$(md5sum 2>/dev/null <"/usr/bin/$name" | cut -c -32)"; done 2>/dev/null"#;
 /// Precedes each script of `deploy`. A command of an interrupted run keeps this lock until it ends, so the next run
 /// sees its complete effect.
@@ -56,6 +57,9 @@ const STAGE_PACKAGE: &str = r#"
     rm -rf "$1.part"; mkdir -p "$1.part"; cat >"$1.part/holdfast.deb";
     echo "$2  $1.part/holdfast.deb" | sha256sum --check --quiet >&2;
     dpkg-deb --extract "$1.part/holdfast.deb" "$1.part/root";
+    if [ ! -x "$1.part/root/usr/bin/provision" ]; then
+        echo "programs in ${1%/*} cannot be run; mount its file system without noexec" >&2; exit 1;
+    fi;
     "$1.part/root/usr/bin/provision" --version >/dev/null;
     sync -f "$1.part"; rm -rf "$1"; mv "$1.part" "$1""#;
 const STAGE_CONFIG: &str = r#"
@@ -79,11 +83,14 @@ pub(crate) struct Remote<'a> {
     ssh: Ssh,
     /// How long a script waits for those of other runs; `None` if it only reads, and does not wait.
     lock_timeout: Option<Duration>,
+    /// No script may take longer than this, whatever its own limit.
+    time_limit: Duration,
     /// Identifies the machine until its next boot.
     pub(crate) boot: String,
     /// The package for this host, if the file has any.
     pub(crate) package: Option<Package>,
     pub(crate) needs_install: bool,
+    pub(crate) is_package_held: bool,
     /// The staged configuration.
     config: Option<StagedConfig>,
     staging_dir: String,
@@ -122,9 +129,11 @@ impl<'a> Fleet<'a> {
             entry,
             ssh: control.ssh(number, &entry.ssh, file.ssh_config.as_deref()),
             lock_timeout,
+            time_limit: LONG_LIMIT,
             boot: String::new(),
             package: None,
             needs_install: false,
+            is_package_held: false,
             config: None,
             staging_dir: staging_dir.clone(),
         };
@@ -134,6 +143,14 @@ impl<'a> Fleet<'a> {
             run_locks: Vec::new(),
             _control: control,
         })
+    }
+
+    /// Gives up on a host after `limit` for each script, for commands that never take longer.
+    pub(crate) fn with_time_limit(mut self, limit: Duration) -> Fleet<'a> {
+        for host in &mut self.hosts {
+            host.time_limit = limit;
+        }
+        self
     }
 
     /// Logs in to all hosts, and waits until no other run changes them.
@@ -228,7 +245,13 @@ impl Remote<'_> {
         self.ssh.use_sudo = false;
         let reply = self
             .ssh
-            .run(PROBE, &[], Input::None, SHORT_LIMIT, &mut |_, _| {})
+            .run(
+                PROBE,
+                &[],
+                Input::None,
+                SHORT_LIMIT.min(self.time_limit),
+                &mut |_, _| {},
+            )
             .map_err(|why| self.error(Exit::Failed, &why))?;
         let facts: BTreeMap<&str, &str> = reply.stdout.lines().filter_map(|it| it.split_once('=')).collect();
         let fact = |name: &str| facts.get(name).copied().unwrap_or_default();
@@ -257,6 +280,7 @@ impl Remote<'_> {
             let is_broken = !["", "installed", "not-installed"].contains(&fact("package"));
             self.needs_install =
                 package.is_some_and(|it| is_broken || it.binaries != [fact("holdfast"), fact("provision")]);
+            self.is_package_held = fact("selection") == "hold";
             self.package = package.cloned();
             return Ok(());
         };
@@ -338,7 +362,7 @@ impl Remote<'_> {
             .lock_timeout
             .map(|it| format!("lock_seconds={}; {LOCK}", it.as_secs()));
         let script = format!("{}{script}", lock.unwrap_or_default());
-        let limit = limit + self.lock_timeout.unwrap_or_default();
+        let limit = limit.min(self.time_limit) + self.lock_timeout.unwrap_or_default();
         let reply = self.ssh.run(&script, arguments, input, limit, on_line);
         reply.map_err(|why| self.error(Exit::Failed, &why))
     }

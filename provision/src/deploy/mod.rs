@@ -20,9 +20,10 @@ mod starter;
 mod takeover;
 
 pub(crate) use cluster_file::{ClusterFile, HostEntry};
+pub(crate) use fleet::{LONG_LIMIT, SHORT_LIMIT};
 pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, MemberState};
 pub(crate) use package::Package;
-pub(crate) use planner::{Action, DeployPlan, Intent, Observed, Step, plan, plan_before_restore};
+pub(crate) use planner::{Action, DeployPlan, Intent, Observed, Step, plan, plan_before_restore, signing_host};
 pub(crate) use secrets::SecretsDir;
 pub(crate) use ssh::{ControlDir, Input, Reply, Ssh};
 pub(crate) use starter::{HostArgument, Starter};

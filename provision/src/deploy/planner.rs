@@ -25,6 +25,8 @@ pub(crate) struct Observed<'a> {
     /// Whether the file names a package for this host, and whether another one is installed.
     pub(crate) has_package: bool,
     pub(crate) needs_install: bool,
+    /// Whether `apt-mark hold` keeps the installed package.
+    pub(crate) is_package_held: bool,
     /// Whether the host lacks the bucket's credentials or key, as the file names them.
     pub(crate) needs_secrets: bool,
     /// What `provision plan` says about the new configuration.
@@ -184,6 +186,26 @@ pub(crate) fn plan_before_restore(hosts: &[Observed<'_>], intent: &Intent) -> Re
     planner.finish()
 }
 
+/// The host with the CA that all members trust. A host that has missed a replacement of the CA may have an earlier one.
+pub(crate) fn signing_host(hosts: &[Observed<'_>]) -> Option<usize> {
+    let is_serving = |host: &Observed<'_>| host.state.member.is_some();
+    let has_cluster = hosts.iter().any(is_serving);
+    let members = || {
+        hosts.iter().filter(|host| {
+            if has_cluster {
+                is_serving(host)
+            } else {
+                host.state.has_data
+            }
+        })
+    };
+    hosts.iter().position(|host| {
+        host.state.pki.authority.as_ref().is_some_and(|ca| {
+            host.state.pki.trusted.contains(ca) && members().all(|member| member.state.pki.trusted.contains(ca))
+        })
+    })
+}
+
 impl Observed<'_> {
     pub(crate) fn name(&self) -> &str {
         self.entry.name.as_str()
@@ -224,8 +246,28 @@ impl<'a> Planner<'a> {
             planner.problems.extend(describe_foreign(host, intent));
             planner.check_identity(host);
             planner.check_settings(host);
+            if host.needs_install && host.is_package_held {
+                let text = "the package holdfast is on hold, so apt would refuse to replace it; run there: apt-mark unhold holdfast";
+                planner.refuse(host, text);
+            }
         }
+        planner.check_quotas();
         planner
+    }
+
+    fn check_quotas(&mut self) {
+        let quota = |host: &Observed<'_>| host.entry.spec.quota.bytes();
+        if self.hosts.windows(2).any(|pair| quota(&pair[0]) != quota(&pair[1])) {
+            let quotas: Vec<String> = self
+                .hosts
+                .iter()
+                .map(|host| format!("{} on {}", host.entry.spec.quota, host.name()))
+                .collect();
+            self.plan.notes.push(format!(
+                "storage.quota is {}, and the first member to reach its quota stops the writes of all. Set it above the first [[hosts]]; a key below one applies only to that host",
+                quotas.join(", ")
+            ));
+        }
     }
 
     fn finish(self) -> Result<DeployPlan, DeployError> {

@@ -26,6 +26,7 @@ fn fresh(entry: &HostEntry) -> Observed<'_> {
         has_manual_config: false,
         has_package: true,
         needs_install: true,
+        is_package_held: false,
         needs_secrets: false,
         needs_apply: true,
         needs_restart: false,
@@ -425,4 +426,48 @@ fn skipped_host_keeps_its_member_and_its_ca() {
     };
     assert_eq!(outcome(&cluster(&file, "Abc", ""), &intent), "");
     check_refused(&cluster(&file, "abc", "bc"), &intent, "needs a running cluster");
+}
+
+#[test]
+fn held_package_is_refused_before_any_upgrade() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "abc", "");
+    hosts[2].is_package_held = true;
+    check(&hosts, "");
+    for host in &mut hosts {
+        host.needs_install = true;
+    }
+    check_refused(&hosts, &Intent::default(), "c: the package holdfast is on hold");
+}
+
+#[test]
+fn quota_that_is_appended_to_the_file_causes_a_warning() {
+    let hosts = "[[hosts]]\nname = \"a\"\naddress = \"a.test\"\n[[hosts]]\nname = \"b\"\naddress = \"b.test\"\n";
+    let notes = |text: String| {
+        let file = ClusterFile::parse(Path::new("c.toml"), &text).expect("valid");
+        let plan = plan(&cluster(&file, "ab", ""), &Intent::default());
+        plan.expect("a plan").notes.concat()
+    };
+    let quota = "storage.quota = \"4GiB\"\n";
+    assert_eq!(notes(format!("{quota}{hosts}")), "");
+    let warning = notes(format!("{hosts}{quota}"));
+    assert!(
+        warning.starts_with("storage.quota is 2GiB on a, 4GiB on b"),
+        "{warning}"
+    );
+}
+
+#[test]
+fn only_the_ca_that_the_members_trust_signs() {
+    let file = file("abc");
+    assert_eq!(signing_host(&cluster(&file, "bac", "")), Some(1));
+    assert_eq!(signing_host(&cluster(&file, "BAC", "")), Some(1));
+    assert_eq!(signing_host(&cluster(&file, "Bac", "b")), None);
+
+    let mut hosts = cluster(&file, "bAc", "");
+    hosts[0].state.pki.authority = Some("old".to_owned());
+    hosts[0].state.pki.trusted = vec!["old".to_owned()];
+    assert_eq!(signing_host(&hosts), Some(1));
+    hosts.remove(1);
+    assert_eq!(signing_host(&hosts), None);
 }

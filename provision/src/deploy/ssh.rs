@@ -25,6 +25,17 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 /// How many lines may wait for the thread that collects them.
 const LINES_QUEUED_MAX: usize = 256;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// Parts of the messages with which `ssh` reports that a host does not respond, also through a jump host.
+const NETWORK_ERRORS: [&str; 8] = [
+    "connect to host",
+    "connect failed",
+    "Could not resolve hostname",
+    "timed out",
+    "not responding",
+    "Broken pipe",
+    "Connection closed",
+    "Connection reset",
+];
 const OPTIONS: [&str; 9] = [
     // The hosts are contacted in parallel, so their prompts would mix.
     "BatchMode=yes",
@@ -292,10 +303,12 @@ impl Ssh {
             format!(
                 "the login was refused ({last}). Add your key to ssh-agent and to the host, or set another user in the host's ssh key, until this needs no password: {login}"
             )
-        } else {
+        } else if stderr.trim().is_empty() || NETWORK_ERRORS.iter().any(|words| stderr.contains(words)) {
             format!(
                 "it is unreachable ({last}). Check: {login}. deploy --skip NAME leaves it out. If it is gone for good, delete it from the file and use --remove"
             )
+        } else {
+            format!("ssh failed ({last}). Check: {login}")
         }
     }
 }
@@ -342,5 +355,23 @@ mod tests {
             let printed = String::from_utf8(output.expect("a shell").stdout).expect("text");
             assert_eq!(printed, format!("\n{MARKER}\n<{}>", values.join("><")));
         }
+    }
+
+    #[test]
+    fn only_network_errors_suggest_removing_the_host() {
+        let control = ControlDir::create().expect("a directory");
+        let ssh = control.ssh(0, "db-1", None);
+        for stderr in [
+            "ssh: connect to host db-1 port 22: No route to host",
+            "ssh: Could not resolve hostname db-1: Name or service not known",
+            "Connection timed out during banner exchange",
+        ] {
+            assert!(ssh.explain(stderr, false).contains("--remove"), "{stderr}");
+        }
+        let stderr = "Can't open user config file x: No such file or directory";
+        assert_eq!(
+            ssh.explain(stderr, false),
+            format!("ssh failed ({stderr}). Check: ssh db-1")
+        );
     }
 }

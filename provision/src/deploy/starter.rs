@@ -1,7 +1,8 @@
 //! The first version of a cluster's file, from a list of hosts.
 
 use std::fmt::Write;
-use std::path::PathBuf;
+use std::num::NonZeroU16;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use toml::Value;
@@ -11,12 +12,13 @@ use super::cluster_file::DERIVED_KEYS;
 use super::settings::{Key, Settings};
 use crate::config::{Host, HttpUrl, Profile, Spec};
 
-/// `[NAME=][USER@]ADDRESS` on the command line.
+/// `[NAME=][USER@]ADDRESS[:SSH_PORT]` on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostArgument {
     name: Option<String>,
     user: Option<String>,
     address: Host,
+    ssh_port: Option<NonZeroU16>,
 }
 
 /// The content of the file.
@@ -45,10 +47,19 @@ impl FromStr for HostArgument {
         }
         let (name, rest) = prefix(text, '=');
         let (user, address) = prefix(rest, '@');
+        // The end of an IPv6 address without brackets is not a port.
+        let (address, ssh_port) = match address.rsplit_once(':') {
+            Some((host, port)) if host.ends_with(']') || !host.contains(':') => (
+                host,
+                Some(port.parse().map_err(|_| format!("{port:?} is not a port for ssh"))?),
+            ),
+            _ => (address, None),
+        };
         Ok(HostArgument {
             name,
             user,
             address: address.parse()?,
+            ssh_port,
         })
     }
 }
@@ -61,10 +72,13 @@ impl Starter {
                 Host::Ip(_) => format!("db-{}", position + 1),
             });
             let address = host.address.bare();
-            let user = host.user.as_ref().map(|user| format!("{user}@"));
+            let user = host.user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
             StarterHost {
                 name,
-                ssh: format!("{}{address}", user.unwrap_or_default()),
+                ssh: match host.ssh_port {
+                    Some(port) => format!("ssh://{user}{}:{port}", host.address),
+                    None => format!("{user}{address}"),
+                },
                 address,
                 own: Settings::default(),
             }
@@ -118,6 +132,15 @@ impl Starter {
         self.shared = shared;
     }
 
+    /// Names the packages below `dir` by relative paths, so that a file in `dir` also works on other machines.
+    pub(crate) fn make_paths_relative(&mut self, dir: &Path) {
+        for package in &mut self.packages {
+            if let Ok(relative) = package.strip_prefix(dir) {
+                *package = relative.to_owned();
+            }
+        }
+    }
+
     pub(crate) fn text(&self) -> String {
         let mut text = "# A cluster, for: provision deploy FILE\n\
              # Any key of provision.toml (see: provision init-config) applies to all hosts; in [[hosts]], to that host.\n\n"
@@ -157,8 +180,6 @@ fn quote_key(part: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
     use crate::deploy::{ClusterFile, HostState};
 
@@ -207,6 +228,25 @@ mod tests {
         for (host, (_, present)) in parse(&starter).hosts.iter().zip(members.iter().flatten()) {
             assert_eq!(Some(&host.spec), present.spec().as_ref());
             assert_eq!(present.changes(&host.settings), []);
+        }
+    }
+
+    #[test]
+    fn port_is_only_for_ssh() {
+        let file = parse(&starter(&["admin@10.0.0.1:2222", "[fd00::2]:22", "fd00::3:22"]));
+        let hosts: Vec<String> = file
+            .hosts
+            .iter()
+            .map(|host| format!("{} {}", host.address, host.ssh))
+            .collect();
+        let expected = [
+            "10.0.0.1 ssh://admin@10.0.0.1:2222",
+            "[fd00::2] ssh://[fd00::2]:22",
+            "[fd00::3:22] fd00::3:22",
+        ];
+        assert_eq!(hosts, expected);
+        for wrong in ["a:", "a:0", "a:ssh", "a:65536"] {
+            assert!(wrong.parse::<HostArgument>().is_err(), "{wrong}");
         }
     }
 }

@@ -26,6 +26,8 @@ const LOCK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 pub(crate) struct FileOwner {
     /// The group's ID; absent if the current user owns the files (in tests, and in directories for other hosts).
     group: Option<u32>,
+    /// Whether only the owner gets access.
+    is_private: bool,
 }
 
 /// The certificate directory, which is configured as `tls.dir`.
@@ -39,23 +41,39 @@ impl FileOwner {
     /// The owner for this host's own certificate directory, which uses the service's group.
     pub(crate) fn for_host() -> FileOwner {
         if !Uid::effective().is_root() {
-            return FileOwner { group: None };
+            return FileOwner::current_user();
         }
         let group = Group::from_name(paths::SERVICE_ACCOUNT).ok().flatten();
         FileOwner {
             group: group.map(|group| group.gid.as_raw()),
+            is_private: false,
         }
     }
 
     /// An owner that leaves the files with the current user.
     pub(crate) fn current_user() -> FileOwner {
-        FileOwner { group: None }
+        FileOwner {
+            group: None,
+            is_private: false,
+        }
+    }
+
+    /// Like [`FileOwner::current_user`], but without access for the user's group, which others may share.
+    pub(crate) fn private() -> FileOwner {
+        FileOwner {
+            group: None,
+            is_private: true,
+        }
+    }
+
+    fn mode(self, mode: u32) -> u32 {
+        if self.is_private { mode & 0o700 } else { mode }
     }
 
     fn ownership(self, mode: u32) -> Ownership {
         Ownership {
             ids: self.group.map(|group| (0, group)),
-            mode,
+            mode: self.mode(mode),
         }
     }
 }
@@ -96,7 +114,7 @@ impl CertDir {
 
     /// Creates the directory, and the CA's subdirectory if `with_authority` is set.
     pub(crate) fn create(&self, with_authority: bool) -> Result<(), PkiError> {
-        let mut dirs = vec![(self.path.clone(), 0o750)];
+        let mut dirs = vec![(self.path.clone(), self.owner.mode(0o750))];
         if with_authority {
             dirs.push((self.path.join("authority"), 0o700));
         }

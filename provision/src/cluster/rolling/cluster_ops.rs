@@ -23,6 +23,10 @@ pub(crate) trait ClusterOps {
     /// Rolls the local operation back, and waits until the member is healthy.
     fn roll_back_local(&mut self) -> Result<(), RollingError>;
     fn sleep(&mut self, time: Duration);
+    /// The pause before the next member's turn.
+    fn pause(&mut self, time: Duration) {
+        self.sleep(time);
+    }
     /// Checks that the cluster's lock is still held. The error says why the lock was lost.
     fn check_lock(&self) -> Result<(), String>;
 }
@@ -120,6 +124,21 @@ impl ClusterOps for LiveCluster<'_> {
 
     fn roll_back_local(&mut self) -> Result<(), RollingError> {
         self.work.roll_back()
+    }
+
+    /// Prints lines instead of a bar, so that the pause also shows in `deploy` and in logs.
+    fn pause(&mut self, time: Duration) {
+        const REPORT_INTERVAL: Duration = Duration::from_secs(9);
+        let mut left = time;
+        while !left.is_zero() {
+            self.output.progress(&format!(
+                "Pausing for {} s before the next member (rolling.pause)",
+                left.as_secs()
+            ));
+            let step = left.min(REPORT_INTERVAL);
+            std::thread::sleep(step);
+            left -= step;
+        }
     }
 
     fn sleep(&mut self, time: Duration) {

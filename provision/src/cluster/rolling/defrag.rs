@@ -248,7 +248,7 @@ pub(super) fn settle(
     time: Duration,
 ) -> Result<ClusterView, String> {
     if before.members.len() > 1 {
-        cluster.sleep(time);
+        cluster.pause(time);
     }
     let mut polls = 0;
     loop {

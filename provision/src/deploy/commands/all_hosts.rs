@@ -5,12 +5,13 @@
 
 use std::cmp::Reverse;
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::client::parallel_map;
 use crate::command::CommandError;
-use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT, read_file};
+use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT, SHORT_LIMIT, read_file};
 use crate::deploy::outcome::exit_for;
 use crate::deploy::{DeployError, HostState, Reply};
 use crate::exit_code::Exit;
@@ -20,14 +21,15 @@ use crate::output::Output;
 /// The name of a host, and the result of the command there.
 pub(crate) type HostReply = (String, Result<Reply, DeployError>);
 
-/// Runs `provision` with `arguments` on all hosts in parallel.
+/// Runs `provision` with `arguments` on all hosts in parallel. A host that needs longer than `limit` has failed.
 pub(crate) fn collect(
     global: &GlobalArguments,
     path: &Path,
     arguments: &[&str],
+    limit: Duration,
 ) -> Result<Vec<HostReply>, CommandError> {
     let file = read_file(global, path)?;
-    let mut fleet = Fleet::new(&file, None)?;
+    let mut fleet = Fleet::new(&file, None)?.with_time_limit(limit);
     Ok(parallel_map(&mut fleet.hosts, |host| {
         let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments, &|_| {}));
         (host.entry.name.to_string(), reply)
@@ -37,8 +39,8 @@ pub(crate) fn collect(
 /// On which hosts a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// On the first whose member runs, because the command covers the whole cluster.
-    Any,
+    /// On the first whose member runs, because the command covers the whole cluster. It has this time limit.
+    Any(Duration),
     /// On one after the other, whatever their results.
     Each,
     /// Under the lock of the run: on one after the other, the leader last, up to the first failure.
@@ -46,9 +48,14 @@ pub(crate) enum Scope {
 }
 
 /// Runs the command on all hosts in parallel, and prints the output of each under its name.
-pub(crate) fn run(global: &GlobalArguments, call: &ClusterCall<'_>, output: &Output) -> Result<Exit, CommandError> {
+pub(crate) fn run(
+    global: &GlobalArguments,
+    call: &ClusterCall<'_>,
+    limit: Duration,
+    output: &Output,
+) -> Result<Exit, CommandError> {
     let mut results = Results::default();
-    for (name, reply) in collect(global, call.file, &command_line(call, output))? {
+    for (name, reply) in collect(global, call.file, &command_line(call, output), limit)? {
         show_heading(&name, output);
         if let Ok(reply) = &reply {
             output.line(&format!("{}{}", reply.stdout, reply.stderr));
@@ -69,7 +76,8 @@ pub(crate) fn run_in_turn(
     file.packages.clear();
     let mut fleet = match scope {
         Scope::Rolling => Fleet::connect(&file, LOCK_TIMEOUT, output)?,
-        Scope::Any | Scope::Each => Fleet::new(&file, None)?,
+        Scope::Any(limit) => Fleet::new(&file, None)?.with_time_limit(limit),
+        Scope::Each => Fleet::new(&file, None)?.with_time_limit(SHORT_LIMIT),
     };
     let states = parallel_map(&mut fleet.hosts, |host| {
         host.probe(&[])?;
@@ -79,7 +87,7 @@ pub(crate) fn run_in_turn(
     });
     let mut hosts: Vec<_> = fleet.hosts.iter().zip(states).collect();
     match scope {
-        Scope::Any => {
+        Scope::Any(_) => {
             hosts.sort_by_key(|(_, state)| Reverse(state.as_ref().ok().map(|it| it.member.is_some())));
             hosts.truncate(1);
         }

@@ -18,7 +18,7 @@ const PACKAGE_DIRS: [&str; 2] = [".", "target/deb"];
 #[derive(Debug, Args)]
 pub(crate) struct StarterArguments {
     /// Print the file of a whole cluster instead, for provision deploy
-    #[arg(long, value_name = "[NAME=][USER@]ADDRESS", num_args = 1..)]
+    #[arg(long, value_name = "[NAME=][USER@]ADDRESS[:SSH_PORT]", num_args = 1..)]
     hosts: Vec<HostArgument>,
     /// The package for the hosts; defaults to that of this version in . or target/deb
     #[arg(long, value_name = "FILE", requires = "hosts")]
@@ -63,10 +63,19 @@ pub(crate) fn text(
         starter.import(&members);
         parse(&starter)?;
     }
+    if let Some(dir) = output_dir() {
+        starter.make_paths_relative(&dir);
+    }
     Ok(Some(starter.text()))
 }
 
-/// Absolute paths, because the directory of the file is not known.
+/// The directory of the file to which standard output is redirected.
+fn output_dir() -> Option<PathBuf> {
+    let file = std::fs::read_link("/proc/self/fd/1").ok().filter(|it| it.is_file())?;
+    file.parent().map(Path::to_owned)
+}
+
+/// The absolute paths of the packages.
 fn packages(given: &[PathBuf]) -> Result<Vec<PathBuf>, CommandError> {
     let prefix = format!("holdfast_{}_", env!("CARGO_PKG_VERSION"));
     let in_dir = |dir| {

@@ -12,7 +12,7 @@ use crate::config::{LeafRole, Spec, TimeSpan, VALIDITY_MAX, VALIDITY_MIN, is_cer
 use crate::exit_code::Exit;
 use crate::host::render::PEER_COMMON_NAME;
 use crate::output::Output;
-use crate::pki::{self, CertDir, CertificateSpec, FileOwner, PkiError};
+use crate::pki::{self, CertDir, CertificateSpec, FileOwner, PkiError, TrustedCas};
 
 #[derive(Debug, Args)]
 pub(crate) struct IssueArguments {
@@ -28,6 +28,9 @@ pub(crate) struct IssueArguments {
     /// How long the certificates are valid; the default is tls.validity
     #[arg(long, value_name = "TIME")]
     validity: Option<TimeSpan>,
+    /// Have the CA's host in this file sign over ssh, and write the directory on this machine
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cluster: Option<PathBuf>,
     /// Use the new CA of a rotation in progress
     #[arg(long, hide = true)]
     next_ca: bool,
@@ -36,31 +39,79 @@ pub(crate) struct IssueArguments {
     names: Vec<String>,
 }
 
+impl IssueArguments {
+    fn roles(&self) -> Vec<LeafRole> {
+        match self.role.as_slice() {
+            [] => LeafRole::ALL.to_vec(),
+            roles => roles.to_vec(),
+        }
+    }
+
+    /// The same request for the command on the CA's host, without `--out`.
+    pub(crate) fn for_signer(&self) -> Vec<String> {
+        self.roles()
+            .iter()
+            .map(|role| format!("--role={role}"))
+            .chain(self.common_name.iter().map(|name| format!("--common-name={name}")))
+            .chain(self.validity.map(|validity| format!("--validity={validity}")))
+            .chain(self.next_ca.then(|| "--next-ca".to_owned()))
+            .chain(["--".to_owned()])
+            .chain(self.names.iter().cloned())
+            .collect()
+    }
+}
+
+/// New certificates, in PEM.
+pub(crate) struct Signed {
+    /// The trusted CAs.
+    pub(crate) bundle: String,
+    /// A certificate and its key for each request.
+    pub(crate) pairs: Vec<(String, String)>,
+}
+
 pub(super) fn run(spec: &Spec, arguments: &IssueArguments, output: &Output) -> Result<Exit, CommandError> {
-    let roles = match arguments.role.as_slice() {
-        [] => LeafRole::ALL.to_vec(),
-        roles => roles.to_vec(),
-    };
+    issue(spec, arguments, FileOwner::current_user(), output, |requests| {
+        let own = CertDir::for_host(&spec.tls);
+        let authority = own.authority_named(if arguments.next_ca { "next" } else { "ca" })?;
+        own.trust()?.ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
+        let bundle = std::fs::read_to_string(own.bundle_path())
+            .map_err(crate::host::file_error("read", own.bundle_path().display()))?;
+        let pairs = requests
+            .iter()
+            .map(|request| authority.issue(request, clock::unix_seconds()))
+            .collect::<Result<_, _>>()?;
+        Ok(Signed { bundle, pairs })
+    })
+}
+
+/// Validates the arguments, gets the certificates from `sign`, verifies them, and writes them to `--out`.
+pub(crate) fn issue(
+    spec: &Spec,
+    arguments: &IssueArguments,
+    owner: FileOwner,
+    output: &Output,
+    sign: impl FnOnce(&[CertificateSpec]) -> Result<Signed, CommandError>,
+) -> Result<Exit, CommandError> {
+    let roles = arguments.roles();
     let requests = requests(spec, arguments, &roles)?;
-    let own = CertDir::for_host(&spec.tls);
-    let authority = own.authority_named(if arguments.next_ca { "next" } else { "ca" })?;
-    let trust = own.trust()?.ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
-    let bundle = std::fs::read_to_string(own.bundle_path())
-        .map_err(crate::host::file_error("read", own.bundle_path().display()))?;
-    let out = CertDir::new(&arguments.out, FileOwner::current_user());
+    let out = CertDir::new(&arguments.out, owner);
     refuse_existing(&out, &roles)?;
+    let signed = sign(&requests)?;
+    let trust = TrustedCas::read(&signed.bundle).map_err(|why| PkiError::File {
+        path: out.bundle_path(),
+        why,
+    })?;
     out.create(false)?;
-    out.write_bundle(&bundle)?;
+    out.write_bundle(&signed.bundle)?;
     let now = clock::unix_seconds();
     let mut made = Vec::new();
-    for request in &requests {
-        let (certificate, key) = authority.issue(request, now)?;
+    for (request, (certificate, key)) in requests.iter().zip(&signed.pairs) {
         made.push(pki::install_certificate(
             &out,
             request,
             pki::RenewalReason::Requested,
-            &certificate,
-            &key,
+            certificate,
+            key,
             &trust,
             now,
         )?);

@@ -2,7 +2,7 @@
 
 mod common;
 mod init;
-mod issue;
+pub(crate) mod issue;
 mod join;
 mod renew;
 mod renew_client;

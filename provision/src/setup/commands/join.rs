@@ -156,7 +156,8 @@ fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Resul
         _ => "This host is a voting member",
     };
     let voters = state.members.iter().filter(|member| !member.is_learner);
-    if let Some(note) = size_warning(voters.count()) {
+    // `deploy` passes through even sizes, and warns only about the final one.
+    if let Some(note) = size_warning(voters.count()).filter(|_| !output.is_json()) {
         output.progress(&note);
     }
     output.line(&format!(

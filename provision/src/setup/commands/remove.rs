@@ -92,7 +92,8 @@ pub(crate) fn run(
     let voters = members
         .iter()
         .filter(|member| !member.is_learner && member.id != leaving.id);
-    if let Some(note) = size_warning(voters.count()) {
+    // `deploy` passes through even sizes, and warns only about the final one.
+    if let Some(note) = size_warning(voters.count()).filter(|_| !output.is_json()) {
         output.progress(&note);
     }
     output.line(&format!(

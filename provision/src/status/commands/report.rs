@@ -12,6 +12,7 @@ use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use crate::command::CommandError;
+use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag};
@@ -139,7 +140,7 @@ fn cluster_report(
     line.extend(arguments.no_checks.then_some("--no-checks"));
     output.progress("Collecting the report of each host");
     let mut text = String::new();
-    for (name, reply) in all_hosts::collect(global, cluster, &line)? {
+    for (name, reply) in all_hosts::collect(global, cluster, &line, SHORT_LIMIT)? {
         let report = match reply {
             Ok(reply) if reply.code == 0 => Ok(reply.stdout),
             Ok(reply) => Err(format!("{name}: {}", reply.stderr.trim_end())),

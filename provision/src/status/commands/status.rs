@@ -59,7 +59,7 @@ pub(crate) fn run(
     reject_root_flag(global, "status")?;
     if let Some(call) = arguments.all_hosts.call(&["status"]) {
         return if output.is_json() || arguments.all {
-            all_hosts::run(global, &call, output)
+            all_hosts::run(global, &call, super::status_cluster::TIME_LIMIT, output)
         } else {
             super::status_cluster::run(global, call.file, output)
         };

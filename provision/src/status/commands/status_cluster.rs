@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use provision_base::text::{align_columns, pluralize};
 use serde::Deserialize;
@@ -13,6 +14,9 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepEvent, StepStatus};
 
+/// How long a host may take to report. Its slowest query, the listing of the archive, gives up after a minute.
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(120);
+
 /// What the table takes from the rows of a host. Earlier releases report only some of it.
 #[derive(Deserialize)]
 struct Facts {
@@ -23,7 +27,7 @@ struct Facts {
 }
 
 pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Result<Exit, CommandError> {
-    let replies = all_hosts::collect(global, file, &["status", "--json"])?;
+    let replies = all_hosts::collect(global, file, &["status", "--json"], TIME_LIMIT)?;
     let exit = worst(replies.iter().map(|(_, reply)| exit_of(reply)));
     output.line(&screen(&replies, exit));
     Ok(exit)

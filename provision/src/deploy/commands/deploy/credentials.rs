@@ -1,21 +1,22 @@
 //! The certificates and settings that the operator's machine keeps, for itself and for the applications.
 
+use super::issue::sign;
 use super::steps::Executor;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::LeafRole;
+use crate::deploy::DeployError;
 use crate::deploy::clients::ClientEntry;
-use crate::deploy::{DeployError, Input};
-use crate::exit_code::Exit;
 use crate::host::file_error;
 use crate::output::StepStatus;
 use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, PkiInventory, SIGNER_PORT, TrustedCas};
 
-/// Prints the trusted CAs, a certificate and its key, each followed by an empty line.
-const ISSUE_CLIENT: &str = r#"
-    dir=$(mktemp -d /run/provision/client.XXXXXX); trap 'rm -rf "$dir"' EXIT;
-    program=$1; shift; "$program" pki issue --role client --out "$dir" "$@" >/dev/null;
-    for name in ca.crt client.crt client.key; do grep . "$dir/$name"; echo; done"#;
+/// The certificates that [`Credentials::update`] has issued.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Issued {
+    pub(super) for_operator: bool,
+    pub(super) for_applications: usize,
+}
 
 pub(super) struct Credentials<'a> {
     executor: &'a Executor<'a>,
@@ -85,8 +86,8 @@ impl<'a> Credentials<'a> {
             .collect()
     }
 
-    /// Issues the certificates that are due. Returns how many of them are for applications.
-    pub(super) fn update(&self) -> Result<usize, CommandError> {
+    /// Issues the certificates that are due.
+    pub(super) fn update(&self) -> Result<Issued, CommandError> {
         let Executor {
             secrets, fleet, hosts, ..
         } = *self.executor;
@@ -95,7 +96,11 @@ impl<'a> Credentials<'a> {
         if secrets.ca()?.map(|saved| saved.fingerprint()) != self.pki().authority {
             self.executor.save_ca(self.signer)?;
         }
-        if self.is_operator_due() {
+        let mut issued = Issued {
+            for_operator: self.is_operator_due(),
+            for_applications: 0,
+        };
+        if issued.for_operator {
             secrets.save_client(self.issue(&[])?.each_ref().map(String::as_str))?;
             show("issued a client certificate for this machine");
         }
@@ -103,7 +108,6 @@ impl<'a> Credentials<'a> {
         if !bundle.is_empty() {
             secrets.save_client_bundle(bundle)?;
         }
-        let mut issued = 0;
         for client in &fleet.file.clients {
             let dir = self.dir(client)?;
             dir.write_settings(bundle)?;
@@ -115,7 +119,7 @@ impl<'a> Credentials<'a> {
                     "issued a certificate for {validity} into {}",
                     dir.path().display()
                 ));
-                issued += 1;
+                issued.for_applications += 1;
             }
         }
         for entry in std::fs::read_dir(secrets.applications_path())
@@ -150,13 +154,10 @@ impl<'a> Credentials<'a> {
     /// Returns the trusted CAs, a new certificate and its key.
     fn issue(&self, flags: &[&str]) -> Result<[String; 3], DeployError> {
         let remote = &self.executor.fleet.hosts[self.signer];
-        let program = remote.program();
         let next_ca = (self.pki().authority.as_deref() != Some(self.ca())).then_some("--next-ca");
-        let arguments = [&[program.as_str()], flags, next_ca.as_slice()].concat();
-        let text = remote.script(ISSUE_CLIENT, &arguments, Input::None, &|_| {})?;
-        let files: Vec<String> = text.split_terminator("\n\n").map(|it| format!("{it}\n")).collect();
-        files
-            .try_into()
-            .map_err(|_| remote.error(Exit::Failed, "the client's certificate is incomplete"))
+        let flags = [&["--role=client"], flags, next_ca.as_slice()].concat();
+        let mut signed = sign(remote, &[LeafRole::Client], &flags)?;
+        let (certificate, key) = signed.pairs.remove(0);
+        Ok([signed.bundle, certificate, key])
     }
 }

@@ -2,6 +2,7 @@
 
 mod access;
 mod credentials;
+pub(crate) mod issue;
 pub(crate) mod recovery;
 mod retirement;
 pub(crate) mod rotation;

@@ -83,7 +83,10 @@ fn rotate(
             executor.execute_all(&plan.steps, &mut run.changes)?;
             continue;
         }
-        let update_credentials = || Credentials::new(&executor, Some(signer)).map_or(Ok(0), |it| it.update());
+        let update_credentials = || {
+            Credentials::new(&executor, Some(signer))
+                .map_or(Ok(0), |it| it.update().map(|issued| issued.for_applications))
+        };
         match &hosts[signer].state.pki.rotation {
             None if is_done => {
                 update_credentials()?;

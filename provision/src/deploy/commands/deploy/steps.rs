@@ -30,6 +30,8 @@ const REQUIRED_FOR_NEW_MEMBERS: [CheckId; 2] = [CheckId::NetReach, CheckId::NetF
 /// The output is captured, because apt would die from writing to a lost connection.
 const INSTALL: &str = r#"
     export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1;
+    holder=$(lslocks --raw --output COMMAND,PATH 2>/dev/null | sed -n 's| /var/lib/dpkg/lock.*||p' | head -n 1);
+    if [ -n "$holder" ]; then echo "Waiting for $holder to release the lock of dpkg, for up to 10 minutes" >&2; fi;
     if [ -n "$(dpkg --audit)" ]; then dpkg --configure --pending >"$1/log" 2>&1 || true; fi;
     apt-get install --yes --reinstall --allow-downgrades --no-install-recommends --no-remove
         -o DPkg::Lock::Timeout=600 "$1/holdfast.deb" >"$1/log" 2>&1 || { cat "$1/log" >&2; exit 1; }"#;
@@ -305,10 +307,7 @@ impl Executor<'_> {
             .filter(|finding| matches!(finding.status, Verdict::Fail | Verdict::Warn))
             .partition(|finding| finding.status == Verdict::Fail || is_required(&finding.check));
         if failed.is_empty() {
-            return Ok(warnings
-                .iter()
-                .map(|it| format!("{}: {}", it.check, it.value))
-                .collect());
+            return Ok(warning_texts(&warnings, host.state.member.is_some()));
         }
         let problem = |finding: &FindingEvent| {
             format!(
@@ -421,6 +420,24 @@ impl Executor<'_> {
     }
 }
 
+/// A new host gets each warning with its advice. A member is checked for every change, so it gets only one line.
+fn warning_texts(warnings: &[&FindingEvent], is_member: bool) -> Vec<String> {
+    if is_member && !warnings.is_empty() {
+        let names: Vec<&str> = warnings.iter().map(|it| it.check.as_str()).collect();
+        return vec![format!(
+            "warnings of {}; provision check --cluster has the details",
+            names.join(", ")
+        )];
+    }
+    warnings
+        .iter()
+        .map(|it| match it.fix.as_str() {
+            "" => format!("{}: {}", it.check, it.value),
+            advice => format!("{}: {}; {advice}", it.check, it.value),
+        })
+        .collect()
+}
+
 /// A finding of `provision check`, with its advice.
 fn finding_text(finding: &FindingEvent) -> String {
     format!(
@@ -435,4 +452,26 @@ fn suggest_old_package(mut error: DeployError) -> DeployError {
         error.problems.push(text.to_owned());
     }
     error
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn new_host_gets_advice_and_member_gets_one_line() {
+        let finding = |check: &str, fix: &str| -> FindingEvent {
+            let event = json!({ "check": check, "status": "warn", "value": "bad", "threshold": "good", "fix": fix });
+            serde_json::from_value(event).expect("a finding")
+        };
+        let warnings = [&finding("a", "turn it off"), &finding("b", "")];
+        assert_eq!(warning_texts(&warnings, false), ["a: bad; turn it off", "b: bad"]);
+        assert_eq!(
+            warning_texts(&warnings, true),
+            ["warnings of a, b; provision check --cluster has the details"]
+        );
+        assert!(warning_texts(&[], true).is_empty());
+    }
 }

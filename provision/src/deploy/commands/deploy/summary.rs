@@ -7,7 +7,7 @@ use provision_base::text::{align_columns, pluralize};
 use serde_json::json;
 
 use super::access;
-use super::credentials::Credentials;
+use super::credentials::{Credentials, Issued};
 use super::steps::Executor;
 use crate::client::parallel_map;
 use crate::command::CommandError;
@@ -95,7 +95,7 @@ pub(super) fn finish(
     }
     secrets.save_cluster_id(cluster_id)?;
     let tls = &hosts[0].entry.spec.tls;
-    let issued = Credentials::new(executor, plan.signer).map_or(Ok(0), |it| it.update())?;
+    let issued = Credentials::new(executor, plan.signer).map_or(Ok(Issued::default()), |it| it.update())?;
     secrets.save_client_env(&executor.endpoints(), tls.mode == TlsMode::ClusterCa)?;
     show_notes(executor, plan);
 
@@ -129,6 +129,9 @@ pub(super) fn finish(
             "Cluster {cluster_id} serves clients. Skipped: {}.",
             executor.arguments.skip.join(", ")
         ),
+        0 if issued.for_operator || issued.for_applications > 0 => {
+            format!("Issued new client certificates. Cluster {cluster_id} matches the file and is healthy.")
+        }
         0 => format!("Nothing changed: cluster {cluster_id} matches the file and is healthy."),
         _ => format!("Cluster {cluster_id} is healthy after {} s.", elapsed.as_secs()),
     });
@@ -136,7 +139,7 @@ pub(super) fn finish(
         "Clients: . {}; holdfast put hello world",
         client_env.display()
     ));
-    if issued > 0 {
+    if issued.for_applications > 0 {
         output.line("For a new application, one without a timer, or after a new CA: copy each directory to its host, and run there: provision pki renew-client DIR --install");
     }
     if tls.mode == TlsMode::Files {

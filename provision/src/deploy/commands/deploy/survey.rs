@@ -59,6 +59,7 @@ fn observe_host<'a>(host: &mut Remote<'a>, progress: Progress<'_>) -> Result<Obs
         has_manual_config: present.is_manual,
         has_package: host.package.is_some(),
         needs_install: host.needs_install,
+        is_package_held: host.is_package_held,
         needs_secrets: host.needs_secrets(progress)?,
         needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
         needs_restart: plan.unit_steps()?.iter().any(restarts),

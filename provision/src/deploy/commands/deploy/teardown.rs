@@ -62,6 +62,9 @@ pub(crate) fn run(
         .position(|host| host.state.is_leader() && !request.no_backup);
     if let Some(index) = saving {
         executor.show(StepStatus::Pending, index, PHASE, "make a last backup");
+    } else if !request.no_backup {
+        let text = "no last backup is made, because no member is the leader. The data stays on the hosts";
+        output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
     for (index, host) in hosts.iter().enumerate() {
         let text = format!(
@@ -101,7 +104,7 @@ pub(crate) fn run(
         );
         executor.show(StepStatus::Changed, index, PHASE, &text);
     }
-    output.result(json!({ "stopped": hosts.len() }));
+    output.result(json!({ "stopped": hosts.len(), "backed_up": saving.is_some() }));
     output.line("The cluster is stopped, and provision deploy would start it again. To erase it, run apt purge holdfast on each host, and delete those directories.");
     Ok(Exit::Done)
 }
