@@ -43,15 +43,22 @@ build {
     destination = "${local.staging}/holdfast.sh"
   }
 
+  provisioner "file" {
+    source      = "${path.root}/../../images/debian-12/files/usr/lib/holdfast/provision.d/10-node-exporter.toml"
+    destination = "${local.staging}/10-node-exporter.toml"
+  }
+
   provisioner "shell" {
     execute_command = local.as_root
     inline = [
       "set -eu",
+      "apt-get update --quiet",
+      "DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends prometheus-node-exporter",
       "install -m 0755 ${local.staging}/holdfast ${local.staging}/provision /usr/bin/",
       "install -D -m 0640 ${local.staging}/provision.toml /etc/holdfast/provision.toml",
       "install -m 0644 ${local.staging}/provision-first-boot.service /etc/systemd/system/",
       "install -m 0644 ${local.staging}/holdfast.sh /etc/profile.d/",
-      "mkdir -p /usr/lib/holdfast/provision.d",
+      "install -D -m 0644 -t /usr/lib/holdfast/provision.d ${local.staging}/10-node-exporter.toml",
       "printf '[node]\\nuse_local_disk = %s\\n[preflight]\\naccept_network_storage = %s\\n' ${var.use_local_disk} ${var.accept_network_storage} >/usr/lib/holdfast/provision.d/10-cloud.toml",
       "systemctl enable provision-first-boot.service",
       "provision apply --root /",
