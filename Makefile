@@ -22,7 +22,9 @@ QUICK_BUILD := $(if $(filter file,$(origin BUILD)),debug,$(BUILD))
 CRATES := -p holdfast -p provision -p provision-image
 TESTED_CRATES := --workspace --exclude test-drivers
 # Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
-CARGO := MAKEFLAGS= cargo
+CARGO := MAKEFLAGS= $(AROUND_CARGO) cargo
+# For builds beside other steps, whose lines would break up the progress bar. One crate can take minutes.
+WITH_HEARTBEAT := AROUND_CARGO="CARGO_TERM_PROGRESS_WHEN=never packaging/tools/with-heartbeat Compiling"
 CARGO_BUILD_release := $(CARGO) build --release $(CRATES)
 CARGO_BUILD_debug := $(CARGO) build --workspace --examples
 PROVISION := $(PROGRAMS)/provision
@@ -157,6 +159,10 @@ image-inputs: programs-and-base ## Prepare everything that `packer build packer/
 test-image: ## Boot the baked image and test it; reports are in target/image-test
 	@$(WITH_TIMEOUT) 45m $(PROVISION) image test $(IMAGE)
 
+.PHONY: test-image-own
+test-image-own: ## After `make image`, bake an image with added packages, files and a script through `packer build`
+	@$(WITH_TIMEOUT) 40m provision/tests/bake-own-image $(IMAGES)/bake target/image-own
+
 .PHONY: test-image-raw
 test-image-raw: image-raw ## Check that the qcow2 and raw images have the same content
 	@qemu-img compare $(IMAGE) $(IMAGE:.qcow2=.raw)
@@ -234,9 +240,10 @@ programs: $(BUILD)
 # The base system needs only the small image builder, so it is built while the other binaries compile. It needs
 # root; the password is asked for first, because the compiler's output would hide the prompt.
 .PHONY: programs-and-base
-programs-and-base: builder
+programs-and-base:
+	@$(MAKE) $(WITH_HEARTBEAT) builder
 	@[ "$$(id -u)" = 0 ] || compgen -G '$(IMAGES)/*-base.qcow2' >/dev/null || sudo --validate
-	@CARGO_TERM_PROGRESS_WHEN=never $(MAKE) --jobs=2 --assume-old=builder programs image-base
+	@$(MAKE) $(WITH_HEARTBEAT) --jobs=2 --assume-old=builder programs image-base
 
 .PHONY: builder
 builder:
@@ -285,7 +292,7 @@ durations: binaries ## Copy the times of the last test runs to tests/durations.t
 
 .PHONY: manual
 manual: binaries ## Regenerate the generated pages in docs/reference
-	UPDATE_GOLDEN=1 cargo test --workspace --test it --bin provision -- generated_reference_pages_are_current
+	UPDATE_GOLDEN=1 cargo test --workspace --lib --test it --bin provision -- generated_reference_pages_are_current
 
 .PHONY: test-code
 test-code: ready ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files

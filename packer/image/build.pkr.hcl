@@ -1,37 +1,50 @@
-# Copies the two binaries and the configuration into the guest, and runs the provisioner, which does everything else.
+# Copies the two binaries and the image's description into the guest, and runs the provisioner, which does everything else.
 build {
   sources = ["source.qemu.debian"]
 
-  provisioner "shell" {
+  # Collects the configuration, packages, files and scripts of the image's description in one archive.
+  provisioner "shell-local" {
+    environment_vars = [
+      "BUILDER=${lookup(local.prepared, "builder", "")}",
+      "INPUTS=${var.inputs}",
+      "IMAGE=${local.image_dir}",
+      "BASE=${local.base_image}",
+      "CONFIG=${var.provision_file}",
+      "ARCHIVE=${local.work_dir}/description.tar",
+    ]
     inline = [
-      "set -eu",
-      "mkdir -p ${local.staging} /run/provision",
-      # `provision image sysprep` resets a host only if this file marks it as an image build.
-      "touch /run/provision/bake",
+      "\"$BUILDER\" stage --inputs \"$INPUTS\" --image \"$IMAGE\" --base \"$BASE\" $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$ARCHIVE\" 2>&1",
     ]
   }
 
   provisioner "file" {
+    source      = "${local.work_dir}/description.tar"
+    destination = "/tmp/description.tar"
+    generated   = true
+  }
+
+  provisioner "file" {
     source      = local.holdfast_binary
-    destination = "${local.staging}/holdfast"
+    destination = "/usr/bin/holdfast"
   }
 
   provisioner "file" {
     source      = local.provision_binary
-    destination = "${local.staging}/provision"
-  }
-
-  provisioner "file" {
-    source      = local.provision_file
-    destination = "${local.staging}/provision.toml"
+    destination = "/usr/bin/provision"
   }
 
   provisioner "shell" {
     inline = [
       "set -eu",
-      "install -m 0755 ${local.staging}/holdfast ${local.staging}/provision /usr/bin/",
+      "chmod 0755 /usr/bin/holdfast /usr/bin/provision",
+      "mkdir -p ${local.staging} /run/provision",
+      "tar --extract --no-same-owner --touch --file /tmp/description.tar --directory ${local.staging}",
       "install -D -m 0640 ${local.staging}/provision.toml /etc/holdfast/provision.toml",
+      "bash ${local.staging}/install.sh",
+      "echo Installing Holdfast",
       "provision apply --root /",
+      # `provision image sysprep` resets a host only if this file marks it as an image build.
+      "touch /run/provision/bake",
       "provision image sysprep",
     ]
   }

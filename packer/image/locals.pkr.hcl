@@ -10,10 +10,9 @@ locals {
   ssh_key          = var.ssh_key != "" ? var.ssh_key : "${var.inputs}/key"
   output_dir       = var.output_dir != "" ? var.output_dir : lookup(local.prepared, "out", "")
 
-  image_dir      = contains(["single", "cluster"], var.image) ? "${lookup(local.prepared, "images", "")}/${var.image}" : var.image
-  image_toml     = fileexists(abspath("${local.image_dir}/image.toml")) ? file(abspath("${local.image_dir}/image.toml")) : "name = 'none'"
-  image_name     = var.image_name != "" ? var.image_name : regex_replace(local.image_toml, "(?ms)\\A.*?^[ \\t]*name\\s*=\\s*[\"']([^\"']+).*", "$1")
-  provision_file = var.provision_file != "" ? var.provision_file : "${local.image_dir}/provision.toml"
+  image_dir  = contains(["single", "cluster"], var.image) ? "${lookup(local.prepared, "images", "")}/${var.image}" : var.image
+  image_toml = fileexists(abspath("${local.image_dir}/image.toml")) ? file(abspath("${local.image_dir}/image.toml")) : "name = 'none'"
+  image_name = var.image_name != "" ? var.image_name : regex_replace(local.image_toml, "(?ms)\\A.*?^[ \\t]*name\\s*=\\s*[\"']([^\"']+).*", "$1")
 
   accelerator  = var.accelerator != "" ? var.accelerator : lookup(local.prepared, "accelerator", "tcg")
   qemu_binary  = var.qemu_binary != "" ? var.qemu_binary : lookup(local.prepared, "qemu_binary", "")

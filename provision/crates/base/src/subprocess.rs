@@ -198,18 +198,33 @@ impl Subprocess {
     }
 
     /// Like `run`, but also reports the command as a progress step.
-    pub fn run_step(self, mut step: Step) -> Result<CommandOutput, SubprocessError> {
-        let outcome = self.execute(Some(&mut step)).and_then(CommandOutput::success);
+    pub fn run_step(self, step: Step) -> Result<CommandOutput, SubprocessError> {
+        self.run_step_with(step, |_| None)
+    }
+
+    /// Like `run_step`. `activity` tells which activity, if any, a line of the program's output announces.
+    pub fn run_step_with(
+        self,
+        step: Step,
+        activity: impl Fn(&str) -> Option<String>,
+    ) -> Result<CommandOutput, SubprocessError> {
+        let outcome = self.execute(|lines| {
+            if let Some(latest) = lines.last.iter().rev().find_map(|line| activity(line)) {
+                step.set_activity(&latest);
+            }
+        });
+        let outcome = outcome.and_then(CommandOutput::success);
         step.finish(&outcome);
         outcome
     }
 
     /// Runs the command and accepts any exit code. Only a spawn failure or a timeout is an error.
     pub fn run_unchecked(self) -> Result<CommandOutput, SubprocessError> {
-        self.execute(None)
+        self.execute(|_| {})
     }
 
-    fn execute(self, mut step: Option<&mut Step>) -> Result<CommandOutput, SubprocessError> {
+    /// Runs the command, and periodically passes its latest output to `observe`.
+    fn execute(self, observe: impl Fn(&OutputLog)) -> Result<CommandOutput, SubprocessError> {
         let command = self.command_line();
         let lines = Arc::new(Mutex::new(OutputLog::open(self.log.as_deref())?));
         let mut child = self.spawn()?;
@@ -221,7 +236,11 @@ impl Subprocess {
         let errors = child.stderr.take().map(|pipe| read_output(pipe, Arc::clone(&lines)));
         let output = child.stdout.take().map(|pipe| read_output(pipe, Arc::clone(&lines)));
 
-        let Some(status) = self.wait(&mut child, &lines, &mut step) else {
+        let exited = clock::wait_for(self.timeout, || {
+            observe(&lock(&lines));
+            child.try_wait().ok().flatten()
+        });
+        let Some(status) = exited else {
             // The timeout is the error to report.
             let _ = terminate(&mut child);
             // Grandchildren may hold the pipes open indefinitely, so the reader threads are detached.
@@ -244,15 +263,6 @@ impl Subprocess {
             status,
             command,
             tail,
-        })
-    }
-
-    fn wait(&self, child: &mut Child, lines: &Mutex<OutputLog>, step: &mut Option<&mut Step>) -> Option<ExitStatus> {
-        clock::wait_for(self.timeout, || {
-            if let Some(step) = step {
-                step.tick(|| lock(lines).latest());
-            }
-            child.try_wait().ok().flatten()
         })
     }
 
@@ -337,10 +347,6 @@ impl OutputLog {
             self.last.pop_front();
         }
         self.last.push_back(line.to_owned());
-    }
-
-    fn latest(&self) -> String {
-        self.last.back().cloned().unwrap_or_default()
     }
 
     fn tail(&self) -> String {

@@ -42,6 +42,21 @@ impl Accelerator {
         chosen
     }
 
+    /// Fails, with the reason, if KVM cannot work on this host.
+    pub(super) fn check_host() -> Result<(), String> {
+        let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+        // arm64 CPUs have no virtualisation flag in cpuinfo, so only the probe boot decides there.
+        if Architecture::HOST == Architecture::Amd64 && !can_virtualise(&cpuinfo) {
+            return Err("the CPU offers no hardware virtualisation".to_owned());
+        }
+        OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open("/dev/kvm")
+            .map_err(|error| format!("/dev/kvm cannot be opened: {error}"))?;
+        Ok(())
+    }
+
     /// The name that QEMU and Packer use.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -68,16 +83,7 @@ impl Accelerator {
 }
 
 fn probe(kernel: Option<&Path>) -> Result<(), String> {
-    let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    // arm64 CPUs have no virtualisation flag in cpuinfo, so only the probe boot decides there.
-    if Architecture::HOST == Architecture::Amd64 && !can_virtualise(&cpuinfo) {
-        return Err("the CPU offers no hardware virtualisation".to_owned());
-    }
-    OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open("/dev/kvm")
-        .map_err(|error| format!("/dev/kvm cannot be opened: {error}"))?;
+    Accelerator::check_host()?;
     let kernel = kernel.ok_or("there is no kernel to probe KVM with")?;
     probe_boot(kernel)
 }

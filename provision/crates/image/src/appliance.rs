@@ -115,10 +115,10 @@ fn boot(plan: &AppliancePlan, dir: &Path, key: &SshKey) -> Result<LocalVm, Image
         short_credentials: vec![skip_speed_checks()],
         volatile: false,
     };
-    let mut step = Step::start("boot", format!("Starting {}", plan.image.display()));
+    let step = Step::start("boot", format!("Starting {}", plan.image.display()));
     let vm = LocalVm::start(&machine, client_port, ssh_port)?;
     let responded = clock::wait_for(accelerator.boot_timeout(), || {
-        step.tick(String::new);
+        step.set_activity(&machine.boot_stage());
         if health::is_healthy(client_port) {
             return Some(true);
         }

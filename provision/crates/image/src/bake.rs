@@ -11,9 +11,11 @@ use provision_base::progress::{Step, skip};
 use provision_base::subprocess::Subprocess;
 
 use super::accelerator::Accelerator;
+use super::activity;
 use super::architecture::Architecture;
 use super::base::{self, BaseFiles};
 use super::crates;
+use super::customization::CustomizationRecord;
 use super::description::ImageDescription;
 use super::digest;
 use super::error::{ImageError, file_error};
@@ -122,12 +124,14 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     PreparedInputs::invalidate(&dir)?;
     // packer/cloud uses the binaries too, and Packer may be installed later: assume a current one.
     packer::declare_plugin(&plan.template, packer::needs_plugin().unwrap_or(true))?;
-    let binaries = [
-        strip(&plan.server, &dir, "holdfast")?,
-        strip(&plan.provisioner, &dir, "provision")?,
-    ];
-    // Report a problem with the SBOM now, and not minutes later in Packer's log.
-    crates::of_binaries(&binaries, plan.options.workspace.as_deref())?;
+    let binaries = Step::run("bake", "Preparing the binaries", || {
+        let binaries = [
+            strip(&plan.server, &dir, "holdfast")?,
+            strip(&plan.provisioner, &dir, "provision")?,
+        ];
+        // Report a problem with the SBOM now, and not minutes later in Packer's log.
+        crates::of_binaries(&binaries, plan.options.workspace.as_deref()).map(|_| binaries)
+    })?;
     let key = SshKey::load_or_generate(&dir)?;
     let base = base::build(&plan.description.system, &out, &plan.cache)?;
     let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));
@@ -181,6 +185,7 @@ fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
         fs::read_to_string(base).map_err(file_error("read", base))?,
         packer::template_text(&plan.template)?,
         digest::of_file(&plan.description.provision_file())?,
+        CustomizationRecord::of_inputs(&plan.description.customization)?.json(),
     ];
     for binary in &inputs.binaries {
         parts.push(digest::of_file(binary)?);
@@ -201,7 +206,10 @@ fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
             .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
             .log(&inputs.dir.join("packer.log"))
             .timeout(PACKER_TIMEOUT)
-            .run_step(Step::start("bake", format!("Baking {name} with Packer")))
+            .run_step_with(
+                Step::start("bake", format!("Baking {name} with Packer")),
+                activity::of_packer,
+            )
     };
     if packer::template_text(&plan.template)?.contains("variable \"inputs\"") {
         run(packer, &[("inputs", &inputs.dir), ("image", &image)])?;
@@ -218,7 +226,7 @@ fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
         ("base_checksum", Path::new(&inputs.prepared.base_checksum)),
         ("holdfast_binary", &inputs.binaries[0]),
         ("provision_binary", &inputs.binaries[1]),
-        ("provision_file", &image.join("provision.toml")),
+        ("provision_file", &plan.description.provision_file()),
         ("ssh_key", &inputs.key.private),
         ("output_dir", &output),
         ("accelerator", Path::new(&inputs.prepared.accelerator)),

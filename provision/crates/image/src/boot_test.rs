@@ -324,10 +324,10 @@ impl<'a> BootTest<'a> {
             ..
         } = started;
         let (part, port, start_time) = (*part, *client_port, *start_time);
-        let mut step = Step::start(part, "Starting the virtual machine");
+        let step = Step::start(part, "Starting the virtual machine");
         let limit = self.accelerator.boot_timeout();
         let got = machine
-            .wait(&mut step, "the server answered /health", limit, || {
+            .wait(&step, "the server answered /health", limit, || {
                 health::is_healthy(port).then_some(())
             })
             .and_then(|()| client.get(KEY));
@@ -357,12 +357,12 @@ impl<'a> BootTest<'a> {
 
     /// Waits for SSH, which may come up after the server.
     fn log_in(&mut self, started: &mut RunningGuest) -> bool {
-        let mut step = Step::start(started.part, "Waiting for SSH");
+        let step = Step::start(started.part, "Waiting for SSH");
         let start_time = clock::now();
         let (guest, limit) = (&started.guest, self.accelerator.boot_timeout());
         let logged_in = started
             .machine
-            .wait(&mut step, "SSH login succeeded", limit, || guest.try_text(&["true"]));
+            .wait(&step, "SSH login succeeded", limit, || guest.try_text(&["true"]));
         let is_in = logged_in.is_ok();
         step.finish(&logged_in);
         let name = "SSH accepts the credential's key";
@@ -423,10 +423,10 @@ impl<'a> BootTest<'a> {
     /// Powers the guest off, and returns its disk if it shut down cleanly.
     fn power_off(&mut self, mut started: RunningGuest) -> Option<PathBuf> {
         let start_time = clock::now();
-        let mut step = Step::start(started.part, "Powering off");
+        let step = Step::start(started.part, "Powering off");
         // The SSH connection may close before the exit status arrives, so the result is ignored.
         drop(started.guest.run_unchecked(&["systemctl", "poweroff"], &[]));
-        let ended = started.machine.wait_for_power_off(&mut step, POWER_OFF_TIMEOUT);
+        let ended = started.machine.wait_for_power_off(POWER_OFF_TIMEOUT);
         step.finish(&ended);
         let disk = ended.is_ok().then(|| started.machine.plan().disk.clone());
         let result = ended.map(|()| String::new());

@@ -97,7 +97,7 @@ mod tests {
         // used.
         let single = resolve_dir(Path::new("images/single"), store.path()).expect("it is built in");
         assert!(single.starts_with(store.path()));
-        let description = ImageDescription::read(&single).expect("it can be read");
+        let description = ImageDescription::read(&single, &single.join("..")).expect("it can be read");
         assert!(!description.system.overlay().expect("files").is_empty());
         let template = resolve_dir(Path::new("packer/image"), store.path()).expect("it is built in");
         assert!(template.join("build.pkr.hcl").is_file());

@@ -58,12 +58,11 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
         None => find_server(&provisioner),
     };
     let libc = needed_libc(&[&server, &provisioner]);
-    let description = ImageDescription::read(&built_in::resolve_dir(&arguments.image, &store)?)?;
-    let default_image = built_in::resolve_dir(Path::new(DEFAULT_IMAGE), &store)?;
+    let description = read_description(&arguments.image, &store)?;
     let workspace = arguments.workspace.clone().or_else(current_workspace);
     Ok(BakePlan {
         description: description.select_system(libc)?,
-        images: default_image.join(".."),
+        images: released_images(&store)?,
         server,
         provisioner,
         template: built_in::resolve_dir(&arguments.template, &store)?,
@@ -79,6 +78,15 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
             signing_key: arguments.sign.as_deref().map(absolute).transpose()?,
         },
     })
+}
+
+fn read_description(dir: &Path, store: &Path) -> Result<ImageDescription, ImageError> {
+    ImageDescription::read(&built_in::resolve_dir(dir, store)?, &released_images(store)?)
+}
+
+/// The directory with the descriptions `single` and `cluster`.
+fn released_images(store: &Path) -> Result<PathBuf, ImageError> {
+    Ok(built_in::resolve_dir(Path::new(DEFAULT_IMAGE), store)?.join(".."))
 }
 
 /// The directory into which built-in descriptions are extracted.
@@ -188,8 +196,9 @@ fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
     } else {
         // The other binaries may still be compiling. They are linked against the same glibc as this one.
         let libc = needed_libc(&[Path::new("/proc/self/exe")]);
-        let image = built_in::resolve_dir(Path::new(DEFAULT_IMAGE), &store)?;
-        ImageDescription::read(&image)?.select_system(libc)?.system
+        read_description(Path::new(DEFAULT_IMAGE), &store)?
+            .select_system(libc)?
+            .system
     };
     let OutputDirs { out, cache } = &arguments.places;
     let made = base::build(&system, out, cache)?;
@@ -233,10 +242,7 @@ fn relative(path: &Path) -> &Path {
 fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
     let plan = BootTestPlan {
         image: arguments.image_file.clone(),
-        description: ImageDescription::read(&built_in::resolve_dir(
-            &arguments.image,
-            &arguments.work.join("built-in"),
-        )?)?,
+        description: read_description(&arguments.image, &arguments.work.join("built-in"))?,
         work: arguments.work.clone(),
         etcdctl: find_etcdctl(arguments.etcdctl.as_deref())?,
         accelerator: arguments.accelerator,

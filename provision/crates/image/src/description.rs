@@ -11,15 +11,18 @@ use serde::Deserialize;
 
 use super::architecture::Architecture;
 use super::budget::{Budget, RawBudget};
+use super::customization::{Customization, RawFile};
 use super::error::{ImageError, file_error};
 
 /// The smallest disk that holds a system and leaves space for data.
 const DISK_BYTES_MIN: u64 = 1 << 30;
 /// The largest disk that the partition layout was designed for.
 const DISK_BYTES_MAX: u64 = 16 << 40;
+/// More parents than this are taken for a cycle.
+const PARENTS_MAX: usize = 4;
 
 /// A validated `image.toml`, with its directory and base system.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct ImageDescription {
     pub(super) dir: PathBuf,
     pub(super) name: String,
@@ -29,8 +32,10 @@ pub(super) struct ImageDescription {
     pub(super) budget: Budget,
     /// The number of guests in the image's cluster test.
     pub(super) members: usize,
-    /// The directory of the parent image, whose checks also apply.
-    like: Option<PathBuf>,
+    /// The packages, files and scripts that this image and its parents add to the base system.
+    pub(super) customization: Customization,
+    /// The directories of the parent images, the most distant first, and then of this image.
+    dirs: Vec<PathBuf>,
 }
 
 /// A validated `system.toml`, with its directory.
@@ -72,10 +77,15 @@ struct RawDescription {
     system: Option<PathBuf>,
     /// The directory of the base system for binaries that were built on a newer distribution.
     newer_system: Option<PathBuf>,
-    /// The directory of a parent image, from which this image inherits its base system, budget and checks.
+    /// A parent image, from which this image inherits everything: a directory, `single` or `cluster`.
     like: Option<PathBuf>,
     budget: Option<RawBudget>,
     members: Option<usize>,
+    #[serde(default)]
+    packages: Vec<String>,
+    #[serde(default)]
+    files: Vec<RawFile>,
+    script: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -103,48 +113,57 @@ struct RawDpkg {
 }
 
 impl ImageDescription {
-    /// Reads the description of an image and of its base system.
-    pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
+    /// Reads the description of an image and of its base system. `images` has the descriptions of this release.
+    pub(super) fn read(dir: &Path, images: &Path) -> Result<Self, ImageError> {
+        Self::read_nested(dir, images, 0)
+    }
+
+    fn read_nested(dir: &Path, images: &Path, depth: usize) -> Result<Self, ImageError> {
         let (path, text) = read(dir, "image.toml")?;
         let invalid = |message| ImageError::invalid(&path, message);
         let raw: RawDescription = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         check_name("name", &raw.name).map_err(invalid)?;
-        let newer = raw.newer_system.as_ref();
-        let newer = newer.map(|newer| BaseSystem::read(&dir.join(newer))).transpose()?;
-        let (system, newer, inherited, like) = match (raw.system, raw.like) {
-            (Some(system), None) => (BaseSystem::read(&dir.join(system))?, newer, None, None),
-            (None, Some(like)) => {
-                let like = Self::read_parent(&dir.join(like))?;
-                let newer = newer.or(like.newer);
-                (like.system, newer, Some(like.budget), Some(like.dir))
+        let mut image = match (&raw.system, &raw.like) {
+            (Some(system), None) => Self {
+                system: BaseSystem::read(&dir.join(system))?,
+                members: 1,
+                ..Self::default()
+            },
+            (None, Some(_)) if depth == PARENTS_MAX => {
+                let message = format!("`like` forms a cycle, or a chain of more than {PARENTS_MAX} images");
+                return Err(invalid(message));
             }
-            _ => return Err(invalid("needs either system or like".to_owned())),
+            (None, Some(like)) => {
+                let is_released = like == Path::new("single") || like == Path::new("cluster");
+                let parent = if is_released && !dir.join(like).join("image.toml").exists() {
+                    images.join(like)
+                } else {
+                    dir.join(like)
+                };
+                Self::read_nested(&parent, images, depth + 1)?
+            }
+            _ => {
+                return Err(invalid(
+                    "needs either system or like, such as like = \"cluster\"".to_owned(),
+                ));
+            }
         };
-        let budget = match (&raw.budget, inherited) {
-            (None, Some(inherited)) => inherited,
-            (None, None) => Budget::default(),
-            (Some(own), _) => Budget::from_raw(own).map_err(invalid)?,
-        };
-        Ok(Self {
-            dir: dir.to_owned(),
-            name: raw.name,
-            system,
-            newer,
-            budget,
-            members: raw.members.unwrap_or(1),
-            like,
-        })
-    }
-
-    /// Reads a parent image, which must not have a parent itself: a single level of inheritance stays easy to follow.
-    fn read_parent(dir: &Path) -> Result<Self, ImageError> {
-        let (path, text) = read(dir, "image.toml")?;
-        let names_another = toml::from_str::<RawDescription>(&text).is_ok_and(|raw| raw.like.is_some());
-        if names_another {
-            let message = "`like` cannot be chained; name the base image";
-            return Err(ImageError::invalid(&path, message));
+        image.name = raw.name;
+        image.dir = dir.to_owned();
+        image.dirs.push(dir.to_owned());
+        image.members = raw.members.unwrap_or(image.members);
+        if let Some(newer) = &raw.newer_system {
+            image.newer = Some(BaseSystem::read(&dir.join(newer))?);
         }
-        Self::read(dir)
+        let own = Customization::from_raw(dir, &raw.packages, &raw.files, raw.script.as_deref()).map_err(invalid)?;
+        if let Some(budget) = &raw.budget {
+            image.budget = Budget::from_raw(budget).map_err(invalid)?;
+        } else if !own.is_empty() {
+            // The parent's limit is for the parent's content.
+            image.budget.file_bytes = None;
+        }
+        image.customization.extend(own);
+        Ok(image)
     }
 
     /// Selects a base system that provides the required glibc version.
@@ -168,16 +187,19 @@ impl ImageDescription {
         }
     }
 
-    /// The configuration that the provisioner applies in the guest.
+    /// The configuration that the provisioner applies in the guest: the image's own, or that of its nearest parent.
     pub(super) fn provision_file(&self) -> PathBuf {
-        self.dir.join("provision.toml")
+        let mut files = self.dirs.iter().map(|dir| dir.join("provision.toml"));
+        let found = files.rfind(|file| file.exists());
+        found.unwrap_or_else(|| self.dir.join("provision.toml"))
     }
 
-    /// The concatenated checks of the base system, the parent image and this image.
+    /// The concatenated checks of the base system, the parent images and this image.
     pub(super) fn checks(&self) -> Result<String, ImageError> {
-        let mut checks = String::new();
         let of_system = self.system.like.as_ref().unwrap_or(&self.system.dir);
-        for dir in [of_system].into_iter().chain(&self.like).chain([&self.dir]) {
+        let of_images = self.dirs.iter().filter(|dir| dir.join("checks.toml").exists());
+        let mut checks = String::new();
+        for dir in [of_system].into_iter().chain(of_images) {
             let (_, more) = read(dir, "checks.toml")?;
             checks = format!("{checks}\n{more}");
         }
@@ -346,7 +368,7 @@ fn parse_libc(text: &str) -> Result<LibcVersion, String> {
 
 /// Validates a name. Names end up in command lines and paths, so only letters, digits and `+-.` are allowed, as in
 /// Debian package names.
-fn check_name(key: &str, name: &str) -> Result<(), String> {
+pub(super) fn check_name(key: &str, name: &str) -> Result<(), String> {
     let allowed = |letter: char| letter.is_ascii_alphanumeric() || "+-.".contains(letter);
     if name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(allowed) {
         return Ok(());
@@ -432,7 +454,7 @@ mod tests {
     fn newer_debian_release_is_selected_if_binaries_need_newer_glibc() {
         let single = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images/single");
         let fit = |needed| {
-            let description = ImageDescription::read(&single).expect("it is right");
+            let description = ImageDescription::read(&single, &single.join("..")).expect("it is right");
             description.select_system(needed).map(|it| it.system)
         };
         let older = fit(None).expect("any system will do");
@@ -454,12 +476,12 @@ mod tests {
     fn every_image_of_the_repository_can_be_read() {
         let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
         let mut names = Vec::new();
-        for entry in fs::read_dir(images).expect("images is there") {
+        for entry in fs::read_dir(&images).expect("images is there") {
             let dir = entry.expect("it can be listed").path();
             if dir.join("system.toml").exists() {
                 continue;
             }
-            let description = ImageDescription::read(&dir).expect("image.toml is right");
+            let description = ImageDescription::read(&dir, &images).expect("image.toml is right");
             let overlay = description.system.overlay().expect("files are there");
             assert!(!overlay.is_empty());
             assert!(description.provision_file().is_file());
@@ -476,7 +498,7 @@ mod tests {
     #[test]
     fn like_key_inherits_base_system_and_budget_and_checks_from_another_image() {
         let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
-        let read = |name: &str| ImageDescription::read(&images.join(name)).expect("it is right");
+        let read = |name: &str| ImageDescription::read(&images.join(name), &images).expect("it is right");
         let (single, cluster) = (read("single"), read("cluster"));
         assert_eq!(cluster.system.name, single.system.name);
         assert_eq!(cluster.budget, single.budget);
@@ -493,9 +515,27 @@ mod tests {
             fs::create_dir(&dir).expect("it can be made");
             fs::write(dir.join("image.toml"), text).expect("it can be written");
         }
-        for (name, part) in [("a", "cannot be chained"), ("c", "either system or like")] {
-            let error = ImageDescription::read(&parent.path().join(name)).expect_err(name);
+        for (name, part) in [("a", "forms a cycle"), ("c", "either system or like")] {
+            let error = ImageDescription::read(&parent.path().join(name), &images).expect_err(name);
             assert!(error.to_string().contains(part), "{error}");
         }
+    }
+
+    #[test]
+    fn own_image_inherits_everything_but_the_size_limit_from_a_released_one() {
+        let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let text = "name = 'own'\nlike = 'cluster'\npackages = ['htop']";
+        fs::write(dir.path().join("image.toml"), text).expect("it can be written");
+        let read = |dir: &Path| ImageDescription::read(dir, &images).expect("it is right");
+        let (own, cluster) = (read(dir.path()), read(&images.join("cluster")));
+        assert_eq!((&*own.name, own.members), ("own", 2));
+        assert_eq!(own.provision_file(), cluster.provision_file());
+        assert_eq!(own.checks().expect("readable"), cluster.checks().expect("readable"));
+        assert_eq!(own.budget.file_bytes, None);
+
+        let own_file = dir.path().join("provision.toml");
+        fs::write(&own_file, "").expect("it can be written");
+        assert_eq!(own.provision_file(), own_file);
     }
 }

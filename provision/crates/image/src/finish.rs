@@ -14,6 +14,7 @@ use provision_base::subprocess::Subprocess;
 use super::architecture::Architecture;
 use super::bake::needed_libc;
 use super::crates;
+use super::customization::{self, CustomizationRecord};
 use super::description::ImageDescription;
 use super::digest;
 use super::error::{ImageError, file_error};
@@ -54,7 +55,7 @@ pub(super) struct FinishArguments {
 pub(super) fn run(arguments: &FinishArguments) -> Result<(), ImageError> {
     let FinishArguments { inputs, name, out, .. } = arguments;
     let prepared = PreparedInputs::read(inputs)?;
-    let mut description = ImageDescription::read(&arguments.image)?;
+    let mut description = ImageDescription::read(&arguments.image, &prepared.images)?;
     if arguments.base == prepared.base_image {
         let libc = needed_libc(&[&inputs.join("holdfast"), &inputs.join("provision")]);
         description = description.select_system(libc)?;
@@ -70,6 +71,7 @@ pub(super) fn run(arguments: &FinishArguments) -> Result<(), ImageError> {
     }
     let work = work_dir(inputs, name);
     let _lock = DirLock::acquire(&work)?;
+    customization::verify(&description, &arguments.disk, &work)?;
     fs::create_dir_all(out).map_err(file_error("create", out))?;
     let artifacts = ImageArtifacts::new(out, name);
     remove(&artifacts.stamp())?;
@@ -185,22 +187,18 @@ fn write_provenance(artifacts: &ImageArtifacts, workspace: Option<&Path>, work: 
             sums.push((path, sha256));
         }
     }
-    let release = content.read_text("/usr/lib/os-release")?;
-    let suite = release
-        .lines()
-        .find_map(|line| line.strip_prefix("VERSION_CODENAME="))
-        .ok_or_else(|| ImageError::invalid(&image, "its os-release has no VERSION_CODENAME"))?;
     let manifest = Manifest {
         schema: 2,
         name: artifacts.name().to_owned(),
         files,
         disk_bytes: content.disk_bytes()?,
-        suite: suite.to_owned(),
+        suite: content.suite()?,
         architecture: Architecture::HOST.debian().to_owned(),
         created: clock::unix_seconds(),
         server: program(&binaries[0])?,
         provisioner: program(&binaries[1])?,
         packages: manifest::packages(&content.read_text("/var/lib/dpkg/status")?),
+        customization: CustomizationRecord::of_image(&content)?,
     };
     binaries.iter().try_for_each(|binary| remove(binary))?;
     let sbom = sbom::describe(&(&manifest).into(), &server, &provisioner);

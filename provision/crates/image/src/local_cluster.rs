@@ -229,10 +229,10 @@ fn wait_until_serving(
         "if [ -e {} ]; then holdfast get hello >/dev/null && echo serving; else systemctl is-failed provision-first-boot; fi",
         paths::FIRST_BOOT_DONE
     );
-    let mut step = Step::start("boot", format!("Waiting for {}", machine.name));
+    let step = Step::start("boot", format!("Waiting for {}", machine.name));
     let guest = vm.guest(key);
     let result = clock::wait_for(limit, || {
-        step.tick(|| machine.latest_line());
+        step.set_activity(&machine.boot_stage());
         let poll_start = clock::now();
         match guest.try_text(&["sh", "-c", &script]).as_deref() {
             Some("serving") => Some(Ok(())),

@@ -95,7 +95,7 @@ impl LocalVm {
 }
 
 /// Powers the guests off at the same time, and terminates each QEMU for which that times out.
-pub(super) fn power_off(vms: &[LocalVm], key: &SshKey, mut step: Step) {
+pub(super) fn power_off(vms: &[LocalVm], key: &SshKey, step: Step) {
     std::thread::scope(|scope| {
         for vm in vms {
             // The result is ignored: QEMU's exit shows whether the command worked.
@@ -103,10 +103,7 @@ pub(super) fn power_off(vms: &[LocalVm], key: &SshKey, mut step: Step) {
         }
     });
     let have_ended = || (!vms.iter().any(LocalVm::is_alive)).then_some(());
-    let ended = clock::wait_for(POWER_OFF_TIMEOUT, || {
-        step.tick(String::new);
-        have_ended()
-    });
+    let ended = clock::wait_for(POWER_OFF_TIMEOUT, have_ended);
     if ended.is_none() {
         for vm in vms.iter().filter(|vm| vm.is_alive()) {
             // The process may exit between the check and the signal, so an error is ignored.
@@ -171,10 +168,11 @@ pub(super) fn choose_accelerator(
     dir: &Path,
 ) -> Result<Accelerator, ImageError> {
     // Extract the kernel from the image only if KVM might work.
-    if choice != AcceleratorChoice::Auto || !Path::new("/dev/kvm").exists() {
+    if choice != AcceleratorChoice::Auto || Accelerator::check_host().is_err() {
         return Ok(Accelerator::choose(choice, None));
     }
-    let kernel = OfflineImage::open(image, dir)?.extract_kernel(dir)?;
+    let extract = || OfflineImage::open(image, dir)?.extract_kernel(dir);
+    let kernel = Step::run("guest", "Extracting the kernel to test KVM", extract)?;
     Ok(Accelerator::choose(choice, kernel.as_deref()))
 }
 

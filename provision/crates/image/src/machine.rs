@@ -12,6 +12,7 @@ use provision_base::progress::Step;
 use provision_base::subprocess::{Subprocess, SubprocessError};
 
 use super::accelerator::Accelerator;
+use super::activity;
 use super::architecture::Architecture;
 use super::error::{ImageError, file_error};
 use provision_base::clock;
@@ -118,10 +119,10 @@ impl MachinePlan {
         self.dir.join(format!("{}.serial.log", self.name))
     }
 
-    /// The last line of the serial log.
-    pub(super) fn latest_line(&self) -> String {
+    /// How far the guest has booted, according to its console.
+    pub(super) fn boot_stage(&self) -> String {
         let printed = fs::read(self.serial_log()).unwrap_or_default();
-        last_lines(&String::from_utf8_lossy(&printed), 1)
+        activity::of_console(&strip_control_sequences(&String::from_utf8_lossy(&printed))).to_owned()
     }
 
     /// QEMU's arguments.
@@ -263,7 +264,7 @@ impl Machine {
     /// Calls `poll` until it returns a value. Fails immediately if the guest exits or its kernel panics.
     pub(super) fn wait<T>(
         &mut self,
-        step: &mut Step,
+        step: &Step,
         what: &str,
         limit: Duration,
         mut poll: impl FnMut() -> Option<T>,
@@ -282,14 +283,14 @@ impl Machine {
             if clock::now() >= deadline {
                 break format!("timed out after {} s: {what}", limit.as_secs());
             }
-            step.tick(|| self.plan.latest_line());
+            step.set_activity(&self.plan.boot_stage());
             std::thread::sleep(GUEST_POLL_INTERVAL);
         };
         Err(self.plan.error(failure))
     }
 
     /// Waits until the guest has powered itself off.
-    pub(super) fn wait_for_power_off(&mut self, step: &mut Step, limit: Duration) -> Result<(), ImageError> {
+    pub(super) fn wait_for_power_off(&mut self, limit: Duration) -> Result<(), ImageError> {
         let deadline = clock::now() + limit;
         while clock::now() < deadline {
             if let Some(status) = self.child.try_wait().ok().flatten() {
@@ -298,7 +299,6 @@ impl Machine {
                 }
                 return Err(self.plan.error(format!("QEMU exited with {status}")));
             }
-            step.tick(|| self.plan.latest_line());
             std::thread::sleep(clock::POLL_INTERVAL);
         }
         Err(self

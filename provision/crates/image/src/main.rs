@@ -6,6 +6,7 @@
 //! sysprep`, are part of `provision`, because images and hosts have no builder.
 
 mod accelerator;
+mod activity;
 mod appliance;
 mod architecture;
 mod bake;
@@ -16,6 +17,7 @@ mod built_in;
 mod command;
 mod content;
 mod crates;
+mod customization;
 mod description;
 mod diff;
 mod digest;
@@ -81,6 +83,9 @@ enum Invocation {
     /// Build packages from the request that `provision package` passes on standard input
     #[command(hide = true)]
     Package,
+    /// Collect what the guest needs of an image description; the template runs this
+    #[command(hide = true)]
+    Stage(customization::StageArguments),
     /// Turn the disk that Packer has built into an image; the template's post-processor runs this
     #[command(hide = true)]
     Finish(finish::FinishArguments),
@@ -93,6 +98,7 @@ fn main() -> ExitCode {
             let result = match &line.command {
                 Invocation::Directly(command) | Invocation::Image(command) => command::run(command, &output),
                 Invocation::Package => package::run(&output),
+                Invocation::Stage(arguments) => customization::stage(arguments),
                 Invocation::Finish(arguments) => finish::run(arguments),
             };
             output.final_exit(match result {

@@ -3,6 +3,8 @@
 pub(super) use provision_base::builder::ImageFormat;
 use serde::Serialize;
 
+use super::customization::CustomizationRecord;
+
 /// One Debian package in the image.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Package {
@@ -30,6 +32,9 @@ pub(super) struct Manifest {
     pub(super) server: BinaryInfo,
     pub(super) provisioner: BinaryInfo,
     pub(super) packages: Vec<Package>,
+    /// What the image's description adds to the base system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) customization: Option<CustomizationRecord>,
 }
 
 /// One file that holds the image.

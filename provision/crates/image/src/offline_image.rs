@@ -17,6 +17,7 @@ use super::error::{ImageError, file_error};
 use super::remove::remove;
 use provision_base::checks::{Entry, FileSystemView};
 
+const OS_RELEASE: &str = "/usr/lib/os-release";
 /// Timeout for decompressing an image, long enough for a busy host.
 const UNPACK_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -58,6 +59,14 @@ impl OfflineImage {
     pub(super) fn read_text(&self, path: &str) -> Result<String, ImageError> {
         let outcome = self.debugfs(&format!("cat \"{path}\""))?;
         Ok(String::from_utf8_lossy(&outcome).into_owned())
+    }
+
+    /// The code name of the Debian release.
+    pub(super) fn suite(&self) -> Result<String, ImageError> {
+        let release = self.read_text(OS_RELEASE)?;
+        let suite = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+        let missing = || ImageError::description(format!("{OS_RELEASE} of the image"), "has no VERSION_CODENAME");
+        suite.map(str::to_owned).ok_or_else(missing)
     }
 
     /// Extracts the kernel, for the KVM probe.

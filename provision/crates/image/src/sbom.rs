@@ -1,7 +1,7 @@
 //! The software bill of materials (SBOM) of an image, in CycloneDX 1.5, for vulnerability scanners.
 //!
 //! Debian packages come from dpkg's status in the image, and crates from the lock file that both binaries were built
-//! with. Software from other sources is not listed.
+//! with. Of a customized image, the added files and the scripts are listed too, but not what a script has downloaded.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,6 +9,7 @@ use std::fmt::Write;
 use serde::Serialize;
 
 use super::crates::{CrateId, LinkedCrates};
+use super::customization::CustomizationRecord;
 use super::manifest::{BinaryInfo, Manifest, Package};
 
 /// The SBOM document. It is reproducible: the same inputs give the same output.
@@ -97,6 +98,7 @@ pub(super) struct Subject<'a> {
     pub(super) programs: [&'a BinaryInfo; 2],
     pub(super) suite: &'a str,
     pub(super) packages: &'a [Package],
+    pub(super) customization: Option<&'a CustomizationRecord>,
 }
 
 impl<'a> From<&'a Manifest> for Subject<'a> {
@@ -108,6 +110,7 @@ impl<'a> From<&'a Manifest> for Subject<'a> {
             programs: [&manifest.server, &manifest.provisioner],
             suite: &manifest.suite,
             packages: &manifest.packages,
+            customization: manifest.customization.as_ref(),
         }
     }
 }
@@ -147,7 +150,11 @@ pub(super) fn describe(subject: &Subject<'_>, server: &LinkedCrates, provisioner
     parts.push(system.reference.clone());
     let mut of_system = Vec::new();
     for package in subject.packages {
-        let component = package_component(package, subject.suite);
+        let mut package_files = subject.customization.iter().flat_map(|record| &record.package_files);
+        let component = match package_files.find(|file| file.package == package.name) {
+            Some(file) => local_package_component(package, &file.sha256),
+            None => package_component(package, subject.suite),
+        };
         of_system.push(component.reference.clone());
         components.push(component);
     }
@@ -156,6 +163,10 @@ pub(super) fn describe(subject: &Subject<'_>, server: &LinkedCrates, provisioner
         depends_on: of_system,
     });
     components.push(system);
+    for component in subject.customization.into_iter().flat_map(file_components) {
+        parts.push(component.reference.clone());
+        components.push(component);
+    }
     let crates: BTreeMap<_, _> = server.crates.iter().chain(&provisioner.crates).collect();
     for (id, found) in crates {
         components.push(Component {
@@ -257,6 +268,29 @@ fn package_component(package: &Package, suite: &str) -> Component {
         supplier: Some(Supplier { name: "Debian" }),
         ..component("library", &package.name, &package.version, url)
     }
+}
+
+/// A package from a file is not Debian's, so Debian's advisories for a package of that name do not apply.
+fn local_package_component(package: &Package, sha256: &str) -> Component {
+    let (name, version) = (percent_encode(&package.name), percent_encode(&package.version));
+    let url = format!("pkg:generic/{name}@{version}");
+    Component {
+        hashes: hashes(Some(sha256.to_owned())),
+        ..component("library", &package.name, &package.version, url)
+    }
+}
+
+/// The added files and the scripts. A file has no version, so the start of its digest stands for one.
+fn file_components(record: &CustomizationRecord) -> Vec<Component> {
+    let file_component = |name: &str, sha256: &str, reference: String| Component {
+        hashes: hashes(Some(sha256.to_owned())),
+        ..component("file", name, sha256.get(..12).unwrap_or(sha256), reference)
+    };
+    let files =
+        (record.files.iter()).map(|file| file_component(&file.path, &file.sha256, format!("file:{}", file.path)));
+    let scripts = (record.scripts.iter().enumerate())
+        .map(|(index, script)| file_component(&script.name, &script.sha256, format!("script:{index}:{}", script.name)));
+    files.chain(scripts).collect()
 }
 
 fn crate_url(id: &CrateId) -> String {
@@ -367,6 +401,7 @@ mod tests {
                 architecture: "amd64".to_owned(),
                 source: Some("gcc-12".to_owned()),
             }],
+            customization: None,
         };
         let server = linked("0.1.0", &[("log", "0.4.1"), ("raft", "0.7.0")]);
         let provisioner = linked("0.1.0", &[("log", "0.4.1")]);

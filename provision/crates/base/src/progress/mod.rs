@@ -1,14 +1,18 @@
 //! Progress of long work: lines on stderr, redrawn in place on a terminal.
 
+mod heartbeat;
 mod step;
 
 pub use step::{Step, note, skip, warn};
 
 use std::cell::RefCell;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use self::heartbeat::{HEARTBEAT_INTERVAL, Heartbeat};
+use crate::clock;
 use crate::output::{Output, sanitize};
 
 const BYTES: &str = "...      {prefix:<11}  {msg}  [{wide_bar}] {percent:>3} % of {total_bytes}, {eta} left";
@@ -126,6 +130,8 @@ pub struct ProgressRow<'a> {
     table: &'a ProgressTable<'a>,
     name: &'a str,
     line: ProgressBar,
+    /// Without a terminal, this repeats the current activity.
+    heartbeat: Mutex<Option<Heartbeat>>,
 }
 
 impl<'a> ProgressTable<'a> {
@@ -152,6 +158,7 @@ impl<'a> ProgressTable<'a> {
             table: self,
             name,
             line,
+            heartbeat: Mutex::default(),
         }
     }
 }
@@ -161,8 +168,14 @@ impl ProgressRow<'_> {
     pub fn show(&self, text: &str) {
         let text = format!("{}: {}", self.name, sanitize(text).replace('\n', " "));
         if self.table.screen.is_none() && self.line.message() != text {
-            let output = self.table.output;
-            output.progress(&output.format_step(None, self.table.phase, &text, None));
+            let (output, phase, text) = (self.table.output.clone(), self.table.phase.to_owned(), text.clone());
+            let print = move |elapsed| output.progress(&output.format_step(None, &phase, &text, elapsed));
+            let mut heartbeat = self.heartbeat.lock().unwrap_or_else(PoisonError::into_inner);
+            *heartbeat = None;
+            print(None);
+            let started = clock::now();
+            let repeat = move || print(Some(started.elapsed()));
+            *heartbeat = Some(Heartbeat::start(HEARTBEAT_INTERVAL, repeat));
         }
         self.line.set_message(text);
     }

@@ -1,93 +1,92 @@
 //! Progress that stays readable in a log: a line at the start and the end of a step, and heartbeat lines in between.
 
 use std::fmt::Display;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::heartbeat::{HEARTBEAT_INTERVAL, Heartbeat};
 use crate::clock;
 use crate::output::{Output, StepStatus, print_stderr};
 
-/// The interval between heartbeat lines; longer once a step has run for a minute.
-const HEARTBEAT_INTERVAL_SHORT: Duration = Duration::from_secs(10);
-const HEARTBEAT_INTERVAL_LONG: Duration = Duration::from_secs(30);
-const LONG_STEP_THRESHOLD: Duration = Duration::from_secs(60);
-/// The maximum number of characters shown from a child's output line.
+/// The maximum number of characters shown of an activity.
 const SHOWN_CHARACTERS_MAX: usize = 100;
 
-/// A running step.
+/// A running step. It prints heartbeat lines until it ends or is dropped.
 pub struct Step {
+    state: Arc<StepState>,
+    heartbeat: Heartbeat,
+}
+
+struct StepState {
     phase: &'static str,
     what: String,
     started: Instant,
-    last_heartbeat: Instant,
+    activity: Mutex<String>,
 }
 
 impl Step {
     /// Announces the step.
     pub fn start(phase: &'static str, what: impl Display) -> Self {
-        let started = clock::now();
-        let step = Self {
+        let state = Arc::new(StepState {
             phase,
             what: what.to_string(),
-            started,
-            last_heartbeat: started,
-        };
-        step.line(None, "", None);
-        step
+            started: clock::now(),
+            activity: Mutex::default(),
+        });
+        note(phase, &state.what);
+        let shared = Arc::clone(&state);
+        let heartbeat = Heartbeat::start(HEARTBEAT_INTERVAL, move || {
+            let activity = shared.activity.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            shared.print(None, &activity);
+        });
+        Self { state, heartbeat }
     }
 
-    /// Call this often while the step runs; it prints a heartbeat line when one is due.
-    pub fn tick(&mut self, latest: impl FnOnce() -> String) {
-        let is_late = self.started.elapsed() > LONG_STEP_THRESHOLD;
-        let interval = if is_late {
-            HEARTBEAT_INTERVAL_LONG
-        } else {
-            HEARTBEAT_INTERVAL_SHORT
-        };
-        if self.last_heartbeat.elapsed() < interval {
-            return;
-        }
-        self.last_heartbeat = clock::now();
-        let latest = latest();
-        // Packer's lines begin with a marker and the name of the Packer source. Strip the marker.
-        let latest: String = latest
-            .trim()
-            .trim_start_matches("==> ")
-            .chars()
-            .take(SHOWN_CHARACTERS_MAX)
-            .collect();
-        self.line(None, &latest, Some(self.started.elapsed()));
+    /// Runs `work` as a step.
+    pub fn run<T, E>(phase: &'static str, what: impl Display, work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        let step = Self::start(phase, what);
+        let result = work();
+        step.finish(&result);
+        result
+    }
+
+    /// Sets the activity that the following heartbeat lines name.
+    pub fn set_activity(&self, activity: &str) {
+        let shown = activity.trim().chars().take(SHOWN_CHARACTERS_MAX).collect();
+        *self.state.activity.lock().unwrap_or_else(PoisonError::into_inner) = shown;
     }
 
     /// Reports success and returns the step's duration.
     pub fn done(self, detail: impl Display) -> Duration {
-        let elapsed = self.started.elapsed();
-        self.line(Some(StepStatus::Ok), &detail.to_string(), Some(elapsed));
-        elapsed
+        self.end(StepStatus::Ok, &detail.to_string())
     }
 
     /// Reports failure; the caller prints the error itself.
     pub fn failed(self) {
-        self.line(Some(StepStatus::Failed), "", Some(self.started.elapsed()));
+        self.end(StepStatus::Failed, "");
     }
 
     /// Reports success or failure, according to `result`.
     pub fn finish<T, E>(self, result: &Result<T, E>) {
-        let status = if result.is_ok() {
-            Some(StepStatus::Ok)
+        if result.is_ok() {
+            self.done("");
         } else {
-            Some(StepStatus::Failed)
-        };
-        self.line(status, "", Some(self.started.elapsed()));
+            self.failed();
+        }
     }
 
-    fn line(&self, status: Option<StepStatus>, detail: &str, elapsed: Option<Duration>) {
+    fn end(self, status: StepStatus, detail: &str) -> Duration {
+        drop(self.heartbeat);
+        self.state.print(Some(status), detail);
+        self.state.started.elapsed()
+    }
+}
+
+impl StepState {
+    fn print(&self, status: Option<StepStatus>, detail: &str) {
         let separator = if detail.is_empty() { "" } else { ": " };
-        print(
-            status,
-            self.phase,
-            &format!("{}{separator}{detail}", self.what),
-            elapsed,
-        );
+        let text = format!("{}{separator}{detail}", self.what);
+        print(status, self.phase, &text, Some(self.started.elapsed()));
     }
 }
 

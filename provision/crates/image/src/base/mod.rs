@@ -11,3 +11,4 @@ pub(super) use build::{BaseFiles, build};
 #[cfg(test)]
 pub(super) use layout::Layout;
 pub(super) use layout::SECTOR_BYTES;
+pub(super) use sources::AptSources;

@@ -10,19 +10,22 @@ use crate::error::ImageError;
 
 const DEBIAN_MIRROR: &str = "http://deb.debian.org/debian";
 const DEBIAN_SECURITY_MIRROR: &str = "http://deb.debian.org/debian-security";
+/// Debian's archive keys, from the package debian-archive-keyring.
+const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+const HOST_KEYS: &str = "/etc/apt/trusted.gpg";
 
 /// Mirrors and settings for apt.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct AptSources {
+pub(crate) struct AptSources {
     mirror: String,
     security_mirror: String,
     /// The host's apt settings that are needed to reach its mirror.
-    pub(super) apt_options: Vec<String>,
+    pub(crate) apt_options: Vec<String>,
 }
 
 impl AptSources {
     /// Reads the host's apt configuration.
-    pub(super) fn from_host(suite: &str) -> Result<Self, ImageError> {
+    pub(crate) fn from_host(suite: &str) -> Result<Self, ImageError> {
         let mut entries = Vec::new();
         let mut files = vec![Path::new("/etc/apt/sources.list").to_owned()];
         if let Ok(dir) = fs::read_dir("/etc/apt/sources.list.d") {
@@ -57,7 +60,7 @@ impl AptSources {
     }
 
     /// Lines as in sources.list.
-    pub(super) fn lines(&self, suite: &str) -> Vec<String> {
+    pub(crate) fn lines(&self, suite: &str) -> Vec<String> {
         vec![
             format!("deb {} {suite} main", self.mirror),
             format!("deb {} {suite}-updates main", self.mirror),
@@ -65,8 +68,16 @@ impl AptSources {
         ]
     }
 
+    /// The keyring that apt needs beside `/etc/apt/trusted.gpg.d`: the host's own, which may hold the key of its
+    /// mirror, or else Debian's, which Ubuntu ships but does not trust.
+    pub(crate) fn keyring() -> Option<&'static str> {
+        [HOST_KEYS, DEBIAN_KEYS]
+            .into_iter()
+            .find(|keys| Path::new(keys).exists())
+    }
+
     /// Host name of the mirror, for display.
-    pub(super) fn host(&self) -> &str {
+    pub(crate) fn host(&self) -> &str {
         self.mirror.split('/').nth(2).unwrap_or(&self.mirror)
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::boot_loader;
 use super::sources::AptSources;
+use crate::activity;
 use crate::description::BaseSystem;
 use crate::digest;
 use crate::error::{ImageError, file_error};
@@ -16,8 +17,6 @@ use provision_base::clock;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;
 
-/// Debian's archive keys, from the package debian-archive-keyring.
-const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 /// Timeout for installing the packages: ten times the duration on an idle host.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(1200);
 /// The number of cached trees that are kept. Older trees are removed.
@@ -41,7 +40,7 @@ pub(super) fn packages(system: &BaseSystem, cache: &Path) -> Result<PathBuf, Ima
     installer(system, &sources, &part)
         .log(&cache.join("mmdebstrap.log"))
         .timeout(INSTALL_TIMEOUT)
-        .run_step(Step::start("base", what))?;
+        .run_step_with(Step::start("base", what), activity::of_mmdebstrap)?;
     fs::rename(&part, &tar).map_err(file_error("rename", &part))?;
     prune_cached_trees(cache)?;
     Ok(tar)
@@ -96,11 +95,8 @@ fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subpro
         .arg("--hook-dir=/usr/share/mmdebstrap/hooks/eatmydata")
         .arg("--aptopt=APT::Install-Recommends \"false\"")
         .arg("--aptopt=Acquire::Languages \"none\"");
-    // Ubuntu ships Debian's keys but does not trust them, so pass them explicitly. `--keyring` replaces
-    // /etc/apt/trusted.gpg, which may hold custom keys, so the flag is used only if that file does not exist. The keys
-    // in trusted.gpg.d still apply.
-    if Path::new(DEBIAN_KEYS).exists() && !Path::new("/etc/apt/trusted.gpg").exists() {
-        tool = tool.arg(format!("--keyring={DEBIAN_KEYS}"));
+    if let Some(keyring) = AptSources::keyring() {
+        tool = tool.arg(format!("--keyring={keyring}"));
     }
     for option in &sources.apt_options {
         tool = tool.arg(format!("--aptopt={option}"));

@@ -141,9 +141,9 @@ impl BootTest<'_> {
         }
         let guest = started.guest.clone();
         let log = started.machine.plan().serial_log();
-        let mut step = Step::start(PART, "Reading the console");
+        let step = Step::start(PART, "Reading the console");
         let limit = self.accelerator.boot_timeout();
-        let console_result = started.machine.wait(&mut step, UNCONFIGURED, limit, || {
+        let console_result = started.machine.wait(&step, UNCONFIGURED, limit, || {
             let printed = fs::read(&log).unwrap_or_default();
             String::from_utf8_lossy(&printed)
                 .contains(UNCONFIGURED)
@@ -310,9 +310,9 @@ impl BootTest<'_> {
         let guest = member.guest.clone();
         self.step("the first boot ends", || {
             let done = ["test", "-e", paths::FIRST_BOOT_DONE];
-            let mut step = Step::start(PART, "Waiting for the first boot to finish");
+            let step = Step::start(PART, "Waiting for the first boot to finish");
             let poll = || guest.try_text(&done);
-            let found = member.machine.wait(&mut step, "its first boot ended", limit, poll)?;
+            let found = member.machine.wait(&step, "its first boot ended", limit, poll)?;
             step.done("");
             Ok(((), found))
         })
@@ -469,8 +469,8 @@ fn make_seed(seed: &Path, files: &[(&str, &str)]) -> Result<(), ImageError> {
 
 fn wait_for_response(member: &mut RunningGuest, limit: Duration) -> Result<(), ImageError> {
     let client = member.client.clone();
-    let mut step = Step::start(PART, format!("Waiting for {}", member.part));
-    member.machine.wait(&mut step, "the member answered", limit, || {
+    let step = Step::start(PART, format!("Waiting for {}", member.part));
+    member.machine.wait(&step, "the member answered", limit, || {
         let response = client.get(KEY).ok();
         if response.is_none() {
             std::thread::sleep(POLL_INTERVAL);

@@ -27,6 +27,7 @@ pub(super) fn write_sbom(image: &ContainerImage, work: &Path) -> Result<PathBuf,
         programs: [&finish::program(&binaries[0])?, &finish::program(&binaries[1])?],
         suite: suite.unwrap_or("unknown"),
         packages: &image.packages,
+        customization: None,
     };
     let path = work.join(format!("holdfast-{VERSION}-{}.cdx.json", image.architecture));
     let text = sbom::describe(&subject, &server, &provisioner).json();
