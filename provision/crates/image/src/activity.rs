@@ -16,11 +16,10 @@ const PACKER: [(&str, &str); 11] = [
 ];
 
 /// The stages of a boot in their order, each with a text that appears on the console when it begins.
-const CONSOLE: [(&str, &str); 4] = [
+const CONSOLE: [(&str, &str); 3] = [
     ("Cloud-init v.", "cloud-init is applying the seed"),
     (" login: ", "starting the services"),
     ("This host is configured by", "checking and setting up the host"),
-    ("Waiting for", "waiting for the other members"),
 ];
 
 pub(super) fn of_packer(line: &str) -> Option<String> {
