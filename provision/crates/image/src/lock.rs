@@ -1,6 +1,8 @@
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
+use provision_base::progress::Step;
+
 use super::error::{ImageError, file_error};
 
 /// An exclusive lock on a directory, released on drop or when the process exits.
@@ -20,6 +22,19 @@ impl DirLock {
             Err(TryLockError::Error(error)) => Err(file_error("lock", &path)(error)),
         }
     }
+
+    /// Creates the directory and locks it for `phase`. Waits while another run holds that lock, which is separate from
+    /// the one of [`DirLock::acquire`].
+    pub(super) fn wait(dir: &Path, phase: &'static str) -> Result<Self, ImageError> {
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+        let path = dir.join(format!("{phase}.lock"));
+        let lock = File::create(&path).map_err(file_error("create", &path))?;
+        if lock.try_lock().is_err() {
+            let what = format!("Waiting for another run that uses {}", dir.display());
+            Step::run(phase, what, || lock.lock()).map_err(file_error("lock", &path))?;
+        }
+        Ok(Self { _file: lock })
+    }
 }
 
 #[cfg(test)]
@@ -33,5 +48,20 @@ mod tests {
         assert!(matches!(DirLock::acquire(dir.path()), Err(ImageError::Busy { .. })));
         drop(first);
         DirLock::acquire(dir.path()).expect("it is free again");
+    }
+
+    #[test]
+    fn second_run_waits_until_the_first_ends() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        // A bake holds this lock if its output directory is also the cache.
+        let _bake = DirLock::acquire(dir.path()).expect("it is free");
+        let first = DirLock::wait(dir.path(), "base").expect("it is free");
+        std::thread::scope(|scope| {
+            let second = scope.spawn(|| DirLock::wait(dir.path(), "base"));
+            std::thread::sleep(std::time::Duration::from_millis(20));
+            assert!(!second.is_finished());
+            drop(first);
+            second.join().expect("no panic").expect("it is free again");
+        });
     }
 }

@@ -8,6 +8,7 @@ use super::{disk, tree};
 use crate::description::BaseSystem;
 use crate::digest;
 use crate::error::{ImageError, file_error};
+use crate::lock::DirLock;
 use crate::remove::remove;
 
 /// The version of the build procedure. Increment it when the disk assembly changes.
@@ -47,6 +48,8 @@ pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<Bas
         build_with_sudo(system, dir, cache)?;
         return Ok(files);
     }
+    // Builds for all output directories share the cache's trees and its work directory.
+    let _lock = DirLock::wait(cache, "base")?;
     let tar = tree::packages(system, cache)?;
     let stamp = stamp(system, &tar)?;
     if files.disk.exists() && fs::read_to_string(&files.stamp).is_ok_and(|found| found == stamp) {
