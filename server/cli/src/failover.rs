@@ -287,6 +287,6 @@ pub(super) fn is_rejection(status: &Status) -> bool {
     }
 }
 
-fn is_from_learner(status: &Status) -> bool {
+pub(super) fn is_from_learner(status: &Status) -> bool {
     status.message().contains("not supported for learner")
 }

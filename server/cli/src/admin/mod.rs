@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 use crate::CommandError;
 use crate::client::{ClientArguments, Connection, block_on};
-use crate::failover::is_rejection;
+use crate::failover::{is_from_learner, is_rejection};
 use crate::kv::output::JsonObject;
 use crate::output_format::OutputFormat;
 
@@ -93,7 +93,7 @@ impl Session<'_> {
     ) -> Result<T, CommandError> {
         let error = match self.respond(call).await {
             Ok(Ok(response)) => return Ok(response),
-            Ok(Err(status)) if is_rejection(&status) => return Err(self.connection.call_error(action, &status)),
+            Ok(Err(status)) if had_no_effect(&status) => return Err(self.connection.call_error(action, &status)),
             Ok(Err(status)) => self.connection.call_error(action, &status),
             Err(timed_out) => timed_out,
         };
@@ -127,6 +127,32 @@ impl Session<'_> {
     }
 }
 
+/// Whether a change was refused before it was proposed. Besides the rejections, these are the refusals that may end
+/// later or on another member.
+fn had_no_effect(status: &Status) -> bool {
+    let lacks_members = ["etcdserver: unhealthy cluster", "not enough started members"]
+        .iter()
+        .any(|text| status.message().contains(text));
+    is_rejection(status) || is_from_learner(status) || lacks_members
+}
+
 fn parse_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal ID".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_change_has_a_known_outcome() {
+        for status in [
+            Status::unavailable("etcdserver: unhealthy cluster"),
+            Status::unknown("etcdserver: re-configuration failed due to not enough started members"),
+            Status::failed_precondition("etcdserver: rpc not supported for learner"),
+        ] {
+            assert!(had_no_effect(&status), "{status}");
+        }
+        assert!(!had_no_effect(&Status::unavailable("etcdserver: request timed out")));
+    }
 }
