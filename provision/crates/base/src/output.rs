@@ -241,10 +241,12 @@ impl Output {
         self.raw(&text);
     }
 
-    /// A progress line for long work; shown on a terminal only.
+    /// A progress line for long work: redrawn on a terminal, otherwise heartbeat lines, and hidden with `--json`.
     pub fn bar(&self, phase: &'static str) -> ProgressLine {
-        let is_shown = !self.json && !self.journal && std::io::stderr().is_terminal();
-        ProgressLine::new(phase, is_shown)
+        if !self.json && (self.journal || !std::io::stderr().is_terminal()) {
+            return ProgressLine::logged(phase, self.clone());
+        }
+        ProgressLine::new(phase, !self.json)
     }
 
     /// Progress of work on several hosts: one redrawn line for each on a terminal, otherwise a line for each message.

@@ -64,7 +64,11 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
         let available: Vec<BackupInfo> = backup::list(dir)?;
         let location = dir.display().to_string();
         let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
-        let verify_one = |name: &str| backup::verify(dir, name, &tool, deadline);
+        let bar = output.bar(PHASE);
+        let verify_one = |name: &str| {
+            bar.message(&format!("verifying {name}"));
+            backup::verify(dir, name, &tool, deadline)
+        };
         chosen
             .into_iter()
             .map(|one| (one.name.clone(), verify_one(&one.name)))

@@ -1,6 +1,7 @@
 //! Progress of long work: lines on stderr, redrawn in place on a terminal.
 
 mod heartbeat;
+mod logged;
 mod step;
 
 pub use step::{Step, note, skip, warn};
@@ -12,6 +13,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use self::heartbeat::{HEARTBEAT_INTERVAL, Heartbeat};
+use self::logged::LoggedProgress;
 use crate::clock;
 use crate::output::{Output, sanitize};
 
@@ -27,6 +29,8 @@ pub struct ProgressLine {
     phase: &'static str,
     screen: MultiProgress,
     line: RefCell<ProgressBar>,
+    /// Replaces the line where there is no terminal.
+    logged: Option<LoggedProgress>,
 }
 
 impl ProgressLine {
@@ -42,22 +46,33 @@ impl ProgressLine {
         )
     }
 
+    /// Creates a progress line for a log, which prints heartbeat lines.
+    pub(crate) fn logged(phase: &'static str, output: Output) -> ProgressLine {
+        let print = move |text: &str, elapsed| output.progress(&output.format_step(None, phase, text, Some(elapsed)));
+        let mut line = ProgressLine::new(phase, false);
+        line.logged = Some(LoggedProgress::new(HEARTBEAT_INTERVAL, print));
+        line
+    }
+
     fn with_target(phase: &'static str, target: ProgressDrawTarget) -> ProgressLine {
         ProgressLine {
             phase,
             screen: MultiProgress::with_draw_target(target),
             line: RefCell::new(ProgressBar::hidden()),
+            logged: None,
         }
     }
 
     /// Whether the line is shown. If not, callers need not determine the progress.
     pub fn is_shown(&self) -> bool {
-        !self.screen.is_hidden()
+        self.logged.is_some() || !self.screen.is_hidden()
     }
 
     /// Shows the current activity, for work of unknown size.
     pub fn message(&self, label: &str) {
-        if self.is_new(label) {
+        if let Some(logged) = &self.logged {
+            logged.set(label, 0, 0);
+        } else if self.is_new(label) {
             let line = self.start(UNKNOWN, label, 0);
             line.force_draw();
             line.enable_steady_tick(TICK);
@@ -76,10 +91,16 @@ impl ProgressLine {
 
     /// Removes the line.
     pub fn clear(&self) {
+        if let Some(logged) = &self.logged {
+            logged.clear();
+        }
         self.line.replace(ProgressBar::hidden()).finish_and_clear();
     }
 
     fn show_progress(&self, template: &str, label: &str, done: u64, total: u64) {
+        if let Some(logged) = &self.logged {
+            return logged.set(label, done, total);
+        }
         if !self.is_shown() {
             return;
         }
@@ -192,6 +213,21 @@ mod tests {
     use indicatif::InMemoryTerm;
 
     use super::*;
+
+    #[test]
+    fn bar_without_terminal_repeats_its_activity_until_cleared() {
+        let (sender, lines) = std::sync::mpsc::channel();
+        let print = move |text: &str, _| sender.send(text.to_owned()).expect("it is read");
+        let mut bar = ProgressLine::new("backup", false);
+        bar.logged = Some(LoggedProgress::new(Duration::from_millis(1), print));
+        bar.bytes("sending", 1 << 20, 4 << 20);
+        assert_eq!(lines.iter().take(2).collect::<Vec<_>>(), ["sending: 25 %"; 2]);
+        bar.clear();
+        lines.try_iter().for_each(drop);
+        assert!(lines.recv_timeout(Duration::from_millis(10)).is_err());
+        bar.message("hashing it");
+        assert_eq!(lines.recv().expect("a line"), "hashing it");
+    }
 
     #[test]
     fn bar_shows_progress_and_clears_on_drop() {
