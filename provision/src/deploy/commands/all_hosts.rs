@@ -18,6 +18,10 @@ use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments};
 use crate::output::Output;
 
+const PHASE: &str = "hosts";
+/// A host that is switched off delays every command by the timeout of `ssh`.
+const WAITING_FOR_ALL: &str = "waiting until every host has responded";
+
 /// The name of a host, and the result of the command there.
 pub(crate) type HostReply = (String, Result<Reply, DeployError>);
 
@@ -27,9 +31,12 @@ pub(crate) fn collect(
     path: &Path,
     arguments: &[&str],
     limit: Duration,
+    output: &Output,
 ) -> Result<Vec<HostReply>, CommandError> {
     let file = read_file(global, path)?;
     let mut fleet = Fleet::new(&file, None)?.with_time_limit(limit);
+    let bar = output.bar(PHASE);
+    bar.message(WAITING_FOR_ALL);
     Ok(parallel_map(&mut fleet.hosts, |host| {
         let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments, &|_| {}));
         (host.entry.name.to_string(), reply)
@@ -55,7 +62,7 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let mut results = Results::default();
-    for (name, reply) in collect(global, call.file, &command_line(call, output), limit)? {
+    for (name, reply) in collect(global, call.file, &command_line(call, output), limit, output)? {
         show_heading(&name, output);
         if let Ok(reply) = &reply {
             output.line(&format!("{}{}", reply.stdout, reply.stderr));
@@ -79,12 +86,15 @@ pub(crate) fn run_in_turn(
         Scope::Any(limit) => Fleet::new(&file, None)?.with_time_limit(limit),
         Scope::Each => Fleet::new(&file, None)?.with_time_limit(SHORT_LIMIT),
     };
+    let bar = output.bar(PHASE);
+    bar.message(WAITING_FOR_ALL);
     let states = parallel_map(&mut fleet.hosts, |host| {
         host.probe(&[])?;
         // Without an answer, only the order of the hosts suffers.
         let state = (scope != Scope::Each).then(|| host.inspect(&|_| {}).ok());
         Ok::<_, DeployError>(state.flatten().unwrap_or_default())
     });
+    bar.clear();
     let mut hosts: Vec<_> = fleet.hosts.iter().zip(states).collect();
     match scope {
         Scope::Any(_) => {
@@ -98,7 +108,15 @@ pub(crate) fn run_in_turn(
     for (host, state) in hosts {
         let name = host.entry.name.to_string();
         show_heading(&name, output);
-        let reply = state.and_then(|_| host.provision_text(&command_line(call, output), &|line| output.line(line)));
+        let waiting = format!("waiting for {name}");
+        let show_line = |line: &str| {
+            bar.clear();
+            output.line(line);
+            bar.message(&waiting);
+        };
+        bar.message(&waiting);
+        let reply = state.and_then(|_| host.provision_text(&command_line(call, output), &show_line));
+        bar.clear();
         let exit = results.add(name, reply, output);
         if scope == Scope::Rolling && !matches!(exit, Exit::Done | Exit::ChangesPending) {
             output.line("The remaining hosts were left alone.");

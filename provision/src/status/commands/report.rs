@@ -140,7 +140,7 @@ fn cluster_report(
     line.extend(arguments.no_checks.then_some("--no-checks"));
     output.progress("Collecting the report of each host");
     let mut text = String::new();
-    for (name, reply) in all_hosts::collect(global, cluster, &line, SHORT_LIMIT)? {
+    for (name, reply) in all_hosts::collect(global, cluster, &line, SHORT_LIMIT, output)? {
         let report = match reply {
             Ok(reply) if reply.code == 0 => Ok(reply.stdout),
             Ok(reply) => Err(format!("{name}: {}", reply.stderr.trim_end())),

@@ -27,7 +27,7 @@ struct Facts {
 }
 
 pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Result<Exit, CommandError> {
-    let replies = all_hosts::collect(global, file, &["status", "--json"], TIME_LIMIT)?;
+    let replies = all_hosts::collect(global, file, &["status", "--json"], TIME_LIMIT, output)?;
     let exit = worst(replies.iter().map(|(_, reply)| exit_of(reply)));
     output.line(&screen(&replies, exit));
     Ok(exit)
