@@ -1,5 +1,6 @@
 //! Clients generated from our own description of the wire format.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use proto::etcdserverpb::{
 use proto::holdfastpb::conditions_client::ConditionsClient;
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
+use rustls::ClientConfig;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
@@ -70,6 +72,14 @@ impl Client {
     /// If `url` is invalid.
     pub fn with_identity(url: &str, timeout: Duration, identity: Identity) -> Client {
         let tls = url.starts_with("https://").then(|| pki::client_config(identity));
+        Client::with_tls(url, timeout, tls)
+    }
+
+    /// Like [`Client::with_timeout`], for a member whose certificates are not the fixture's.
+    ///
+    /// # Panics
+    /// If `url` is invalid.
+    pub fn with_tls(url: &str, timeout: Duration, tls: Option<Arc<ClientConfig>>) -> Client {
         let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL");
         let channel = endpoint
             .timeout(timeout)

@@ -4,11 +4,13 @@
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use foldhash::fast::RandomState;
+use nix::poll::{PollFd, PollFlags, ppoll};
 use rustls::ClientConfig;
 
 use crate::tls;
@@ -18,6 +20,8 @@ const HEAD_BYTES: usize = 9;
 /// The gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 const PAYLOAD_BYTES_MAX: usize = 16_384;
+/// The flow control window of a new connection (RFC 9113, section 6.9.2).
+const INITIAL_WINDOW: u32 = 65_535;
 const WINDOW_MAX: u32 = u32::MAX >> 1;
 /// A WINDOW_UPDATE is sent after this many received bytes.
 const WINDOW_STEP: u32 = 1 << 24;
@@ -61,9 +65,9 @@ pub(crate) enum ServerAddress {
     Encrypted(String, Arc<ClientConfig>),
 }
 
-trait Socket: Read + Write {}
+trait Socket: Read + Write + Send {}
 
-impl<S: Read + Write> Socket for S {}
+impl<S: Read + Write + Send> Socket for S {}
 
 /// Runs all callers over one connection until `end`; returns the latency of each operation.
 ///
@@ -164,6 +168,59 @@ pub(crate) fn run_all<C: Caller>(addresses: &[ServerAddress], mut callers: &mut 
     })
 }
 
+/// A connection for calls that do not wait for each other. Each call has a tag of type `T`.
+pub(crate) struct OpenLoop<T> {
+    connection: Connection,
+    /// The tag and the response so far, by stream.
+    open: HashMap<u32, (T, Vec<u8>), RandomState>,
+}
+
+impl<T> OpenLoop<T> {
+    pub(crate) fn connect(address: &ServerAddress) -> OpenLoop<T> {
+        OpenLoop {
+            connection: Connection::open(address),
+            open: HashMap::default(),
+        }
+    }
+
+    pub(crate) fn in_flight(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Whether flow control permits a request of this size.
+    pub(crate) fn can_send(&self, bytes: usize) -> bool {
+        self.connection.send_window >= (PREFIX_BYTES + bytes) as i64
+    }
+
+    /// Queues a call, which the next [`OpenLoop::exchange`] sends.
+    pub(crate) fn start(&mut self, path: &'static str, message: &[u8], tag: T) {
+        let stream = self.connection.open_stream(path);
+        self.connection.put_message(stream, message, true);
+        self.open.insert(stream, (tag, Vec::new()));
+    }
+
+    /// Sends the queued calls, and waits up to `timeout` for data. `on_end` gets the response of each call that has
+    /// ended, or `None` if it has failed.
+    pub(crate) fn exchange(&mut self, timeout: Duration, mut on_end: impl FnMut(T, Option<&[u8]>)) {
+        self.connection.flush();
+        let socket = PollFd::new(self.connection.tcp.as_fd(), PollFlags::POLLIN);
+        if !ppoll(&mut [socket], Some(timeout.into()), None).is_ok_and(|ready| ready > 0) {
+            return;
+        }
+        self.connection.receive(|frame| {
+            assert_ne!(frame.kind, GO_AWAY, "the server ends the connection");
+            if let (DATA, Some((_, response))) = (frame.kind, self.open.get_mut(&frame.stream)) {
+                response.extend_from_slice(frame.payload);
+            }
+            let has_ended = frame.kind == RESET || frame.flags & END_STREAM != 0;
+            if has_ended && let Some((tag, response)) = self.open.remove(&frame.stream) {
+                let length = complete_message_len(&response);
+                on_end(tag, length.map(|length| &response[PREFIX_BYTES..length]));
+            }
+        });
+    }
+}
+
 /// The length of the first message including its prefix, if it is complete.
 fn complete_message_len(bytes: &[u8]) -> Option<usize> {
     let [_, length @ ..] = bytes.first_chunk::<PREFIX_BYTES>()?;
@@ -184,12 +241,16 @@ struct Call<'c, C> {
 
 struct Connection {
     socket: Box<dyn Socket>,
+    /// The socket below TLS, for polling.
+    tcp: TcpStream,
     input: Vec<u8>,
     /// Bytes at the start of `input` that belong to an incomplete frame.
     buffered: usize,
     output: Vec<u8>,
     next_stream: u32,
     received: u32,
+    /// The connection's flow control window. Only [`OpenLoop`] can exhaust it.
+    send_window: i64,
 }
 
 impl Connection {
@@ -197,6 +258,7 @@ impl Connection {
         let (ServerAddress::Plain(endpoint) | ServerAddress::Encrypted(endpoint, _)) = address;
         let socket = TcpStream::connect(endpoint).expect("a connection");
         socket.set_nodelay(true).expect("an option");
+        let tcp = socket.try_clone().expect("a file descriptor");
         let socket: Box<dyn Socket> = match address {
             ServerAddress::Plain(_) => Box::new(socket),
             ServerAddress::Encrypted(_, config) => Box::new(tls::encrypt(socket, config)),
@@ -205,15 +267,17 @@ impl Connection {
         // INITIAL_WINDOW_SIZE
         let setting = [&[0, 4][..], &WINDOW_MAX.to_be_bytes()].concat();
         put_frame(&mut output, SETTINGS, 0, 0, &setting);
-        let more = (WINDOW_MAX - 65_535).to_be_bytes();
+        let more = (WINDOW_MAX - INITIAL_WINDOW).to_be_bytes();
         put_frame(&mut output, WINDOW_UPDATE, 0, 0, &more);
         Connection {
             socket,
+            tcp,
             input: vec![0; READ_BYTES],
             buffered: 0,
             output,
             next_stream: 1,
             received: 0,
+            send_window: INITIAL_WINDOW.into(),
         }
     }
 
@@ -251,6 +315,7 @@ impl Connection {
     fn put_message(&mut self, stream: u32, message: &[u8], ends: bool) {
         let length = u32::try_from(message.len()).expect("a small message");
         let body = [&[0][..], &length.to_be_bytes(), message].concat();
+        self.send_window -= body.len() as i64;
         let mut chunks = body.chunks(PAYLOAD_BYTES_MAX).peekable();
         while let Some(chunk) = chunks.next() {
             let is_last = ends && chunks.peek().is_none();
@@ -283,10 +348,16 @@ impl Connection {
         }
     }
 
+    fn flush(&mut self) {
+        if !self.output.is_empty() {
+            self.socket.write_all(&self.output).expect("the server reads");
+            self.output.clear();
+        }
+    }
+
     /// Flushes the output, reads once, and passes each stream frame to `on_frame`.
     fn receive(&mut self, mut on_frame: impl FnMut(&Frame<'_>)) {
-        self.socket.write_all(&self.output).expect("the server reads");
-        self.output.clear();
+        self.flush();
         let read = self.socket.read(&mut self.input[self.buffered..]).expect("an answer");
         assert!(read > 0, "the server has closed the connection");
         let end = self.buffered + read;
@@ -299,6 +370,10 @@ impl Connection {
                 }
                 PING if frame.flags & ACK == 0 => {
                     put_frame(&mut self.output, PING, ACK, 0, frame.payload);
+                }
+                WINDOW_UPDATE if frame.stream == 0 => {
+                    let increment = frame.payload.try_into().expect("four bytes");
+                    self.send_window += i64::from(u32::from_be_bytes(increment));
                 }
                 DATA | HEADERS | RESET | GO_AWAY => on_frame(&frame),
                 _ => {}

@@ -56,7 +56,8 @@ const MAIN_LOADS: [Load; 8] = [
     ("linearizable get, one client", 1, Follower, GET),
 ];
 
-const OTHER_LOADS: [Load; 5] = [
+const OTHER_LOADS: [Load; 6] = [
+    ("put, four clients", 4, Followers, PUT),
     ("put 1 KiB, 512", 512, All, PUT_1_KIB),
     ("put 1 KiB, 1000", 1000, All, PUT_1_KIB),
     ("get, leader, 64", 64, Leader, GET),
@@ -71,10 +72,11 @@ const MEMORY_NAME: &str = "3 members: memory at an equal rate";
 const STEADY_INTERVAL: Duration = Duration::from_millis(5);
 const STEADY_INTERVALS: usize = 6_000;
 
-struct Deployment {
-    cluster: Cluster,
+/// Three members with mutual TLS.
+pub(crate) struct Deployment {
+    pub(crate) cluster: Cluster,
     /// The TLS listener of each member.
-    addresses: Vec<ServerAddress>,
+    pub(crate) addresses: Vec<ServerAddress>,
 }
 
 /// Measures both products, in alternation.
@@ -92,7 +94,7 @@ pub(crate) async fn run(options: &Options) {
     let certificates = Certificates::generate();
     let mut both = Vec::new();
     for product in products() {
-        both.push(Deployment::start(product, &certificates).await);
+        both.push(Deployment::start_prepared(product, &certificates).await);
     }
     if has_memory {
         compare_memory(&both).await;
@@ -112,7 +114,7 @@ pub(crate) async fn run(options: &Options) {
 /// Runs each load once, without measuring it.
 pub(crate) async fn run_pgo_training(seconds: u64) {
     let certificates = Certificates::generate();
-    let mut deployment = Deployment::start(Product::subject(), &certificates).await;
+    let mut deployment = Deployment::start_prepared(Product::subject(), &certificates).await;
     deployment.enable_authentication().await;
     for load in MAIN_LOADS.into_iter().chain(OTHER_LOADS) {
         deployment.measure(load, seconds, &mut Measurement::default()).await;
@@ -174,7 +176,7 @@ async fn compare_memory(both: &[Deployment]) {
 }
 
 impl Deployment {
-    async fn start(product: Product, certificates: &Certificates) -> Deployment {
+    pub(crate) async fn start(product: Product, certificates: &Certificates) -> Deployment {
         let peer_flags = certificates.flags("peer-");
         let flags = [
             "--quota-backend-bytes=8589934592",
@@ -192,8 +194,14 @@ impl Deployment {
             addresses.push(certificates.add_listener(member));
             member.wait_until_ready().await;
         }
-        Call::prepare(&cluster.leader().await.client()).await;
         Deployment { cluster, addresses }
+    }
+
+    /// Also writes the keys that the loads read.
+    async fn start_prepared(product: Product, certificates: &Certificates) -> Deployment {
+        let deployment = Deployment::start(product, certificates).await;
+        Call::prepare(&deployment.cluster.leader().await.client()).await;
+        deployment
     }
 
     /// The loads then run as a user whom the certificate names, and whose role permits a range of keys.
@@ -243,7 +251,8 @@ impl Deployment {
             Followers => *index != leader,
             All => true,
         });
-        let connections = |(_, address): (_, &ServerAddress)| vec![address.clone(); in_flight.min(CONNECTIONS_MAX)];
+        let per_member = (in_flight / targets.clone().count()).min(CONNECTIONS_MAX);
+        let connections = |(_, address): (_, &ServerAddress)| vec![address.clone(); per_member];
         let addresses: Vec<_> = targets.flat_map(connections).collect();
         let mut written = Vec::new();
         let load = async |end| match work {

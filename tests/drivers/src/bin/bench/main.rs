@@ -22,6 +22,7 @@ mod noisy_neighbour;
 mod prefixes;
 mod slow_disks;
 mod startup;
+mod sustained;
 mod tls;
 mod verify_writes;
 
@@ -58,8 +59,9 @@ enum Load {
     Prefixes(&'static str, usize, WatchLayout),
 }
 
-const LOADS: [Load; 20] = [
+const LOADS: [Load; 21] = [
     Load::Calls("put 256 B, one client", 1, Call::Put { bytes: 256 }),
+    Load::Calls("put 256 B, four clients", 4, Call::Put { bytes: 256 }),
     Load::Calls("put 256 B, 64 in flight", 64, Call::Put { bytes: 256 }),
     Load::Calls("put 1 KiB, 512 in flight", 512, Call::Put { bytes: 1024 }),
     Load::Calls("linearizable get, 64 in flight", 64, Call::Get),
@@ -101,6 +103,21 @@ struct Options {
     /// Run only the loads whose name contains this text
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
+    /// Sizes of the Kubernetes clusters whose load is sustained, in ascending order
+    #[arg(
+        long,
+        value_name = "N",
+        value_delimiter = ',',
+        default_value = "1000,5000,10000,25000,50000"
+    )]
+    #[arg(value_parser = clap::value_parser!(u64).range(100..))]
+    nodes: Vec<u64>,
+    /// Windows of a sustained load; each but the first begins with a compaction
+    #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..))]
+    windows: u32,
+    /// Seconds for each window
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    window_seconds: u64,
     /// Keys that the noisy neighbour lists and deletes
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     noisy_keys: u64,
@@ -143,6 +160,7 @@ async fn main() {
         return;
     }
     measurement::print_command();
+    sustained::run(&options).await;
     deployed::run(&options).await;
     if options.keys > 0 {
         startup::run(options.keys, options.value_bytes).await;

@@ -12,7 +12,7 @@ use crate::connection::{self, Caller, ServerAddress};
 
 const WATCHES: usize = 200;
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// How the watches are spread, and the size of the values that they receive.
 #[derive(Clone, Copy)]
