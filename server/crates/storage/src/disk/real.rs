@@ -17,6 +17,9 @@ use super::{Disk, File, LockKind, OpenMode};
 const FILE_MODE: u32 = 0o600;
 /// Mode of every directory: only the server's user may enter it.
 const DIR_MODE: u32 = 0o700;
+/// Linux caches a write in folios as large as the write. A later write of one page makes its whole folio dirty, and
+/// counts as that much in the process's `write_bytes`.
+const WRITE_BYTES_MAX: usize = 16 << 10;
 
 /// The machine's file system.
 #[derive(Debug, Clone, Copy, Default)]
@@ -113,7 +116,9 @@ impl File for RealFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        let offsets = (offset..).step_by(WRITE_BYTES_MAX);
+        let mut chunks = bytes.chunks(WRITE_BYTES_MAX).zip(offsets);
+        chunks.try_for_each(|(chunk, offset)| self.file.write_all_at(chunk, offset))
     }
 
     fn sync(&self) -> io::Result<()> {
