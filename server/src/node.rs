@@ -55,7 +55,6 @@ use crate::threads::checkpoints::checkpoints;
 use crate::threads::commit_thread::CommitThread;
 use crate::threads::compaction_thread::CompactionThread;
 use crate::threads::failure::NodeFailure;
-use crate::threads::group_commit::GroupCommit;
 use crate::threads::inputs::{ApplyInput, RaftInput};
 use crate::threads::lessor::{Lessor, LessorConfig};
 use crate::threads::log_writer::LogWriter;
@@ -276,7 +275,6 @@ impl Node {
             is_stopping: false,
             uncommitted: UncommittedBatches::default(),
             effects: Vec::new(),
-            group_commit: GroupCommit::default(),
             stamper: Stamper::new(random::seed() as u32),
             revision_log: revision_log.clone(),
             applied: 0,

@@ -63,6 +63,8 @@ pub(crate) struct Member {
     is_tick_due: bool,
     /// Whether a broadcast of the commit index is scheduled.
     is_commit_due: bool,
+    /// The deadline of the group commit for which a turn is scheduled.
+    round_due: Option<Duration>,
     /// When to look for expired leases next.
     leases_due: Micros,
     /// The ids of the requests whose clients are waiting for a response.
@@ -110,6 +112,7 @@ impl Member {
             durable: Index(0),
             is_tick_due: false,
             is_commit_due: false,
+            round_due: None,
             leases_due: 0,
             waiting: BTreeSet::new(),
             applier,
@@ -234,6 +237,13 @@ impl Member {
                 member.is_commit_due = false;
                 member.raft.broadcast_commit();
             });
+        }
+        let round_due = self.raft.next_round_due();
+        if std::mem::replace(&mut self.round_due, round_due) != round_due
+            && let Some(due) = round_due
+        {
+            let wait = (due - world.time()).as_micros() as Micros;
+            world.step_after(wait, self.instance, Member::work);
         }
         if self.persisting.is_some() {
             return Ok(());

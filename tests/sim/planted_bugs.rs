@@ -109,6 +109,7 @@ impl Bug {
             }
             Bug::PurgeBeyondCommitIndex => scenario.faults = vec![Fault::PowerLoss],
             Bug::EntriesDroppedDuringSnapshot => {
+                scenario.limits.log_bytes_for_absent_follower = scenario.limits.log_bytes;
                 scenario.limits.log_bytes_for_snapshot = scenario.limits.log_bytes;
                 scenario.limits.log_bytes_for_slow_follower = scenario.limits.log_bytes;
             }

@@ -127,7 +127,7 @@ impl World {
     }
 
     /// Schedules a step of a member after `wait`.
-    fn step_after(
+    pub(crate) fn step_after(
         &mut self,
         wait: Micros,
         instance: MemberInstance,

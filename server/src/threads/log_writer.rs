@@ -44,7 +44,6 @@ pub(super) struct Written {
 #[derive(Clone, Copy)]
 pub(super) struct SyncTimes {
     pub(super) started: Instant,
-    pub(super) written: Instant,
     pub(super) synced: Instant,
 }
 
@@ -114,11 +113,7 @@ impl LogWriter {
         if took >= SLOW_SYNC {
             tracing::warn!(took = ?took, "expected-duration" = ?SLOW_SYNC, "slow fdatasync");
         }
-        Ok(Some(SyncTimes {
-            started,
-            written,
-            synced,
-        }))
+        Ok(Some(SyncTimes { started, synced }))
     }
 
     fn save_snapshot(&mut self, snapshot: &RaftSnapshot) -> Result<Index, StorageError> {

@@ -10,7 +10,6 @@ pub(crate) mod defrag_scheduler;
 pub(crate) mod durable_index;
 pub(crate) mod encoded_request;
 pub(crate) mod failure;
-pub(crate) mod group_commit;
 pub(crate) mod inputs;
 pub(crate) mod lessor;
 pub(crate) mod log_writer;

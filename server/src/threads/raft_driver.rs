@@ -4,7 +4,7 @@
 //! the metrics. It never blocks on I/O; the threads of `raft_thread.rs` call it.
 
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, Sender};
+use std::sync::mpsc::{Sender, TryRecvError};
 use std::time::{Duration, Instant};
 
 use consensus::{Envelope, EnvelopeError, Index, NodeId, Status};
@@ -21,7 +21,6 @@ use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::{CommittedEntries, LoggedBatch, Trace, UncommittedBatches};
 use crate::threads::encoded_request::EncodedRequest;
 use crate::threads::failure::NodeFailure;
-use crate::threads::group_commit::GroupCommit;
 use crate::threads::inputs::{ApplyInput, Proposal, RaftInput, ReadIndexSender};
 use crate::threads::log_writer::{DiskWork, Written};
 use crate::threads::raft_queue::RaftReceiver;
@@ -69,8 +68,6 @@ pub(crate) struct RaftDriver {
     pub uncommitted: UncommittedBatches,
     /// Effects from `raft` that have not been executed yet.
     pub effects: Vec<Effect>,
-    /// Decides how long to wait for more proposals before a sync.
-    pub(crate) group_commit: GroupCommit,
     /// Adds timestamps to entries while this member is the leader.
     pub(crate) stamper: Stamper,
     /// Provides the cluster's incarnation.
@@ -103,26 +100,27 @@ impl RaftDriver {
         self.process_ready(clock::monotonic());
     }
 
-    /// Handles the queued inputs and the deadlines. With `may_wait`, it may wait a moment for more proposals.
-    pub(super) fn process_queued(&mut self, may_wait: bool) {
+    /// Handles the queued inputs and the deadlines.
+    pub(super) fn process_queued(&mut self) {
         if self.is_stopping {
             // Further inputs and deadlines would only keep the standby thread busy.
-            while self.inbox.try_recv().is_some() {}
+            while self.inbox.try_recv().is_ok() {}
             self.pending.tick_due = Some(clock::monotonic() + self.heartbeat_interval);
             self.pending.commit_due = None;
-            return;
+            return self.process_ready(clock::monotonic());
         }
-        match self.inbox.recv(0, Duration::ZERO) {
-            Ok(input) => self.process_inputs(input, may_wait),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => self.is_stopping = true,
+        match self.inbox.try_recv() {
+            Ok(input) => self.process_inputs(input),
+            Err(TryRecvError::Empty) => {}
+            Err(TryRecvError::Disconnected) => self.is_stopping = true,
         }
         self.process_deadlines();
     }
 
     /// When [`RaftDriver::process_queued`] must be called, even without an input.
     pub(super) fn next_deadline(&self) -> Instant {
-        let deadlines = [self.pending.tick_due, self.pending.commit_due];
+        let round_due = self.raft.next_round_due().map(|due| self.started + due);
+        let deadlines = [self.pending.tick_due, self.pending.commit_due, round_due];
         let next = deadlines.into_iter().flatten().min();
         next.unwrap_or(self.started)
     }
@@ -156,11 +154,12 @@ impl RaftDriver {
         work
     }
 
+    /// [`RaftDriver::process_queued`] must follow. It takes the inputs before it passes on what the write has
+    /// committed, so that the group commit can tell the proposals that arrived meanwhile from those that react.
     pub(super) fn finish_disk_work(&mut self, work: &DiskWork, written: &Written) {
         self.notify_log_waiters();
         let Some(batch) = &work.batch else { return };
         if let Some(times) = written.sync {
-            self.group_commit.record_sync(times.synced - times.written);
             for write in &batch.writes {
                 if let (Some(first), Some(last)) = (write.entries.first(), write.entries.last()) {
                     let logged = LoggedBatch {
@@ -178,7 +177,6 @@ impl RaftDriver {
         let (now, is_waiting) = (clock::monotonic(), |id| self.requests.is_waiting(id));
         self.raft
             .finish_write(now - self.started, &is_waiting, &mut self.effects);
-        self.process_ready(now);
     }
 
     fn notify_log_waiters(&mut self) {
@@ -188,8 +186,8 @@ impl RaftDriver {
         }
     }
 
-    /// Processes the queued inputs. With `may_wait`, it may wait a moment for more proposals.
-    fn process_inputs(&mut self, first: RaftInput, may_wait: bool) {
+    /// Processes the queued inputs.
+    fn process_inputs(&mut self, first: RaftInput) {
         self.refresh_applied();
         let mut bytes = 0;
         let mut next = Some(first);
@@ -214,7 +212,7 @@ impl RaftDriver {
                     let _ = reply.send(self.raft.commit_confirmed_by(follower, term));
                 }
                 RaftInput::Step(envelope) => {
-                    if envelope.entry_bytes() > 0 && !envelope.is_append() {
+                    if envelope.is_proposal() {
                         self.update_stamp();
                     }
                     bytes += envelope.entry_bytes();
@@ -256,29 +254,8 @@ impl RaftDriver {
             }
             taken += 1;
             let more = taken + proposed < INPUT_BATCH_MAX && bytes < INPUT_BATCH_BYTES_MAX;
-            next = if more {
-                let queued = self.inbox.try_recv();
-                queued.or_else(|| may_wait.then(|| self.await_more(proposed))?)
-            } else {
-                None
-            };
+            next = if more { self.inbox.try_recv().ok() } else { None };
         }
-        self.group_commit.start_batch(proposed);
-    }
-
-    /// Group commit: waits for clients that are expected to send their next request. Only a single-member cluster
-    /// waits, since in a larger cluster the wait would also delay the other members.
-    fn await_more(&mut self, proposed: usize) -> Option<RaftInput> {
-        if !self.state.is_sole_leader() {
-            return None;
-        }
-        while let Some(wait) = self.group_commit.remaining_wait(proposed, clock::monotonic()) {
-            let missing = self.group_commit.missing(proposed);
-            if let Ok(input) = self.inbox.recv(missing, wait) {
-                return Some(input);
-            }
-        }
-        None
     }
 
     /// Passes the applied index of `apply_thread` to consensus.

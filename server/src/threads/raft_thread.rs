@@ -1,10 +1,9 @@
 //! The two threads that drive consensus. Consensus never waits for the disk, and a fast disk costs no thread switch.
 //!
 //! `raft` alternates between an event loop and writing the log. The event loop processes inputs, and also reads and
-//! writes the streams between the members, so a raft message costs no thread switch either. Inputs that arrive during a
-//! sync form the next batch, which is the group commit. If a write takes longer than [`FAST_WRITE`], `raft-standby`
-//! runs the event loop meanwhile: heartbeats, reads, proposals and commits continue, and only votes and
-//! acknowledgements wait.
+//! writes the streams between the members, so a raft message costs no thread switch either. If a write takes longer than
+//! [`FAST_WRITE`], `raft-standby` runs the event loop meanwhile: heartbeats, reads, proposals and commits continue, and
+//! only votes and acknowledgements wait.
 
 use std::io;
 use std::pin::Pin;
@@ -135,7 +134,7 @@ impl StandbyThread {
             }
             shared.run(async |event_loop| {
                 while is_writing() {
-                    event_loop.driver.process_queued(false);
+                    event_loop.driver.process_queued();
                     event_loop.wait(|| !is_writing()).await;
                 }
             });
@@ -169,20 +168,14 @@ impl EventLoop {
     async fn next_disk_work(&mut self, finished: Option<(DiskWork, Written)>, writer: &LogWriter) -> DiskWork {
         if let Some((work, written)) = finished {
             self.driver.finish_disk_work(&work, &written);
-            if !self.driver.state.is_sole_leader() {
-                // The first round sends the acknowledgements and polls the sockets. The second reads the messages that
-                // have arrived during the write, so that their entries join the next one.
-                yield_now().await;
-                yield_now().await;
-            }
         }
         loop {
-            self.driver.process_queued(true);
+            self.driver.process_queued();
             let now = clock::monotonic();
             let mut work = self.driver.take_disk_work(now);
             work.purge_snapshots = writer.is_purge_due(now);
             if !work.is_empty() || self.driver.is_stopping {
-                // Send the new entries first, so that the followers write them at the same time.
+                // Let the streams send first, so that the followers write the new entries at the same time.
                 yield_now().await;
                 return work;
             }

@@ -527,7 +527,7 @@ mod tests {
         let (requests, mut raft) = requests(8, Duration::from_secs(60));
         let [given_up, second, third] = batched_reads(&requests);
         let mut later = batched_reads(&requests);
-        let [Some(RaftInput::Read(first)), Some(RaftInput::Read(next)), None] = [(); 3].map(|()| raft.try_recv())
+        let [Some(RaftInput::Read(first)), Some(RaftInput::Read(next)), None] = [(); 3].map(|()| raft.try_recv().ok())
         else {
             panic!("expected one ReadIndex request per batch");
         };
@@ -591,7 +591,7 @@ mod tests {
         outcomes.take(&mut received, std::task::Waker::noop());
         let received: Vec<_> = received.into_iter().map(|(id, it)| (id, it.err())).collect();
         assert_eq!(received, [(id, Some(SubmitError::Stopped))]);
-        assert!(raft.try_recv().is_none());
+        assert!(raft.try_recv().is_err());
     }
 
     #[tokio::test]
@@ -609,7 +609,7 @@ mod tests {
             requests.submit(None, large.into()).await.err(),
             Some(SubmitError::TooLarge)
         );
-        assert!(raft.try_recv().is_none());
+        assert!(raft.try_recv().is_err());
     }
 
     #[test]

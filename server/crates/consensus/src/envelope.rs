@@ -98,6 +98,10 @@ impl Envelope {
         messages
     }
 
+    pub(crate) fn check(&self, receiver: &ReceiverState) -> Result<(), EnvelopeError> {
+        check(&self.0, receiver)
+    }
+
     /// Checks and unwraps a received message for the raft crate.
     pub(crate) fn validate(self, receiver: &ReceiverState) -> Result<eraftpb::Message, EnvelopeError> {
         let mut message = self.0;

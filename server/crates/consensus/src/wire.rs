@@ -572,6 +572,11 @@ impl Envelope {
         self.kind() == EnvelopeKind::Append
     }
 
+    /// Whether this is a proposal that another member has forwarded.
+    pub fn is_proposal(&self) -> bool {
+        self.message().msg_type == MessageType::MsgPropose
+    }
+
     /// The kind of the message.
     pub fn kind(&self) -> EnvelopeKind {
         match self.message().msg_type {

@@ -11,7 +11,8 @@
 //!    [`Journal::save_snapshot`];
 //! 4. call [`RaftLoop::finish_write`], and start again at 2, until there is no more batch.
 //!
-//! Steps 1 and 2 can be repeated while step 3 is in progress, so consensus never has to wait for the disk.
+//! Steps 1 and 2 can be repeated while step 3 is in progress, so consensus never has to wait for the disk. Step 2
+//! is also due at [`RaftLoop::next_round_due`].
 //!
 //! [`ApplyLoop`] owns the state machine: it applies the entries of [`Effect::Apply`], and decides when they are
 //! committed to the database.
@@ -23,6 +24,7 @@ mod copy_marker;
 mod damage_marker;
 mod data_dir;
 mod disk_monitor;
+mod group_commit;
 mod in_flight;
 mod journal;
 mod membership;

@@ -12,6 +12,7 @@ use state_machine::RequestId;
 use storage::raft_snapshot::RaftSnapshot;
 
 use crate::disk_monitor::{DatabaseActivity, DiskHealth, DiskMonitor};
+use crate::group_commit::GroupCommit;
 use crate::in_flight::InFlightProposals;
 use crate::reads::ReadBatcher;
 use crate::write_queue::{AfterSync, LogBatch, WriteQueue};
@@ -102,12 +103,19 @@ pub type Effects<R, T> = Vec<Effect<R, T>>;
 /// Whether the caller of a request still waits for it.
 pub type IsWaiting<'w> = &'w dyn Fn(RequestId) -> bool;
 
+/// A proposal that waits for the leader's next round.
+enum Pending<T> {
+    Local(Proposal<T>),
+    Forwarded(Box<Envelope>),
+}
+
 /// The raft node, together with the proposals and reads that wait for it.
 pub struct RaftLoop<R, T> {
     node: Node,
     reads: ReadBatcher<R>,
     /// Proposals that may be lost in a change of leaders.
     in_flight: InFlightProposals,
+    next_round: GroupCommit<Pending<T>>,
     writes: WriteQueue,
     disk: DiskMonitor,
     /// Proposals that wait for a leader, for the end of a leadership transfer, or for the leader's disk.
@@ -128,6 +136,7 @@ impl<R, T> RaftLoop<R, T> {
             node,
             reads,
             in_flight: InFlightProposals::default(),
+            next_round: GroupCommit::new(),
             writes: WriteQueue::default(),
             disk: DiskMonitor::default(),
             held: VecDeque::new(),
@@ -151,8 +160,44 @@ impl<R, T> RaftLoop<R, T> {
         self.node.progress()
     }
 
-    /// Passes a proposal to consensus, or queues it until there is a leader.
+    /// Accepts a proposal. On a leader, a client's request waits for the next round.
     pub fn propose(&mut self, proposal: Proposal<T>, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
+        match &proposal.content {
+            ProposalContent::Request(data) if self.leads() && proposal.required_leader_term.is_none() => {
+                let bytes = data.len();
+                self.next_round.push(Pending::Local(proposal), bytes);
+            }
+            _ => self.submit(proposal, is_waiting, effects),
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.node.uncommitted_entries().is_some()
+    }
+
+    /// When [`RaftLoop::process`] must be called even without a further input, because proposals wait.
+    #[must_use]
+    pub fn next_round_due(&self) -> Option<Duration> {
+        self.next_round.deadline()
+    }
+
+    /// Submits the proposals of the next round, if it is due. A member that no longer leads forwards them.
+    fn start_round(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
+        let round = match self.node.uncommitted_entries() {
+            Some(uncommitted) => self.next_round.poll(now, uncommitted),
+            None => self.next_round.reset(),
+        };
+        for pending in round {
+            match pending {
+                Pending::Local(proposal) => self.submit(proposal, is_waiting, effects),
+                // The message was checked when it arrived. If it is refused now, it counts as lost in transit.
+                Pending::Forwarded(envelope) => drop(self.node.step(*envelope)),
+            }
+        }
+    }
+
+    /// Passes a proposal to consensus, or queues it until there is a leader.
+    fn submit(&mut self, proposal: Proposal<T>, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
         if proposal.required_leader_term.is_some_and(|term| !self.leads_in(term)) {
             effects.push(Effect::Reject(proposal.id, ProposalFailure::NotLeader));
             return;
@@ -206,7 +251,7 @@ impl<R, T> RaftLoop<R, T> {
         }
         for proposal in std::mem::take(&mut self.held) {
             if is_waiting(proposal.id) {
-                self.propose(proposal, is_waiting, effects);
+                self.submit(proposal, is_waiting, effects);
             }
         }
     }
@@ -227,7 +272,13 @@ impl<R, T> RaftLoop<R, T> {
     /// # Errors
     /// When the message is not valid, or not for this member.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), EnvelopeError> {
-        self.node.step(envelope)
+        if !envelope.is_proposal() || !self.leads() {
+            return self.node.step(envelope);
+        }
+        self.node.check(&envelope)?;
+        let bytes = envelope.entry_bytes();
+        self.next_round.push(Pending::Forwarded(Box::new(envelope)), bytes);
+        Ok(())
     }
 
     /// Reports that a message to member `id` could not be delivered.
@@ -357,6 +408,7 @@ impl<R, T> RaftLoop<R, T> {
 
     /// Handles the output of consensus: adds its effects, and queues its writes for [`RaftLoop::start_write`].
     pub fn process(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
+        self.start_round(now, is_waiting, effects);
         loop {
             let commit = self.node.sole_leader_commit();
             if commit.is_some() != self.has_local_reads {

@@ -105,6 +105,16 @@ impl Followers {
         }
     }
 
+    /// Whether this member leads, and another member does not respond or has never done so.
+    pub(super) fn is_any_absent(&self, raft: &Raft<Log>) -> bool {
+        let is_active = |id| {
+            self.known
+                .get(id)
+                .is_some_and(|it| it.is_active(raft.election_timeout()))
+        };
+        self.leads(raft) && raft.prs().iter().any(|(id, _)| *id != raft.id && !is_active(id))
+    }
+
     /// The entries to keep for followers that lack them.
     pub(super) fn retention(&mut self, raft: &Raft<Log>, limits: &Limits) -> Retention {
         let mut retention = Retention::NONE;

@@ -331,16 +331,7 @@ impl Node {
     /// If the message is not for this member, or if no correct member could have sent it. A proposal that cannot be
     /// accepted now is dropped without an error, as if it had been lost in transit.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), EnvelopeError> {
-        let raft = &self.raw.raft;
-        let committed = raft.raft_log.committed;
-        let committed_term = raft.raft_log.term(committed).unwrap_or(0);
-        let message = envelope.validate(&ReceiverState {
-            id: NodeId(raft.id),
-            term: Term(raft.term),
-            is_leader: raft.state == StateRole::Leader,
-            last_index: Index(raft.raft_log.last_index()),
-            committed: (Index(committed), Term(committed_term)),
-        })?;
+        let message = envelope.validate(&self.receiver_state())?;
         self.observe(&message);
         let is_dropped = match message.msg_type {
             _ if self.unsynced.has_too_many() => true,
@@ -364,6 +355,27 @@ impl Node {
             return Ok(());
         }
         self.step_valid(message)
+    }
+
+    /// Checks a message without processing it.
+    ///
+    /// # Errors
+    /// As [`Node::step`].
+    pub fn check(&self, envelope: &Envelope) -> Result<(), EnvelopeError> {
+        envelope.check(&self.receiver_state())
+    }
+
+    fn receiver_state(&self) -> ReceiverState {
+        let raft = &self.raw.raft;
+        let committed = raft.raft_log.committed;
+        let committed_term = raft.raft_log.term(committed).unwrap_or(0);
+        ReceiverState {
+            id: NodeId(raft.id),
+            term: Term(raft.term),
+            is_leader: raft.state == StateRole::Leader,
+            last_index: Index(raft.raft_log.last_index()),
+            committed: (Index(committed), Term(committed_term)),
+        }
     }
 
     /// Records what a message tells about the cluster, even if the message is then dropped.
@@ -442,8 +454,13 @@ impl Node {
         // Only a heartbeat response starts a snapshot, because only then is it known which entries the follower has.
         // After a lost message, the raft crate assumes that it has just the acknowledged ones.
         self.raw.mut_store().offers_snapshot = message.msg_type == MessageType::MsgHeartbeatResponse;
+        let is_commit_notice = self.is_commit_notice(&message);
         let stepped = self.raw.step(message);
         self.raw.mut_store().offers_snapshot = false;
+        if is_commit_notice {
+            let is_acknowledgement = |it: &mut Message| it.msg_type == MessageType::MsgAppendResponse && !it.reject;
+            self.raw.raft.msgs.pop_if(is_acknowledgement);
+        }
         if is_proposal && self.leader_term().is_some() {
             self.last_forwarded_index = Index(self.raw.raft.raft_log.last_index());
         }
@@ -453,6 +470,17 @@ impl Node {
             Err(raft::Error::StepPeerNotFound) => Err(EnvelopeError::UnknownMember(from)),
             Ok(()) | Err(_) => Ok(()),
         }
+    }
+
+    /// Whether `message` is an append that only advances the commit index, so that its acknowledgement would repeat the
+    /// last one and wake the leader for nothing. If that one was lost, the leader repeats the append after the next
+    /// heartbeat. The commit index is then no longer new, so it gets a response.
+    fn is_commit_notice(&self, message: &Message) -> bool {
+        message.msg_type == MessageType::MsgAppend
+            && message.entries.is_empty()
+            && (message.term, message.index) == self.acknowledged
+            && message.term == self.raw.raft.term
+            && message.commit.min(message.index) > self.committed().0
     }
 
     /// Requests the index that must be applied before a linearizable read (ReadIndex). A follower requests the index
@@ -587,6 +615,12 @@ impl Node {
         }
     }
 
+    /// The number of entries that are not committed yet. `None` unless this member is the leader.
+    pub fn uncommitted_entries(&self) -> Option<usize> {
+        let log = &self.raw.raft.raft_log;
+        self.leader_term().map(|_| (log.last_index() - log.committed) as usize)
+    }
+
     fn committed(&self) -> Index {
         Index(self.raw.raft.raft_log.committed)
     }
@@ -692,12 +726,14 @@ impl Node {
     /// # Panics
     /// If `index` was not delivered yet, or is lower than an index reported before.
     pub fn applied(&mut self, index: Index) {
+        let needed = self.followers.retention(&self.raw.raft, &self.limits);
         let budget = if self.is_sole_leader() {
             0
+        } else if self.followers.is_any_absent(&self.raw.raft) {
+            self.limits.log_bytes_for_absent_follower
         } else {
             self.limits.log_bytes
         };
-        let needed = self.followers.retention(&self.raw.raft, &self.limits);
         let persisted = Index(self.raw.raft.raft_log.persisted);
         let had_pending_snapshot = self.has_pending_snapshot();
         self.with_committed_as_persisted(|raw| raw.advance_apply_to(index.0));

@@ -479,3 +479,44 @@ fn conf_change_waits_until_leader_applies_previous() {
         assert_eq!(member.members.learners, []);
     }
 }
+
+#[test]
+fn append_that_only_commits_is_acknowledged_when_repeated() {
+    let mut members = three_members();
+    members[0].propose("a");
+    let is_from_3 = |envelope: &Envelope| envelope.from() == NodeId(3);
+    // Member 3 stores the entry and learns of its commit. Its responses are lost.
+    let responses = std::cell::Cell::new(0);
+    deliver(&mut members, |envelope| {
+        responses.set(responses.get() + u32::from(is_from_3(envelope)));
+        !is_from_3(envelope)
+    });
+    let last = members[0].node.status().last_index;
+    assert_eq!((members[2].node.status().commit, responses.get()), (last, 1));
+    members[0].node.tick();
+    deliver(&mut members, |_| true);
+    assert!(members[0].node.progress().iter().all(|it| it.matched == last));
+}
+
+#[test]
+fn leader_keeps_more_entries_only_while_a_follower_is_absent() {
+    let mut members = three_members();
+    let large = Bytes::from(vec![b'x'; 1 << 20]);
+    let first = members[0].node.status().first_index;
+    time_out_member_3(&mut members);
+    for _ in 0..2 * (Limits::DEFAULT.log_bytes >> 20) {
+        members[0].propose(large.clone());
+        deliver_by(&mut members, without_3, step_without_copy);
+    }
+    assert_eq!(members[0].node.status().first_index, first);
+    assert!(members[1].node.status().log_bytes <= Limits::DEFAULT.log_bytes);
+
+    for _ in 0..3 {
+        members[0].node.tick();
+        members[0].propose("a");
+        deliver_by(&mut members, |_| true, step_without_copy);
+    }
+    assert_eq!(members[2].node.status().applied, members[0].node.status().applied);
+    assert!(members[2].snapshot.is_none());
+    assert!(members[0].node.status().log_bytes <= Limits::DEFAULT.log_bytes);
+}

@@ -177,3 +177,30 @@ fn sole_member_stops_skipping_read_index_once_a_conf_change_is_proposed() {
         assert_eq!(local_reads(&drain_work(&mut raft)), on_apply);
     }
 }
+
+#[test]
+fn reads_do_not_wait_with_the_next_round() {
+    let mut raft = member(&[1]);
+    let mut effects = drain_work(&mut raft);
+    let mut process = |raft: &mut Loop, micros| raft.process(Duration::from_micros(micros), &|_| true, &mut effects);
+    // A round of two proposals, which takes 1 ms.
+    for id in [1, 2] {
+        raft.propose(proposal(id), &|_| true, &mut Vec::new());
+    }
+    process(&mut raft, 0);
+    assert!(raft.start_write(Duration::ZERO).is_some());
+    raft.finish_write(Duration::from_millis(1), &|_| true, &mut Vec::new());
+    process(&mut raft, 1000);
+    let committed = raft.status().commit;
+
+    raft.propose(proposal(3), &|_| true, &mut Vec::new());
+    raft.read(7);
+    process(&mut raft, 1100);
+    assert_eq!(raft.status().last_index, committed);
+    assert_eq!(raft.next_round_due(), Some(Duration::from_millis(4)));
+    assert!(effects.iter().any(|it| matches!(it, Effect::ReadIndexReady(..))));
+
+    raft.process(Duration::from_millis(4), &|_| true, &mut effects);
+    assert_eq!(raft.status().last_index, Index(committed.0 + 1));
+    assert_eq!(raft.next_round_due(), None);
+}
