@@ -6,6 +6,7 @@
 //! previous one is committed and that many proposals wait, or else at a deadline.
 //!
 //! - A lone client never waits, and clients that each wait for their response settle into one round for all of them.
+//!   If rounds outlast the interval between them, many such clients can stay in separate rounds, and wait for each.
 //! - With independent clients, the expected number grows until the deadline ends most waits. So the rounds are paced.
 //! - A busy client beside a trickle of others would often wait in vain. Such waits suspend the waiting for a while.
 //!
@@ -43,8 +44,9 @@ pub(crate) struct GroupCommit<P> {
     /// The most proposals that were waiting or uncommitted at one time since the last round started.
     expected: usize,
     round_started: Duration,
-    /// When the log was last committed to its end, and how long its last round had taken.
+    /// When the log was last committed to its end.
     committed_at: Duration,
+    /// How long the last round took, or has taken at least.
     round_time: Duration,
     last_arrival: Duration,
     vain_waits: u32,
@@ -101,6 +103,10 @@ impl<P> GroupCommit<P> {
             if uncommitted == 0 && self.last_arrival < deadline {
                 self.record_expired_wait(deadline);
             }
+        }
+        if uncommitted > 0 {
+            // Rounds that always overlap never leave the log committed, so this is their only measurement.
+            self.round_time = self.round_time.max(now.saturating_sub(self.round_started));
         }
         self.round_started = now;
         self.uncommitted += self.waiting.len();

@@ -89,7 +89,7 @@ fn lone_client_never_waits() {
 #[test]
 fn closed_loop_clients_share_one_round() {
     for closed_loop_clients in [2, 4, 64] {
-        for micros in [300, 1200, 20_000] {
+        for micros in [300, 1200] {
             let load = Load {
                 closed_loop_clients,
                 round_time: Duration::from_micros(micros),
@@ -99,6 +99,23 @@ fn closed_loop_clients_share_one_round() {
             assert!(outcome.closed_loop_responses * 100 > ideal_responses(load) * 98);
             assert!(outcome.proposals * 100 > outcome.rounds * closed_loop_clients * 95);
         }
+    }
+}
+
+/// Rounds that outlast the interval overlap, as over a long distance, and clients may stay in different ones.
+#[test]
+fn long_rounds_cost_few_clients_nothing_and_many_at_most_one_interval() {
+    for (closed_loop_clients, delay) in [(2, Duration::ZERO), (4, Duration::ZERO), (64, INTERVAL_MAX)] {
+        let load = Load {
+            closed_loop_clients,
+            round_time: Duration::from_millis(20),
+            ..CLUSTER
+        };
+        let delayed = Load {
+            round_time: load.round_time + delay,
+            ..load
+        };
+        assert!(run(load).closed_loop_responses * 100 > ideal_responses(delayed) * 98);
     }
 }
 
