@@ -83,6 +83,7 @@ operations_need_no_login() {
     operate 0 "3 of 3 members serving" "provision status --cluster cluster.toml"
     operate 0 "3 of 3 voting members" "provision members --cluster cluster.toml"
     operate 0 "=== db-3" "provision check --cluster=cluster.toml"
+    said "Summary: succeeded on db-1, db-2, db-3."
     operate 0 "db-3" "provision defrag --cluster cluster.toml --now"
     operate 0 '"made":4' "provision --json pki renew --all --cluster cluster.toml"
     operate 0 "days left" "provision pki status --cluster cluster.toml"

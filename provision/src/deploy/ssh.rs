@@ -305,7 +305,7 @@ impl Ssh {
             )
         } else if stderr.trim().is_empty() || NETWORK_ERRORS.iter().any(|words| stderr.contains(words)) {
             format!(
-                "it is unreachable ({last}). Check: {login}. deploy --skip NAME leaves it out. If it is gone for good, delete it from the file and use --remove"
+                "it is unreachable ({last}). Check: {login}. provision deploy --skip NAME changes the other hosts without it. If it is gone for good, delete it from the file and run provision deploy --remove"
             )
         } else {
             format!("ssh failed ({last}). Check: {login}")

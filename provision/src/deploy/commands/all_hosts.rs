@@ -123,6 +123,9 @@ pub(crate) fn run_in_turn(
             break;
         }
     }
+    if !matches!(scope, Scope::Any(_)) {
+        output.line(&summary(&results.exits));
+    }
     Ok(results.finish(output))
 }
 
@@ -141,7 +144,7 @@ fn show_heading(name: &str, output: &Output) {
 #[derive(Default)]
 struct Results {
     by_host: serde_json::Map<String, Value>,
-    exits: Vec<Exit>,
+    exits: Vec<(String, Exit)>,
 }
 
 impl Results {
@@ -164,15 +167,30 @@ impl Results {
             Err(error) => output.error(&error.to_string()),
         }
         self.by_host
-            .insert(name, json!({ "exit": exit.code(), "result": result }));
-        self.exits.push(exit);
+            .insert(name.clone(), json!({ "exit": exit.code(), "result": result }));
+        self.exits.push((name, exit));
         exit
     }
 
     fn finish(self, output: &Output) -> Exit {
         output.result(json!({ "hosts": self.by_host }));
-        worst(self.exits)
+        worst(self.exits.into_iter().map(|(_, exit)| exit))
     }
+}
+
+/// The last line of the output, because the report of a failed host may have scrolled out of view.
+fn summary(exits: &[(String, Exit)]) -> String {
+    let describe = |exit: Exit| {
+        let hosts = exits.iter().filter(|(_, its)| *its == exit);
+        let names = Vec::from_iter(hosts.map(|(name, _)| name.as_str())).join(", ");
+        match exit {
+            _ if names.is_empty() => None,
+            Exit::Done => Some(format!("succeeded on {names}")),
+            _ => Some(format!("exit code {} on {names}", exit.code())),
+        }
+    };
+    let parts: Vec<String> = Exit::ALL.into_iter().filter_map(describe).collect();
+    format!("Summary: {}.", parts.join("; "))
 }
 
 pub(crate) fn exit_of(reply: &Result<Reply, DeployError>) -> Exit {
@@ -183,4 +201,22 @@ pub(crate) fn exit_of(reply: &Result<Reply, DeployError>) -> Exit {
 pub(crate) fn worst(exits: impl IntoIterator<Item = Exit>) -> Exit {
     let rank = |exit: &Exit| (*exit != Exit::Done, *exit != Exit::ChangesPending, exit.code());
     exits.into_iter().max_by_key(rank).unwrap_or(Exit::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_groups_hosts_by_exit_code() {
+        let check = |exits: [Exit; 3], expected: &str| {
+            let names = ["a", "b", "c"].map(str::to_owned);
+            assert_eq!(summary(&Vec::from_iter(names.into_iter().zip(exits))), expected);
+        };
+        check([Exit::Done; 3], "Summary: succeeded on a, b, c.");
+        check(
+            [Exit::Unhealthy, Exit::Done, Exit::CheckFailed],
+            "Summary: succeeded on b; exit code 2 on c; exit code 6 on a.",
+        );
+    }
 }

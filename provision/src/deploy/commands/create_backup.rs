@@ -29,8 +29,12 @@ pub(crate) fn run(
         return Err(CommandError::Usage(format!("--out {}: the file exists", out.display())));
     }
     let mut problems = Vec::new();
+    let bar = output.bar(PHASE);
     for host in &mut Fleet::new(&file, None)?.hosts {
-        let saved = match create(host, arguments) {
+        bar.message(&format!("making a backup on {}", host.entry.name));
+        let created = create(host, arguments);
+        bar.clear();
+        let saved = match created {
             Ok(saved) => saved,
             Err(error) => {
                 problems.extend(error.problems);
@@ -50,7 +54,9 @@ pub(crate) fn run(
             None,
         );
         if let Some(out) = &arguments.out {
+            bar.message(&format!("fetching the backup from {name}"));
             fetch(host, &saved, out)?;
+            bar.clear();
             show(
                 output,
                 StepStatus::Changed,

@@ -87,18 +87,19 @@ fn refuse_lockout(executor: &Executor<'_>, state: &AccessState) -> Result<(), De
     let of_hosts = [LeafRole::Client, LeafRole::Metrics].map(|role| common_name(role, &[]));
     let declared = executor.fleet.file.clients.iter().map(|client| &client.name);
     let known: BTreeSet<&String> = declared.chain(state.users.keys()).chain(&of_hosts).collect();
-    let unknown: BTreeSet<&String> = executor
+    let unknown: BTreeSet<&str> = executor
         .hosts
         .iter()
         .flat_map(|host| &host.state.connecting)
         .filter(|name| !known.contains(name))
+        .map(String::as_str)
         .collect();
     if unknown.is_empty() {
         return Ok(());
     }
     let text = format!(
-        "[[clients]] enables authentication, which would lock out {:?}, who connected within the last day. Add each to the file, or accept it with: holdfast user add NAME --no-password",
-        Vec::from_iter(unknown)
+        "[[clients]] enables authentication, which would lock out {}, who connected within the last day. Add each to the file, or accept it with: holdfast user add NAME --no-password",
+        Vec::from_iter(unknown).join(", ")
     );
     Err(DeployError::new(Exit::RefusedForSafety, text))
 }

@@ -67,10 +67,10 @@ pub(crate) fn run(
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
     for (index, host) in hosts.iter().enumerate() {
-        let text = format!(
-            "stop and disable all units; its recent clients are {:?}",
-            host.state.connecting
-        );
+        let mut text = "stop and disable all units".to_owned();
+        if !host.state.connecting.is_empty() {
+            text = format!("{text}; its recent clients are {}", host.state.connecting.join(", "));
+        }
         executor.show(StepStatus::Pending, index, PHASE, &text);
     }
     if request.plan {
@@ -83,20 +83,25 @@ pub(crate) fn run(
         output,
     )?;
 
+    let bar = output.bar(PHASE);
     if let Some(index) = saving {
         let remote = &fleet.hosts[index];
+        bar.message(&format!("making a last backup on {}", remote.entry.name));
         executor.repeat_while_locked(remote, &|_| {}, || {
             remote.provision_as_configured(&["backup", "create"], Input::None, &|_| {})
         })?;
+        bar.clear();
         executor.show(StepStatus::Changed, index, PHASE, "made a last backup");
     }
     for (index, remote) in fleet.hosts.iter().enumerate() {
+        bar.message(&format!("stopping {}", remote.entry.name));
         remote
             .script(DISABLE_UNITS, &[], Input::None, &|_| {})
             .map_err(|error| DeployError {
                 exit: Exit::PartlyDone,
                 ..error
             })?;
+        bar.clear();
         let spec = &remote.entry.spec;
         let text = format!(
             "stopped; {}, {} and {} stay",
