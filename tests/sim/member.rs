@@ -192,7 +192,7 @@ impl Member {
             self.journal.sync()?;
         }
         for snapshot in &batch.snapshots {
-            let needed_from = self.journal.save_snapshot(snapshot, |_| {})?;
+            let needed_from = self.journal.save_snapshot(snapshot, |_| {})?.needed_from;
             if self.has_bug(Bug::PurgeBeyondCommitIndex) {
                 let write = LogWrite {
                     hard_state: Some(self.stored_state),

@@ -1,10 +1,11 @@
 //! Executes the batches of the log on disk, with their metrics, and removes files that are no longer needed.
 
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use consensus::Index;
-use member::{Journal, LogBatch};
+use member::{Journal, LogBatch, SavedSnapshot};
 use storage::raft_snapshot::{RaftSnapshot, SaveStep};
 use storage::{StorageError, wal};
 
@@ -17,6 +18,9 @@ use crate::telemetry::metrics::Metrics;
 const PURGE_AFTER: Duration = Duration::from_secs(30);
 /// Log syncs that take longer than this are reported in a log line; etcd's value.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
+/// Removed segments are freed at 50 MiB/s. Discarding one step takes a disk about as long as a sync of the log.
+const FREE_STEP_BYTES: u64 = 1 << 20;
+const FREE_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct LogWriter {
     journal: Journal,
@@ -118,7 +122,8 @@ impl LogWriter {
 
     fn save_snapshot(&mut self, snapshot: &RaftSnapshot) -> Result<Index, StorageError> {
         let on_step = snapshot_metrics(&self.metrics, clock::monotonic());
-        let needed_from = self.journal.save_snapshot(snapshot, on_step)?;
+        let SavedSnapshot { needed_from, removed } = self.journal.save_snapshot(snapshot, on_step)?;
+        free_in_background(removed);
         self.purge_due.get_or_insert_with(|| clock::monotonic() + PURGE_AFTER);
         self.remove_received(snapshot.index)?;
         tracing::info!(
@@ -136,6 +141,22 @@ impl LogWriter {
         log_removed(&removed);
         Ok(())
     }
+}
+
+/// Each call has its own thread, so the pace rises with the rate at which the log grows.
+fn free_in_background(removed: Vec<wal::RemovedSegment>) {
+    if removed.is_empty() {
+        return;
+    }
+    let free = || {
+        for segment in removed {
+            if let Err(error) = segment.free_in_steps(FREE_STEP_BYTES, || thread::sleep(FREE_PAUSE)) {
+                tracing::debug!(%error, "cannot free a removed log segment in steps");
+            }
+        }
+    };
+    // If no thread can be started, the segments are freed here, at once.
+    let _ = thread::Builder::new().name("wal-removal".to_owned()).spawn(free);
 }
 
 /// Measures how long the steps of saving a raft snapshot take.

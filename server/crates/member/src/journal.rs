@@ -25,6 +25,14 @@ pub struct RetentionOptions {
     pub snapshots_max: usize,
 }
 
+/// What a new raft snapshot has made unnecessary.
+pub struct SavedSnapshot {
+    /// The entries before this index are no longer needed in memory.
+    pub needed_from: Index,
+    /// The log segments that the snapshot replaces.
+    pub removed: Vec<wal::RemovedSegment>,
+}
+
 /// The log of a member and its raft snapshots.
 pub struct Journal {
     log: wal::Log,
@@ -119,7 +127,7 @@ impl Journal {
     }
 
     /// Saves the raft snapshot for a state that is committed to the database, and removes the log segments that the
-    /// snapshot replaces. Returns the index up to which the entries in memory are no longer needed.
+    /// snapshot replaces.
     ///
     /// The writes of the snapshot's batch must come first, so that the log has the snapshot's last entry.
     ///
@@ -129,7 +137,7 @@ impl Journal {
         &mut self,
         snapshot: &RaftSnapshot,
         on_step: impl FnMut(SaveStep),
-    ) -> Result<Index, StorageError> {
+    ) -> Result<SavedSnapshot, StorageError> {
         assert!(
             snapshot.index <= self.log.last_index(),
             "the database is ahead of the log"
@@ -142,9 +150,10 @@ impl Journal {
         self.save(snapshot, on_step)?;
         self.saved = snapshot.index;
         self.log.release_to(snapshot.index);
-        self.log.purge(self.files.segments_max)?;
-        let needed_from = snapshot.index.0.saturating_sub(self.files.entries_kept);
-        Ok(Index(needed_from))
+        Ok(SavedSnapshot {
+            needed_from: Index(snapshot.index.0.saturating_sub(self.files.entries_kept)),
+            removed: self.log.purge(self.files.segments_max)?,
+        })
     }
 
     /// Writes the snapshot file, and the matching snapshot record in the WAL.

@@ -47,7 +47,7 @@ pub use data_dir::{
     create_dir_durably, reopen,
 };
 pub use disk_monitor::{DatabaseActivity, DiskHealth};
-pub use journal::{Journal, RetentionOptions};
+pub use journal::{Journal, RetentionOptions, SavedSnapshot};
 pub use membership::{rebuild_members, to_conf_state, to_snapshot_mark};
 pub use raft_loop::{Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop};
 pub use reads::ReadBatcher;

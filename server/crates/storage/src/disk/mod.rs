@@ -88,9 +88,9 @@ pub enum OpenMode {
 /// directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockKind {
-    /// flock(2), exclusive: the database file of a running member.
+    /// flock(2), exclusive: the database file of a running member, and a removed log segment while it is freed.
     Exclusive,
-    /// flock(2), shared: the database file, opened for reading only.
+    /// flock(2), shared: the database file or a log segment, opened for reading only.
     Shared,
     /// An open-file-description write lock over the whole file: log segments open for appending.
     OpenFileDescription,
@@ -120,6 +120,8 @@ pub trait Disk: Send + Sync + 'static {
 pub trait File: Send + Sync {
     /// Size in bytes.
     fn size(&self) -> io::Result<u64>;
+    /// Whether any directory has an entry for the file.
+    fn has_name(&self) -> io::Result<bool>;
     /// Truncates the file, or extends it with a hole that reads as zeros.
     fn set_size(&self, size: u64) -> io::Result<()>;
     /// fallocate(2): allocates blocks so that the file has at least `size` bytes. New bytes read as zero.

@@ -551,6 +551,12 @@ impl File for SimulatedFile {
         Ok(lock_unpoisoned(&self.content.state).size)
     }
 
+    fn has_name(&self) -> io::Result<bool> {
+        let disk_state = lock_unpoisoned(&self.disk_state);
+        disk_state.check_power()?;
+        Ok(disk_state.root.contains(&self.content))
+    }
+
     fn set_size(&self, size: u64) -> io::Result<()> {
         let (disk_state, outcome) = self.begin_change()?;
         self.content.resize(disk_state.calls, size)?;
@@ -644,6 +650,17 @@ fn conflict(held: LockKind, wanted: LockKind) -> bool {
 impl DiskState {
     fn is_full(&self) -> bool {
         self.no_space_from.is_some_and(|first| self.writes >= first)
+    }
+}
+
+impl Dir {
+    /// Whether the file is in this directory or below it.
+    fn contains(&self, inode: &Arc<Inode>) -> bool {
+        let names = lock_unpoisoned(&self.names);
+        names.volatile.values().any(|node| match node {
+            Node::File(other) => Arc::ptr_eq(other, inode),
+            Node::Dir(dir) => dir.contains(inode),
+        })
     }
 }
 

@@ -11,6 +11,7 @@ use super::entry::{Metadata, SnapshotMark};
 use super::record::{Encoder, Record};
 use super::records::Scan;
 use super::recovered::{Recovered, Replay, SnapshotPoint, segments_for};
+use super::removed::RemovedSegment;
 use super::repair::{self, Tail, UNSYNCED_BYTES_MAX};
 use super::segment::{Segment, SegmentName, list_segments, lock};
 use super::zero_fill::{ZeroFillMode, ZeroFillOptions, ZeroFiller, tmp_name};
@@ -300,7 +301,7 @@ impl Log {
     ///
     /// # Errors
     /// When the disk fails. The log remains usable.
-    pub fn purge(&self, keep: usize) -> Result<Vec<PathBuf>, StorageError> {
+    pub fn purge(&self, keep: usize) -> Result<Vec<RemovedSegment>, StorageError> {
         let mut removed = Vec::new();
         if keep == 0 {
             return Ok(removed);
@@ -309,16 +310,15 @@ impl Log {
         let first_held = self.segments[0].name;
         let too_many = names.len().saturating_sub(keep);
         for name in names.into_iter().take(too_many).take_while(|name| *name < first_held) {
-            match Segment::open_to_write(&*self.disk, &self.dir, name) {
-                Ok(_) => {}
+            let Segment { path, file, .. } = match Segment::open_to_write(&*self.disk, &self.dir, name) {
+                Ok(segment) => segment,
                 Err(StorageError::Locked { .. }) => break,
                 Err(error) => return Err(error),
-            }
-            let path = self.dir.join(name.file_name());
+            };
             self.disk.remove(&path).map_err(StorageError::io("remove", &path))?;
             // Sync the directory after each removal, so that a power loss cannot leave a gap between segments.
             sync_dir(&*self.disk, &self.dir)?;
-            removed.push(path);
+            removed.push(RemovedSegment(file));
         }
         Ok(removed)
     }

@@ -9,6 +9,7 @@ mod protobuf;
 mod record;
 mod records;
 mod recovered;
+mod removed;
 mod repair;
 mod segment;
 mod tailer;
@@ -20,6 +21,7 @@ pub use raft_types::{ConfState, Entry, EntryKind, HardState, Index, NodeId, Term
 pub use record::Record;
 pub use records::{LocatedItem, LogItem, Records, valid_snapshots, valid_snapshots_from};
 pub use recovered::{Recovered, SnapshotPoint, read};
+pub use removed::RemovedSegment;
 pub use tailer::{TailError, WalTailer};
 pub use zero_fill::ZeroFillMode;
 

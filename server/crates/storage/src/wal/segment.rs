@@ -74,6 +74,9 @@ impl Segment {
     pub(crate) fn open_to_read(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Result<Segment, StorageError> {
         let path = dir.join(name.file_name());
         let file = open_file(disk, &path, OpenMode::Read)?;
+        // The lock only keeps a removed segment from being truncated; see removed.rs. A reader without it, on a file
+        // system that refuses it, would then fail as if it had come too late to open the segment.
+        let _ = file.lock(LockKind::Shared);
         Ok(Segment { name, path, file })
     }
 

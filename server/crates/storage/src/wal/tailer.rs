@@ -13,7 +13,7 @@ use super::segment::{Segment, SegmentName, list_segments};
 use crate::StorageError;
 use crate::disk::Disk;
 
-/// Returns the committed entries of a log, each once. Changes nothing and takes no lock.
+/// Returns the committed entries of a log, each once. Changes nothing, and never blocks the writer.
 pub struct WalTailer {
     disk: Arc<dyn Disk>,
     dir: PathBuf,

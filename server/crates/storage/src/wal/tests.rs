@@ -2,6 +2,7 @@ mod crash;
 mod damage;
 mod format;
 mod persistence;
+mod removal;
 mod tailing;
 
 use std::path::{Path, PathBuf};

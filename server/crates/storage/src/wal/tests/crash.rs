@@ -94,7 +94,10 @@ fn run_workload(disk: &SimulatedDisk, seed: u64, model: &mut LogModel) -> Result
                     term: mark.term,
                 };
                 log.release_to(mark.index);
-                log.purge(2)?;
+                for segment in log.purge(2)? {
+                    // As in the server, a failure only ends the steps.
+                    let _ = segment.free_in_steps(3000, || {});
+                }
                 continue;
             }
             _ => {}

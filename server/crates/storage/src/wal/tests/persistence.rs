@@ -211,12 +211,18 @@ fn purge_removes_the_oldest_released_segments() {
     }
     log.save_snapshot(&mark(1, 50)).unwrap();
     let count = segments_of(&disk).len();
-    assert_eq!(log.purge(2).unwrap(), Vec::<PathBuf>::new(), "all segments are locked");
+    assert!(log.purge(2).unwrap().is_empty(), "all segments are locked");
     log.release_to(Index(50));
-    assert_eq!(log.purge(0).unwrap(), Vec::<PathBuf>::new(), "0 keeps all");
+    assert!(log.purge(0).unwrap().is_empty(), "0 keeps all");
     assert_eq!(log.purge(count - 1).unwrap().len(), 1);
     let removed = log.purge(1).unwrap();
     assert!(!removed.is_empty());
+    let left = count - 1 - removed.len();
+    assert_eq!(
+        segments_of(&disk).len(),
+        left,
+        "their names are gone while they are open"
+    );
     append_one(&mut log, 61, 500);
     drop(log);
     let start = point(1, 50);
