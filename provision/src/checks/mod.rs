@@ -26,7 +26,7 @@ pub(crate) use addresses::own_addresses;
 pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state, has_data};
 pub(crate) use device::{existing_ancestor, instance_disks};
-pub(crate) use evaluate::{evaluate, fitting_quota};
+pub(crate) use evaluate::{QUOTA_ADVISED_MAX, class_for_requests, evaluate, fitting_quota};
 pub(crate) use finding::{Finding, FindingEvent, Verdict};
 pub(crate) use fix::{Fix, apply_fixes, fixes, recorded_fixes, undo_fixes};
 pub(crate) use measure::{OtherMembers, measure, measure_again, measure_machine, taken_port};

@@ -378,10 +378,10 @@ checks! {
         name: "sys.sizing",
         question: "Is the machine large enough for its load?",
         why: "The first signs of a machine that is too small are slow followers and leader changes.",
-        measured: "CPUs, memory and synced writes against four classes. The load is preflight.load, or what a running member reports: client connections, requests per second (now and since its start) and bytes in use.",
-        threshold: "small: up to 100 clients, 200 requests/s, 100 MiB: 2 CPUs, 7 GiB, 150 synced writes/s. medium: 500, 1,000, 500 MiB: 4, 14 GiB, 450. large: 1,500, 10,000, 1 GiB: 8, 28 GiB, 750. xlarge above: 16, 56 GiB, 1,500. Warns when the load's class is above the machine's.",
+        measured: "CPUs, memory and synced writes against four classes. The load is preflight.load, or what a running member reports: client connections, and requests per second (now and since its start). mem.total checks the memory for the database.",
+        threshold: "small: up to 100 clients and 200 requests/s: 2 CPUs, 2 GiB, 150 synced writes/s. medium: 500 and 1,000: 2, 2 GiB, 250. large: 1,500 and 10,000: 2, 4 GiB, 500. xlarge above: 4, 8 GiB, 1,000. Warns when the load's class is above the machine's.",
         fix: "Use a larger machine, or set preflight.load to the load that it is intended for.",
-        source: "etcd's hardware guide; synced writes are a tenth of its IOPS, which are for many parallel writers",
+        source: "the load classes of etcd's hardware guide; the machines follow from Holdfast's sustained benchmark",
     }
 }
 

@@ -7,9 +7,9 @@ use std::str::FromStr;
 
 use toml::Value;
 
-use super::PresentConfig;
 use super::cluster_file::DERIVED_KEYS;
 use super::settings::{Key, Settings};
+use super::{KubernetesSize, PresentConfig};
 use crate::config::{Host, HttpUrl, Profile, Spec};
 
 /// `[NAME=][USER@]ADDRESS[:SSH_PORT]` on the command line.
@@ -93,6 +93,12 @@ impl Starter {
             packages,
             hosts: hosts.iter().enumerate().map(host).collect(),
         }
+    }
+
+    /// Sets the quota, and the load against which the hosts are checked.
+    pub(crate) fn size_for(&mut self, size: KubernetesSize) {
+        self.shared.set("storage.quota", size.quota().to_string());
+        self.shared.set("preflight.load", size.load().to_string());
     }
 
     /// Takes the names and settings of the hosts that have a member. Settings that all of these have are shared.
@@ -181,6 +187,7 @@ fn quote_key(part: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::LoadClass;
     use crate::deploy::{ClusterFile, HostState};
 
     fn starter(hosts: &[&str]) -> Starter {
@@ -206,6 +213,16 @@ mod tests {
             "db-3 [fd00::3] root@fd00::3",
         ];
         assert_eq!(hosts, expected);
+    }
+
+    #[test]
+    fn kubernetes_size_applies_to_all_hosts() {
+        let mut starter = starter(&["one", "two", "three"]);
+        starter.size_for("5000".parse().expect("valid"));
+        for host in parse(&starter).hosts {
+            assert_eq!(host.spec.quota.to_string(), "5GiB");
+            assert_eq!(host.spec.load, Some(LoadClass::Large));
+        }
     }
 
     #[test]

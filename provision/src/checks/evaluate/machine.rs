@@ -14,8 +14,8 @@ use crate::config::{ByteSize, CheckId, Spec};
 /// Memory that a member and its host need in addition to the database.
 pub(super) const MEMORY_SPARE: ByteSize = ByteSize::from_gib(1);
 /// A machine with 2 GiB reports less, because the firmware and the kernel reserve some.
-const MEMORY_MIN: ByteSize = ByteSize::from_mib(1792);
-const QUOTA_ADVISED_MAX: ByteSize = ByteSize::from_gib(16);
+pub(super) const MEMORY_MIN: ByteSize = ByteSize::from_mib(1792);
+pub(crate) const QUOTA_ADVISED_MAX: ByteSize = ByteSize::from_gib(16);
 const NOFILE_OK: u64 = 65_536;
 const NOFILE_MIN: u64 = 4_096;
 /// Governors that keep a CPU slow while work is waiting.

@@ -15,8 +15,10 @@ use super::finding::{Finding, Verdict};
 use super::measure::Measurements;
 use crate::config::{CheckId, Day, Profile, Spec};
 pub(in crate::checks) use disk::LOW_LATENCY_SCHEDULERS;
+pub(crate) use machine::QUOTA_ADVISED_MAX;
 pub(in crate::checks) use machine::SLOW_GOVERNORS;
 pub(crate) use quota::fitting_quota;
+pub(crate) use sizing::class_for_requests;
 
 /// The findings in the order of the report.
 pub(crate) fn evaluate(spec: &Spec, measured: &Measurements) -> Vec<Finding> {

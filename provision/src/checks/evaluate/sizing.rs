@@ -1,8 +1,12 @@
-//! Whether the machine is large enough: etcd's load classes and the machines they need.
+//! Whether the machine is large enough: etcd's load classes, and the machines that Holdfast needs for them.
+//!
+//! In the sustained benchmark, a member needs half a CPU and 100 MiB of heap for 3,000 writes a second. The size
+//! of the database does not decide the class, because `mem.total` already requires the memory for it.
 
 use serde_json::json;
 
 use super::disk::fsync_rate;
+use super::machine::MEMORY_MIN;
 use super::unknown;
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::fsync;
@@ -15,12 +19,11 @@ struct SizingClass {
     class: LoadClass,
     clients_max: usize,
     requests_max: f64,
-    data_max: ByteSize,
     cpus: usize,
     /// The required memory. It is below the nominal size, because a machine sold with 8 GB reports less.
     memory: ByteSize,
-    /// The required synced writes per second: a tenth of the IOPS in etcd's hardware guide, which assumes many parallel
-    /// writers.
+    /// The required synced writes per second. A busy leader starts 250 rounds a second, and a disk that syncs less
+    /// often adds latency. The larger classes also need time for the commits of the database.
     syncs: f64,
 }
 
@@ -30,37 +33,33 @@ const CLASSES: [SizingClass; 4] = [
         class: LoadClass::Small,
         clients_max: 100,
         requests_max: 200.0,
-        data_max: ByteSize::from_mib(100),
         cpus: 2,
-        memory: ByteSize::from_gib(7),
+        memory: MEMORY_MIN,
         syncs: 150.0,
     },
     SizingClass {
         class: LoadClass::Medium,
         clients_max: 500,
         requests_max: 1_000.0,
-        data_max: ByteSize::from_mib(500),
-        cpus: 4,
-        memory: ByteSize::from_gib(14),
-        syncs: 450.0,
+        cpus: 2,
+        memory: MEMORY_MIN,
+        syncs: 250.0,
     },
     SizingClass {
         class: LoadClass::Large,
         clients_max: 1_500,
         requests_max: 10_000.0,
-        data_max: ByteSize::from_gib(1),
-        cpus: 8,
-        memory: ByteSize::from_gib(28),
-        syncs: 750.0,
+        cpus: 2,
+        memory: ByteSize::from_mib(3584),
+        syncs: 500.0,
     },
     SizingClass {
         class: LoadClass::Xlarge,
         clients_max: usize::MAX,
         requests_max: f64::INFINITY,
-        data_max: ByteSize::from_bytes(u64::MAX),
-        cpus: 16,
-        memory: ByteSize::from_gib(56),
-        syncs: 1_500.0,
+        cpus: 4,
+        memory: ByteSize::from_gib(7),
+        syncs: 1_000.0,
     },
 ];
 
@@ -117,11 +116,15 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
 }
 
 fn load_class(load: &MemberLoad) -> LoadClass {
-    let fits = |class: &&SizingClass| {
-        load.clients <= class.clients_max
-            && load.requests_per_second <= class.requests_max
-            && load.in_use <= class.data_max
-    };
+    let by_clients = smallest_class(|class| load.clients <= class.clients_max);
+    by_clients.max(class_for_requests(load.requests_per_second))
+}
+
+pub(crate) fn class_for_requests(per_second: f64) -> LoadClass {
+    smallest_class(|class| per_second <= class.requests_max)
+}
+
+fn smallest_class(fits: impl Fn(&&SizingClass) -> bool) -> LoadClass {
     CLASSES.iter().find(fits).map_or(LoadClass::Xlarge, |class| class.class)
 }
 
@@ -164,7 +167,8 @@ mod tests {
         assert_eq!(class(load(100, 200.0, 100)), LoadClass::Small);
         assert_eq!(class(load(101, 1.0, 1)), LoadClass::Medium);
         assert_eq!(class(load(1, 1001.0, 1)), LoadClass::Large);
-        assert_eq!(class(load(1, 1.0, 1025)), LoadClass::Xlarge);
+        assert_eq!(class(load(1501, 1.0, 1)), LoadClass::Xlarge);
+        assert_eq!(class(load(1, 1.0, 16_384)), LoadClass::Small);
     }
 
     #[test]
@@ -174,11 +178,13 @@ mod tests {
         check(id, Verdict::Ok, machine(2, 8, 151, load(10, 10.0, 10)));
         check(id, Verdict::Warn, machine(1, 8, 151, load(10, 10.0, 10)));
         check(id, Verdict::Warn, machine(2, 8, 151, load(101, 10.0, 10)));
-        check(id, Verdict::Ok, machine(4, 16, 451, load(101, 10.0, 10)));
-        check(id, Verdict::Warn, machine(4, 16, 440, load(101, 10.0, 10)));
-        check(id, Verdict::Warn, machine(4, 12, 451, load(101, 10.0, 10)));
+        check(id, Verdict::Ok, machine(2, 2, 251, load(101, 10.0, 10)));
+        check(id, Verdict::Warn, machine(2, 1, 251, load(101, 10.0, 10)));
+        check(id, Verdict::Ok, machine(2, 4, 501, load(10, 6000.0, 10)));
+        check(id, Verdict::Warn, machine(2, 2, 501, load(10, 6000.0, 10)));
         let xlarge = load(9000, 1e6, 1 << 14);
-        check(id, Verdict::Ok, machine(16, 64, 1600, xlarge));
+        check(id, Verdict::Ok, machine(4, 8, 1100, xlarge));
+        check(id, Verdict::Warn, machine(2, 8, 1100, xlarge));
         check(id, Verdict::Unknown, |measured| {
             measured.machine.memory = None;
         });
@@ -189,6 +195,6 @@ mod tests {
         let seen = machine(8, 32, 760, load(9000, 1.0, 1));
         check_with(configured, id, Verdict::Warn, seen);
         let finding = finding_of("", id, machine(2, 8, 151, load(101, 10.0, 10)));
-        assert!(finding.advice.contains("medium needs 4 CPUs"), "{finding:?}");
+        assert!(finding.advice.contains("and 250 synced writes/s"), "{finding:?}");
     }
 }

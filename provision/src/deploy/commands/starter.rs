@@ -7,7 +7,7 @@ use clap::Args;
 use crate::command::CommandError;
 use crate::config::Profile;
 use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT};
-use crate::deploy::{ClusterFile, HostArgument, PresentConfig, Starter};
+use crate::deploy::{ClusterFile, HostArgument, KubernetesSize, PresentConfig, Starter};
 use crate::exit_code::Exit;
 use crate::host::file_error;
 use crate::output::Output;
@@ -26,6 +26,9 @@ pub(crate) struct StarterArguments {
     /// Log in to the hosts, and take the names and settings of the holdfast or etcd members there
     #[arg(long, requires = "hosts")]
     import: bool,
+    /// Set the quota and the load class for a Kubernetes cluster with this many nodes
+    #[arg(long, value_name = "N", requires = "hosts", conflicts_with = "import")]
+    kubernetes_nodes: Option<KubernetesSize>,
 }
 
 /// The text of the file; `None` without `--hosts`.
@@ -44,6 +47,9 @@ pub(crate) fn text(
     let unique = getrandom::u32().map_err(|_| crate::pki::PkiError::RandomUnavailable)?;
     let token = format!("holdfast-{unique:08x}");
     let mut starter = Starter::new(&arguments.hosts, profile, &token, packages);
+    if let Some(size) = arguments.kubernetes_nodes {
+        starter.size_for(size);
+    }
     let parse = |starter: &Starter| ClusterFile::parse(Path::new("--hosts"), &starter.text());
     let file = parse(&starter)?;
     if arguments.import {
