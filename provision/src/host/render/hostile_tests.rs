@@ -181,6 +181,15 @@ fn skeleton(file: &super::DesiredFile) -> BTreeSet<String> {
         .collect()
 }
 
+/// The path of the file, except for a mount unit, whose name follows `node.data_dir`.
+fn skeleton_key(file: &super::DesiredFile) -> &str {
+    if file.path.ends_with(".mount") {
+        "*.mount"
+    } else {
+        &file.path
+    }
+}
+
 /// The structures that valid configurations produce, by file.
 static KNOWN_SKELETONS: LazyLock<BTreeMap<String, BTreeSet<String>>> = LazyLock::new(known_skeletons);
 
@@ -191,7 +200,10 @@ fn known_skeletons() -> BTreeMap<String, BTreeSet<String>> {
         let path = case.expect("a case").path().join("config.toml");
         let text = std::fs::read_to_string(path).expect("a configuration");
         for file in desired_for(&text).files {
-            known.entry(file.path.clone()).or_default().extend(skeleton(&file));
+            known
+                .entry(skeleton_key(&file).to_owned())
+                .or_default()
+                .extend(skeleton(&file));
         }
     }
     known
@@ -260,7 +272,7 @@ proptest! {
                 let rendered = desired(&spec, &layers[0].text).expect("accepted values are rendered");
                 for file in &rendered.files {
                     let skeleton = skeleton(file);
-                    prop_assert!(skeleton.is_subset(&KNOWN_SKELETONS[&file.path]), "{}: {}", file.path, file.content);
+                    prop_assert!(skeleton.is_subset(&KNOWN_SKELETONS[skeleton_key(file)]), "{}: {}", file.path, file.content);
                 }
                 check_read_back(&table, &rendered);
             }
