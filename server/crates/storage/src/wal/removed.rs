@@ -12,8 +12,8 @@ use crate::disk::{File, LockKind};
 pub struct RemovedSegment(pub(super) Arc<dyn File>);
 
 impl RemovedSegment {
-    /// Frees the space in steps of `step_bytes`, and calls `pause` after each. A segment that a reader has open, or
-    /// that has a hard link, is only closed.
+    /// Frees the space in steps of `step_bytes`, and calls `pause` after each. A segment that has a hard link, or that
+    /// a reader of this crate has open, is only closed. Other programs take no lock, so they see it shrink.
     ///
     /// # Errors
     /// When the disk fails. The rest is then freed at once.
