@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use holdfast_tests::member::Product;
 
 use self::counters::Counters;
+use self::housekeeping::CompactRevision;
 use self::report::{Run, Window};
 use self::updates::{Outcome, Resource, Updater};
 use self::watcher::Watcher;
@@ -107,7 +108,9 @@ async fn measure(product: Product, certificates: &Certificates, nodes: u64, opti
     }
     let clients: Vec<_> = addresses.iter().map(housekeeping::client).collect();
     let created = housekeeping::revision(&clients[0]).await.expect("a revision");
-    let watchers: Vec<_> = addresses.iter().map(|it| Watcher::start(it, created + 1)).collect();
+    let compacted = CompactRevision::default();
+    let start_watcher = |address| Watcher::start(address, created + 1, &compacted);
+    let watchers: Vec<_> = addresses.iter().map(start_watcher).collect();
     tokio::time::sleep(SETTLING_TIME).await;
 
     let (start, length) = (Instant::now(), Duration::from_secs(options.window_seconds));
@@ -119,7 +122,7 @@ async fn measure(product: Product, certificates: &Certificates, nodes: u64, opti
             thread::spawn(move || updater.run(period, seed))
         })
         .collect();
-    let housekeeping = tokio::spawn(housekeeping::run(clients.clone(), nodes, period, length));
+    let housekeeping = tokio::spawn(housekeeping::run(clients.clone(), nodes, period, length, compacted));
     let mut windows = Vec::new();
     let mut before = Counters::read(members);
     for number in 1..=options.windows {

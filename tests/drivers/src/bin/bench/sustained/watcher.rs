@@ -9,6 +9,7 @@ use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
+use super::housekeeping::CompactRevision;
 use crate::connection::{self, ServerAddress};
 use crate::prefixes::WATCH;
 
@@ -26,15 +27,15 @@ pub(super) struct Events {
 }
 
 impl Watcher {
-    pub(super) fn start(address: &ServerAddress, first_revision: i64) -> Watcher {
-        let address = address.clone();
-        Watcher(thread::spawn(move || watch(&address, first_revision)))
+    pub(super) fn start(address: &ServerAddress, first_revision: i64, compacted: &CompactRevision) -> Watcher {
+        let (address, compacted) = (address.clone(), compacted.clone());
+        Watcher(thread::spawn(move || watch(&address, first_revision, &compacted)))
     }
 
     /// Waits until the watcher has seen the end marker.
     ///
     /// # Panics
-    /// If an event was missing, repeated or out of order.
+    /// If an event was missing, repeated or out of order, or lacked its previous value.
     pub(super) fn finish(self) -> Events {
         self.0.join().expect("no event is missing")
     }
@@ -54,7 +55,7 @@ pub(super) async fn write_end_marker(client: &Client) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-fn watch(address: &ServerAddress, first_revision: i64) -> Events {
+fn watch(address: &ServerAddress, first_revision: i64, compacted: &CompactRevision) -> Events {
     let request = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
             key: "/registry/".into(),
@@ -79,9 +80,11 @@ fn watch(address: &ServerAddress, first_revision: i64) -> Events {
             if pair.key == END_MARKER {
                 return false;
             }
-            // A watcher that lags gets no previous value once that is compacted.
-            let previous = event.prev_kv.map(|previous| previous.version);
-            assert!(previous.is_none_or(|version| version + 1 == pair.version));
+            match event.prev_kv {
+                Some(previous) => assert_eq!(previous.version + 1, pair.version),
+                // A watcher that lags gets no previous value once that is compacted.
+                None => assert!(expected <= compacted.get(), "revision {expected} has no previous value"),
+            }
             events.times.push(now);
         }
         events.is_compacted = response.compact_revision > 0;
