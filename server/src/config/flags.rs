@@ -136,7 +136,7 @@ flags! {
         COMPACTION_BATCH_LIMIT: Count = "compaction-batch-limit" "N" "500",
             "revisions scanned in one batch of a compaction";
         COMPACTION_SLEEP_INTERVAL: Interval = "compaction-sleep-interval" "TIME" "2ms",
-            "pause between two batches of a compaction";
+            "shortest pause between two batches of a compaction";
     }
     "Authentication and TLS" {
         CERT_FILE: Text = "cert-file" "FILE" "",

@@ -16,6 +16,7 @@ use state_machine::{
 use storage::raft_snapshot::RaftSnapshot;
 use storage::{Batch, Committed, wal};
 
+use crate::compaction_pacing::CompactionPacing;
 use crate::membership::rebuild_members;
 
 /// A raft snapshot is due after this much, however few the entries. With the default count, large ones would take
@@ -33,7 +34,7 @@ pub struct ApplyOptions {
     pub snapshot_count: u64,
     /// Keys or records that one step of a compaction examines.
     pub compaction_step: usize,
-    /// The pause between two steps of a compaction.
+    /// The shortest pause between two steps of a compaction.
     pub compaction_pause: Duration,
 }
 
@@ -87,7 +88,7 @@ pub struct ApplyLoop<W> {
     truncation: LogTruncation,
     /// When the oldest uncommitted change must be committed.
     commit_due: Option<Duration>,
-    compaction_due: Option<Duration>,
+    pacing: CompactionPacing,
     /// Snapshot messages that wait for the next commit, because they carry the committed state.
     snapshots_to_send: Vec<Envelope>,
     /// Callers that wait for a commit.
@@ -215,8 +216,7 @@ impl<W> ApplyLoop<W> {
             log_bytes: 0,
             truncation,
             commit_due: None,
-            // An interrupted compaction resumes at once instead of waiting for the next input, which may be hours away.
-            compaction_due: Some(Duration::ZERO),
+            pacing: CompactionPacing::new(options.compaction_pause),
             snapshots_to_send: Vec::new(),
             flushes: Vec::new(),
             compactions: Vec::new(),
@@ -330,10 +330,13 @@ impl<W> ApplyLoop<W> {
     /// Ends a batch of entries and returns their changes.
     pub fn take_changes(&mut self) -> AppliedChanges {
         self.check_log_truncation();
+        let keys = self.machine.take_changes();
+        self.pacing
+            .record_writes(keys.iter().map(|revision| revision.events.len()).sum());
         AppliedChanges {
             leases: self.machine.take_lease_changes(),
             auth: self.machine.take_auth_changes(),
-            keys: self.machine.take_changes(),
+            keys,
             authors: self.machine.take_authors(),
         }
     }
@@ -392,8 +395,12 @@ impl<W> ApplyLoop<W> {
         self.commit_due
             .filter(|_| !is_disk_busy)
             .into_iter()
-            .chain(self.compaction_due)
+            .chain(self.compaction_due())
             .min()
+    }
+
+    fn compaction_due(&self) -> Option<Duration> {
+        self.pacing.due(!self.compactions.is_empty())
     }
 
     /// The next commit, if one is due and the disk is idle.
@@ -511,22 +518,22 @@ impl<W> ApplyLoop<W> {
     /// # Errors
     /// When the disk fails. The member must stop.
     pub fn compact(&mut self, now: Duration) -> Result<CompactionAction, StateMachineError> {
+        if self.machine.store().compaction_state() != CompactionState::Runnable {
+            self.pacing.end_pause();
+            return Ok(CompactionAction::Idle);
+        }
+        if self.compaction_due().is_some_and(|due| due > now) {
+            return Ok(CompactionAction::Idle);
+        }
         let store = self.machine.store();
-        if store.compaction_state() != CompactionState::Runnable {
-            self.compaction_due = None;
-            return Ok(CompactionAction::Idle);
-        }
-        if self.compaction_due.is_some_and(|due| due > now) {
-            return Ok(CompactionAction::Idle);
-        }
         let at = store.compacting_revision().unwrap_or_default();
         match store.begin_compact_step(self.options.compaction_step)? {
             Some(step) => {
-                self.compaction_due = None;
+                self.pacing.end_pause();
                 Ok(CompactionAction::Scan(step))
             }
             None => {
-                self.compaction_due = Some(now + self.options.compaction_pause);
+                self.pacing.start_pause(now, 0);
                 Ok(CompactionAction::IndexCompacted(at))
             }
         }
@@ -534,7 +541,7 @@ impl<W> ApplyLoop<W> {
 
     /// Deletes the records that [`CompactionStep::read`] found.
     pub fn finish_compaction_step(&mut self, scanned: ScanResult, now: Duration) -> CompactionProgress {
-        self.compaction_due = Some(now + self.options.compaction_pause);
+        self.pacing.start_pause(now, scanned.deletions());
         let store = self.machine.store();
         let deleted = CompactionProgress {
             at: store.compacting_revision().unwrap_or_default(),
@@ -578,7 +585,7 @@ impl<W> ApplyLoop<W> {
         self.version = self.machine.members().version_numbers();
         self.truncation = LogTruncation::Unneeded;
         self.commit_due = None;
-        self.compaction_due = None;
+        self.pacing.end_pause();
         Ok(replaced)
     }
 }

@@ -19,6 +19,7 @@
 
 mod apply_loop;
 mod checkpoint_file;
+mod compaction_pacing;
 mod comparison;
 mod copy_marker;
 mod damage_marker;
