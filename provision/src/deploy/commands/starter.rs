@@ -26,7 +26,7 @@ pub(crate) struct StarterArguments {
     /// Log in to the hosts, and take the names and settings of the holdfast or etcd members there
     #[arg(long, requires = "hosts")]
     import: bool,
-    /// Set the quota and the load class for a Kubernetes cluster with this many nodes
+    /// With --hosts, set the quota and the load class for a Kubernetes cluster with this many nodes
     #[arg(long, value_name = "N", requires = "hosts", conflicts_with = "import")]
     kubernetes_nodes: Option<KubernetesSize>,
 }
