@@ -10,8 +10,12 @@ type Loop = RaftLoop<u32, &'static str>;
 
 /// A member with an empty log and these voters; nothing is left to apply.
 fn member(voters: &[u64]) -> Loop {
+    member_with_id(LOCAL_ID, voters)
+}
+
+fn member_with_id(id: NodeId, voters: &[u64]) -> Loop {
     let options = Options {
-        id: LOCAL_ID,
+        id,
         election_ticks: 10,
         heartbeat_ticks: 1,
         commit_with_entries: true,
@@ -45,13 +49,17 @@ fn member(voters: &[u64]) -> Loop {
 
 /// Does all work; returns the effects.
 fn drain_work(raft: &mut Loop) -> Effects<u32, &'static str> {
+    drain_work_at(raft, Duration::ZERO)
+}
+
+fn drain_work_at(raft: &mut Loop, now: Duration) -> Effects<u32, &'static str> {
     let mut effects = Vec::new();
     loop {
-        raft.process(Duration::ZERO, &|_| true, &mut effects);
-        if raft.start_write(Duration::ZERO).is_none() {
+        raft.process(now, &|_| true, &mut effects);
+        if raft.start_write(now).is_none() {
             return effects;
         }
-        raft.finish_write(Duration::ZERO, &|_| true, &mut effects);
+        raft.finish_write(now, &|_| true, &mut effects);
     }
 }
 
@@ -203,4 +211,74 @@ fn reads_do_not_wait_with_the_next_round() {
     raft.process(Duration::from_millis(4), &|_| true, &mut effects);
     assert_eq!(raft.status().last_index, Index(committed.0 + 1));
     assert_eq!(raft.next_round_due(), None);
+}
+
+fn deliver(members: &mut [Loop; 3], envelopes: Vec<Envelope>) {
+    for envelope in envelopes {
+        let receiver = &mut members[envelope.to().0 as usize - 1];
+        receiver.step(envelope).expect("a valid message");
+    }
+}
+
+/// Delivers messages among members 1, 2 and 3 until none is left. Returns the requests that member 2 has applied.
+fn exchange_messages(members: &mut [Loop; 3], now: Duration) -> Vec<Bytes> {
+    let mut applied = Vec::new();
+    loop {
+        let mut sent = Vec::new();
+        for raft in members.iter_mut() {
+            for effect in drain_work_at(raft, now) {
+                match effect {
+                    Effect::Send(envelopes) => sent.extend(envelopes),
+                    Effect::Apply(entries) if raft.status().id == NodeId(2) => {
+                        applied.extend(entries.into_iter().map(|it| it.data).filter(|it| !it.is_empty()));
+                    }
+                    Effect::Reject(id, failure) => panic!("request {id:?} has failed: {failure:?}"),
+                    _ => {}
+                }
+            }
+        }
+        if sent.is_empty() {
+            return applied;
+        }
+        deliver(members, sent);
+    }
+}
+
+#[test]
+fn proposals_that_wait_for_a_round_survive_a_leadership_transfer() {
+    let propose = |raft: &mut Loop, id, data: &'static str| {
+        let proposal = Proposal {
+            content: ProposalContent::Request(data.into()),
+            ..proposal(id)
+        };
+        raft.propose(proposal, &|_| true, &mut Vec::new());
+    };
+    let mut members = [1, 2, 3].map(|id| member_with_id(NodeId(id), &[1, 2, 3]));
+    members[0].node.campaign();
+    exchange_messages(&mut members, Duration::ZERO);
+    // After a round of four proposals that takes 1 ms, two more wait until 4 ms.
+    for id in 1..=4 {
+        propose(&mut members[0], id, "earlier");
+    }
+    let mut effects = Vec::new();
+    members[0].process(Duration::ZERO, &|_| true, &mut effects);
+    for effect in effects {
+        if let Effect::Send(envelopes) = effect {
+            deliver(&mut members, envelopes);
+        }
+    }
+    let now = Duration::from_millis(1);
+    exchange_messages(&mut members, now);
+    propose(&mut members[0], 5, "local");
+    propose(&mut members[2], 6, "forwarded");
+    exchange_messages(&mut members, now);
+    assert_eq!(members[0].next_round_due(), Some(Duration::from_millis(4)));
+
+    members[0].transfer_leader(NodeId(2));
+    let mut applied = exchange_messages(&mut members, now);
+    assert_eq!(members[0].status().leader, Some(NodeId(2)));
+    applied.extend(exchange_messages(&mut members, Duration::from_millis(10)));
+    applied.retain(|data| data != "earlier");
+    applied.sort();
+    assert_eq!(applied, ["forwarded", "local"]);
 }
