@@ -101,7 +101,9 @@ func (f fault) scenario(t *testing.T, random *rand.Rand) scenarios.TestScenario 
 	config := &scenario.Cluster
 	config.GoFailEnabled, config.IsPeerTLS = false, true
 	config.Version, config.InitialLeaderIndex = e2e.CurrentVersion, -1
-	if *mixed && config.ClusterSize == 3 && random.Intn(3) == 0 {
+	// The suite merges the members' logs by majority, and compares bytes. etcd 3.7 omits a zero field from the bootstrap
+	// entries, which etcd 3.6 and Holdfast write. A replaced member may lack these entries, and then there is no majority.
+	if *mixed && config.ClusterSize == 3 && random.Intn(3) == 0 && f.name != "MemberReplace" {
 		config.Version = []e2e.ClusterVersion{e2e.MinorityLastVersion, e2e.QuorumLastVersion}[random.Intn(2)]
 		scenario.Name += "/Mixed"
 	}
