@@ -11,6 +11,10 @@ use crate::results::{DIRECTORY, Outcome, Record, log_path};
 const REPORTED_SECONDS_MIN: f64 = 1.0;
 /// Enough for a panic with its backtrace, followed by the logs of three members.
 const LOG_LINES: usize = 300;
+/// The summary repeats this many lines of a failed job's log, because CI systems often show only the end of the output.
+const EXCERPT_LINES: usize = 8;
+/// How the container tests and the Rust tests report a failure. Journals or server logs follow it.
+const FAILURE_MARKERS: [&str; 2] = ["FAIL: ", " panicked at "];
 const SLOWEST_COUNT: usize = 10;
 
 pub(crate) fn started(job: &Job) {
@@ -24,14 +28,12 @@ pub(crate) fn finished(record: &Record, number: usize, total: usize) {
         println!("{number:4}/{total} {}", row(record));
     }
     if matches!(record.outcome, Outcome::Failed | Outcome::TimedOut) {
-        let path = log_path(&record.name);
-        let log = fs::read(&path).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
+        let log = read_log(record);
         let omitted = log.lines().count().saturating_sub(LOG_LINES);
         for line in log.lines().skip(omitted) {
             println!("    {line}");
         }
-        println!("    The whole log is in {}", path.display());
+        println!("    The whole log is in {}", log_path(&record.name).display());
     }
 }
 
@@ -57,7 +59,7 @@ pub(crate) fn summary(tier: Tier, records: &[Record], reused: &[Record], elapsed
         print_rows("Slowest", &slowest);
     }
     print_missing(&skipped);
-    print_rows("Failed", &failed);
+    print_failures(&failed);
 
     println!(
         "\n{} passed, {} skipped, {} failed, {} not run in {} min {} s, with {:.0} CPU seconds",
@@ -84,6 +86,32 @@ fn print_rows(title: &str, records: &[&Record]) {
     }
 }
 
+fn print_failures(failed: &[&Record]) {
+    if !failed.is_empty() {
+        println!("\nFailed:");
+    }
+    for record in failed {
+        println!("  {}", row(record));
+        for line in failure_excerpt(&read_log(record)) {
+            println!("    {line}");
+        }
+    }
+}
+
+/// The lines that begin with the first report of a failure, or else the last lines.
+fn failure_excerpt(log: &str) -> Vec<&str> {
+    let lines: Vec<&str> = log.lines().collect();
+    let start = lines
+        .iter()
+        .position(|line| FAILURE_MARKERS.iter().any(|marker| line.contains(marker)))
+        .unwrap_or(lines.len().saturating_sub(EXCERPT_LINES));
+    lines.into_iter().skip(start).take(EXCERPT_LINES).collect()
+}
+
+fn read_log(record: &Record) -> String {
+    String::from_utf8_lossy(&fs::read(log_path(&record.name)).unwrap_or_default()).into_owned()
+}
+
 fn print_missing(skipped: &[&Record]) {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for missing in skipped.iter().flat_map(|record| &record.missing) {
@@ -107,4 +135,26 @@ fn row(record: &Record) -> String {
     };
     let Record { name, cost, .. } = record;
     format!("{outcome:7} {:6.1} s {:6.1} CPU s  {name}", cost.wall, cost.cpu)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excerpt_begins_at_the_first_failure() {
+        for failure in ["FAIL: n1 accepted no put", "thread 'put' panicked at kv.rs:1:1:"] {
+            let log = format!("ok: n1 runs\n{failure}\n{}FAIL: later\n", "journal\n".repeat(100));
+            let excerpt = failure_excerpt(&log);
+            assert_eq!(excerpt[..2], [failure, "journal"]);
+            assert_eq!(excerpt.len(), EXCERPT_LINES);
+        }
+    }
+
+    #[test]
+    fn excerpt_of_other_logs_is_their_end() {
+        let log = format!("{}make: Error 1\n", "compiling\n".repeat(100));
+        assert_eq!(failure_excerpt(&log).last(), Some(&"make: Error 1"));
+        assert!(failure_excerpt("").is_empty());
+    }
 }
