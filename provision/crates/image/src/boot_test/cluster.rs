@@ -191,7 +191,8 @@ impl BootTest<'_> {
         let guest = first.guest.clone();
         self.step("create the cluster's CA and a join token", || {
             guest.run(&["provision", "pki", "init"])?;
-            let hosts = (members - 1).to_string();
+            // The first member needs no token, but the rebuilt host uses it a second time.
+            let hosts = members.to_string();
             let mut command = vec!["provision", "--json", "token", "create", "--hosts", &hosts];
             command.extend(["--allow", "10.77.0.0/24"]);
             for name in &NAMES[1..members] {
