@@ -160,8 +160,10 @@ test-image: ## Boot the baked image and test it; reports are in target/image-tes
 	@$(WITH_TIMEOUT) 45m $(PROVISION) image test $(IMAGE)
 
 .PHONY: test-image-own
-test-image-own: ## After `make image`, bake an image with added packages, files and a script through `packer build`
+test-image-own: ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
 	@$(WITH_TIMEOUT) 40m provision/tests/bake-own-image $(IMAGES)/bake target/image-own
+	@$(WITH_TIMEOUT) 60m $(PROVISION) image test target/image-own/out/company-etcd.qcow2 \
+		--image "target/image-own/our image" --work target/image-own/test
 
 .PHONY: test-image-raw
 test-image-raw: image-raw ## Check that the qcow2 and raw images have the same content
