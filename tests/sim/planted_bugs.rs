@@ -74,6 +74,13 @@ impl Bug {
                 scenario.election_ticks = 3;
             }
             Bug::ReadWithoutQuorum => scenario.faults = vec![Fault::Blackout],
+            Bug::ReadContextUsedTwice => {
+                // A response must arrive after the retry, and another read must begin after a write in between.
+                scenario.faults = vec![Fault::SlowApply];
+                (scenario.members, scenario.election_ticks) = (3, 10);
+                (scenario.clients, scenario.readers, scenario.switch_odds) = (12, 3, 2);
+                (scenario.late_permille, scenario.lost_permille) = (100, 50);
+            }
             Bug::LocalReadDuringPromotion => {
                 scenario.faults = vec![Fault::Growth, Fault::SlowApply];
                 (scenario.members, scenario.clients, scenario.readers) = (1, 6, 2);
