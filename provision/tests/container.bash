@@ -18,7 +18,8 @@ UBUNTU=http://archive.ubuntu.com/ubuntu
 # The package with the keys that sign Ubuntu's releases, and its checksum: Debian 12 has no such package.
 UBUNTU_KEYS=pool/main/u/ubuntu-keyring/ubuntu-keyring_2023.11.28.1_all.deb
 UBUNTU_KEYS_SHA256=36de43b15853ccae0028e9a767613770c704833f82586f28eb262f0311adb8a8
-PACKAGES=systemd,systemd-sysv,dbus,util-linux,sudo,strace
+# mmdebstrap includes apt in a minimal Debian, but not in a minimal Ubuntu.
+PACKAGES=systemd,systemd-sysv,dbus,util-linux,sudo,strace,apt
 # These are only downloaded, with their dependencies, so that the other tests show that provision needs none of them.
 OPTIONAL_PACKAGES=(etcd-server openssh-server)
 DOWNLOADS=/usr/share/test-packages
