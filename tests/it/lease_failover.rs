@@ -136,10 +136,16 @@ async fn deposed_leader_stops_revoking_leases() {
     const LEASES: i64 = 896;
     const RENEWED: usize = 256;
     const TTL: Duration = Duration::from_secs(3);
+    // The numbers of completed revocations when the leader is deposed.
+    const STEPS: [usize; 3] = [1, 129, 257];
+    // On a busy machine, the leases of a round may expire before they are renewed. Such a round shows nothing.
+    const EXTRA_ROUNDS_MAX: usize = 20;
     let mut cluster = PRODUCTION.cluster(&HOLDFAST_CLUSTER, &[]).await;
     let mut survivors = 0;
-    // `step` is the number of completed revocations when the leader is deposed.
-    for (round, step) in [1, 129, 257].into_iter().enumerate() {
+    for (round, step) in STEPS.into_iter().chain([1; EXTRA_ROUNDS_MAX]).enumerate() {
+        if round >= STEPS.len() && survivors > RENEWED {
+            break;
+        }
         for end in [LeadershipLoss::Transfer, LeadershipLoss::Pause] {
             // 1. Create many leases that expire at the same moment, because a new leader restarts the TTLs of all
             // leases.

@@ -471,18 +471,23 @@ async fn save_under_writes(member: &Member) -> (String, i64, Vec<KeyValue>) {
                     client.put(key, vec![b'v'; 3_000]).await.expect("a put");
                     puts += 1;
                 }
-                puts
             })
         })
         .collect();
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let client = member.client();
+    let is_under_way = async || {
+        let found = client.all_keys().await.kvs;
+        match found.iter().filter(|kv| kv.key.starts_with(b"steady/")).count() {
+            puts @ ..=20 => Err(tonic::Status::unknown(format!("only {puts} puts were acknowledged"))),
+            _ => Ok(()),
+        }
+    };
+    holdfast_tests::cluster::retry(is_under_way).await;
     let backup = save(member).await;
     stop.store(true, Ordering::Relaxed);
-    let mut puts = 0;
     for writer in writers {
-        puts += writer.await.expect("a writer does not panic");
+        writer.await.expect("a writer does not panic");
     }
-    assert!(puts > 20, "too few writes during the backup");
     let output = run(["snapshot", "status", &backup, "--write-out=json"]).success();
     let output: serde_json::Value = serde_json::from_str(&output).expect("JSON");
     let revision = output["revision"].as_i64().expect("a revision");
