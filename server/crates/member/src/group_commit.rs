@@ -7,6 +7,8 @@
 //!
 //! - A lone client never waits, and clients that each wait for their response settle into one round for all of them.
 //!   If rounds outlast the interval between them, many such clients can stay in separate rounds, and wait for each.
+//! - If many such clients need longer than a round to send again, waiting for all of them would leave the disk and the
+//!   state machine idle in turns. Then a round starts with a part of them, and overlaps the execution of the others.
 //! - With independent clients, the expected number grows until the deadline ends most waits. So the rounds are paced.
 //! - A busy client beside a trickle of others would often wait in vain. Such waits suspend the waiting for a while.
 //!
@@ -24,6 +26,12 @@ const TURNAROUND_MAX: Duration = Duration::from_millis(1);
 /// A round of this size has little to gain from more proposals. It starts even while others are in progress.
 const FULL_PROPOSALS: usize = 256;
 const FULL_BYTES: usize = 1 << 20;
+
+/// A round of this size shares its cost among enough proposals that it need not wait for slow clients.
+const LARGE_PROPOSALS: usize = 24;
+/// If a large round has waited for longer than a round takes, this many large rounds start without waiting. The next
+/// one waits again, and so finds out whether the clients have become faster.
+const EARLY_ROUNDS: u32 = 32;
 
 /// A wait that ends at the deadline was in vain if nothing happened for this long before. With 500 independent
 /// proposals a second, that holds for half of the waits.
@@ -48,6 +56,8 @@ pub(crate) struct GroupCommit<P> {
     committed_at: Duration,
     /// How long the last round took, or has taken at least.
     round_time: Duration,
+    /// How many more large rounds start without waiting for all expected proposals.
+    early_rounds: u32,
     last_arrival: Duration,
     vain_waits: u32,
     suspended_until: Duration,
@@ -64,6 +74,7 @@ impl<P> GroupCommit<P> {
             round_started: Duration::ZERO,
             committed_at: Duration::ZERO,
             round_time: Duration::ZERO,
+            early_rounds: 0,
             last_arrival: Duration::ZERO,
             vain_waits: 0,
             suspended_until: Duration::ZERO,
@@ -94,7 +105,9 @@ impl<P> GroupCommit<P> {
             return Vec::new();
         };
         let is_full = self.waiting.len() >= FULL_PROPOSALS || self.waiting_bytes >= FULL_BYTES;
-        let is_complete = uncommitted == 0 && self.waiting.len() >= self.expected;
+        let is_large = self.waiting.len() >= LARGE_PROPOSALS;
+        let has_enough = self.waiting.len() >= self.expected || (is_large && self.early_rounds > 0);
+        let is_complete = uncommitted == 0 && has_enough;
         if !is_full && !is_complete && now >= self.suspended_until {
             if now < deadline {
                 assert!(deadline - now <= INTERVAL_MAX, "the wait is bounded");
@@ -107,6 +120,8 @@ impl<P> GroupCommit<P> {
         if uncommitted > 0 {
             // Rounds that always overlap never leave the log committed, so this is their only measurement.
             self.round_time = self.round_time.max(now.saturating_sub(self.round_started));
+        } else if is_large {
+            self.record_large_round(now);
         }
         self.round_started = now;
         self.uncommitted += self.waiting.len();
@@ -124,6 +139,14 @@ impl<P> GroupCommit<P> {
         let paced = self.round_started + (self.round_time * INTERVAL_ROUNDS).min(INTERVAL_MAX);
         let turned_around = self.committed_at + (self.round_time * 2).min(TURNAROUND_MAX);
         (!self.waiting.is_empty()).then_some(paced.max(turned_around))
+    }
+
+    fn record_large_round(&mut self, now: Duration) {
+        if self.early_rounds > 0 {
+            self.early_rounds -= 1;
+        } else if now > self.committed_at + self.round_time {
+            self.early_rounds = EARLY_ROUNDS;
+        }
     }
 
     fn record_expired_wait(&mut self, deadline: Duration) {

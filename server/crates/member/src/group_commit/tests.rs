@@ -14,12 +14,18 @@ struct Load {
     /// Independent proposals a second.
     open_loop_rate: u32,
     round_time: Duration,
+    /// The state machine executes committed proposals one after another, and needs this long for each.
+    execution_time: Duration,
+    /// From then on, execution takes no time.
+    slow_until: Duration,
 }
 
 const CLUSTER: Load = Load {
     closed_loop_clients: 0,
     open_loop_rate: 0,
     round_time: Duration::from_micros(1200),
+    execution_time: Duration::ZERO,
+    slow_until: RUN,
 };
 
 #[derive(Default, Debug)]
@@ -43,6 +49,7 @@ fn run(load: Load) -> Outcome {
     let mut outcome = Outcome::default();
     let mut next_sends: Vec<_> = (0..load.closed_loop_clients).map(turnaround).collect();
     let mut rounds: VecDeque<(Duration, Vec<Proposal>)> = VecDeque::new();
+    let mut executed_at = Duration::ZERO;
     for now in (0..).map(|step| STEP * step).take_while(|now| *now < RUN) {
         for (client, _) in (0..).zip(&next_sends).filter(|(_, at)| **at == now) {
             policy.push((now, Some(client)), 100);
@@ -52,7 +59,11 @@ fn run(load: Load) -> Outcome {
         }
         if let Some((_, committed)) = rounds.pop_front_if(|(end, _)| *end <= now) {
             for client in committed.into_iter().filter_map(|(_, client)| client) {
-                next_sends[client as usize] = now + turnaround(client);
+                executed_at = executed_at.max(now);
+                if now < load.slow_until {
+                    executed_at += load.execution_time;
+                }
+                next_sends[client as usize] = executed_at + turnaround(client);
                 outcome.closed_loop_responses += 1;
             }
         }
@@ -97,9 +108,45 @@ fn closed_loop_clients_share_one_round() {
             };
             let outcome = run(load);
             assert!(outcome.closed_loop_responses * 100 > ideal_responses(load) * 98);
-            assert!(outcome.proposals * 100 > outcome.rounds * closed_loop_clients * 95);
+            // Many clients that need longer than a round to send again are faster in two rounds.
+            if closed_loop_clients < 64 || turnaround(7) < load.round_time {
+                assert!(outcome.proposals * 100 > outcome.rounds * closed_loop_clients * 95);
+            }
         }
     }
+}
+
+#[test]
+fn rounds_overlap_the_execution_of_slow_proposals() {
+    for (closed_loop_clients, execution_micros) in [(64, 30), (64, 50), (200, 20)] {
+        let load = Load {
+            closed_loop_clients,
+            round_time: Duration::from_micros(600),
+            execution_time: Duration::from_micros(execution_micros),
+            ..CLUSTER
+        };
+        let outcome = run(load);
+        let capacity = RUN.div_duration_f64(load.execution_time) as u32;
+        assert!(
+            outcome.closed_loop_responses * 100 > capacity * 95,
+            "{outcome:?}, {capacity}"
+        );
+    }
+}
+
+#[test]
+fn clients_share_one_round_again_after_slow_proposals() {
+    let load = Load {
+        closed_loop_clients: 64,
+        execution_time: Duration::from_micros(50),
+        slow_until: RUN / 50,
+        ..CLUSTER
+    };
+    let outcome = run(load);
+    assert!(
+        outcome.closed_loop_responses * 100 > ideal_responses(load) * 96,
+        "{outcome:?}"
+    );
 }
 
 /// Rounds that outlast the interval overlap, as over a long distance, and clients may stay in different ones.
