@@ -130,6 +130,10 @@ pub trait File: Send + Sync {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Like [`File::write_at`], but cheaper for a large range that will not be overwritten.
+    fn write_once_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_at(bytes, offset)
+    }
     /// fdatasync(2): returns once all earlier writes and the file size are durable. After a failure it is unknown
     /// whether those writes are on disk, and the caller must stop.
     fn sync(&self) -> io::Result<()>;

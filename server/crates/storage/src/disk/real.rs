@@ -125,6 +125,10 @@ impl File for RealFile {
         chunks.try_for_each(|(chunk, offset)| self.file.write_all_at(chunk, offset))
     }
 
+    fn write_once_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_all_at(bytes, offset)
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -201,6 +205,17 @@ mod tests {
             drop(first);
             assert!(second.lock(wanted).unwrap(), "{wanted:?} after {held:?}");
         }
+    }
+
+    #[test]
+    fn large_writes_are_complete_at_their_offsets() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let file = RealDisk.open(&path, OpenMode::Create).unwrap();
+        let bytes: Vec<u8> = (0..251).cycle().take(3 * WRITE_BYTES_MAX + 5).collect();
+        file.write_at(&bytes, 1).unwrap();
+        file.write_once_at(&bytes, 1 + bytes.len() as u64).unwrap();
+        assert!(std::fs::read(&path).unwrap() == [&[0][..], &bytes, &bytes].concat());
     }
 
     #[test]

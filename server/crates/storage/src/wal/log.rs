@@ -376,7 +376,7 @@ impl Log {
             let end = self.position + chunk.len() as u64;
             self.filler.reserve(end)?;
             let Segment { path, file, .. } = self.newest();
-            file.write_at(chunk, self.position)
+            file.write_once_at(chunk, self.position)
                 .map_err(StorageError::io("write", path))?;
             self.position = end;
             self.unsynced_bytes += chunk.len() as u64;
