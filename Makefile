@@ -294,7 +294,7 @@ durations: binaries ## Copy the times of the last test runs to tests/durations.t
 
 .PHONY: manual
 manual: binaries ## Regenerate the generated pages in docs/reference
-	UPDATE_GOLDEN=1 cargo test --workspace --lib --test it --bin provision -- generated_reference_pages_are_current
+	UPDATE_GOLDEN=1 cargo test --workspace --lib --test it -- generated_reference_pages_are_current
 
 .PHONY: test-code
 test-code: ready ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files

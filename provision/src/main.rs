@@ -1,26 +1,5 @@
-//! Sets up machines that run holdfast; the crate `image` bakes images that set themselves up.
-//!
-//! Each directory is one feature, with its logic and its commands. ARCHITECTURE.md lists them in the order of their
-//! dependencies.
+//! The `provision` binary. Each commit recompiles this file, so all code is in the library.
 
-mod backup;
-mod checks;
-mod cli;
-mod client;
-mod cluster;
-mod command;
-mod config;
-mod deploy;
-mod host;
-mod image;
-mod pki;
-mod setup;
-mod status;
-
-use std::process::ExitCode;
-
-use provision_base::{clock, exit_code, output, paths, progress};
-
-fn main() -> ExitCode {
-    cli::run(std::env::args_os()).into()
+fn main() -> std::process::ExitCode {
+    provision::run(build_version::version!())
 }

@@ -1,10 +1,11 @@
 # shellcheck shell=bash
 # Compares the example output in the manual with what the commands of deploy-in-containers print.
 
-# Replaces what differs between runs: durations, times, IDs, quantities, and which member leads. Names, addresses and
-# versions stay.
+# Replaces what differs between runs: durations, times, IDs, commits, quantities, and which member leads. Names, addresses
+# and releases stay.
 mask_output() {
     sed -E -e 's/ +\([0-9][0-9a-z. ]*\)$//' \
+        -e 's/\+[0-9]{14}\.g[0-9a-f]{8}//g' \
         -e 's/[0-9-]{8,10}T[0-9:]{6,8}Z(-r[0-9]+)?/TIME/g' \
         -e 's/\<[0-9a-f]{8,16}\>/N/g' \
         -e 's/(^|[ (])[0-9]+(\.[0-9]+)?( ?[KMGT]?i?B| [mu]?s)?\>([^.]|\. |\.?$)/\1N\4/g' \

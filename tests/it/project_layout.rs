@@ -13,6 +13,7 @@ const TEXT_BYTES_MAX: u64 = 1024 * 1024;
 fn crate_dependencies_follow_the_layering() {
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("raft_types", &[][..]),
+        ("build_version", &[]),
         ("consensus", &["raft_types"]),
         ("prerequisites", &[]),
         ("proto", &[]),
@@ -29,6 +30,7 @@ fn crate_dependencies_follow_the_layering() {
             "holdfast",
             &[
                 "holdfast-server",
+                "build_version",
                 "certificates",
                 "consensus",
                 "dialer",
@@ -57,10 +59,17 @@ fn crate_dependencies_follow_the_layering() {
             ],
         ),
         ("provision-base", &[]),
-        ("provision-image", &["provision-base", "timespec"]),
+        ("provision-image", &["build_version", "provision-base", "timespec"]),
         (
             "provision",
-            &["certificates", "dialer", "provision-base", "timespec", "proto"],
+            &[
+                "build_version",
+                "certificates",
+                "dialer",
+                "provision-base",
+                "timespec",
+                "proto",
+            ],
         ),
         ("holdfast-tests", &["certificates", "dialer", "prerequisites", "proto"]),
         ("test-drivers", &["holdfast-tests", "proto"]),

@@ -41,7 +41,7 @@ Exit codes:
 
 /// Sets up machines and bakes images that run holdfast
 #[derive(Debug, Parser)]
-#[command(name = "provision", version, after_help = EXIT_CODES, max_term_width = help::WIDTH)]
+#[command(name = "provision", version = crate::version::current(), after_help = EXIT_CODES, max_term_width = help::WIDTH)]
 struct CommandLine {
     #[command(flatten)]
     global: GlobalArguments,

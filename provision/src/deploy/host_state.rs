@@ -26,6 +26,9 @@ pub(crate) struct HostState {
     pub(crate) record: Option<ClusterRecord>,
     /// The version of the server's process, if it runs.
     pub(crate) running_version: Option<String>,
+    /// The version that the server would start with, if it has data and does not run.
+    #[serde(default)]
+    pub(crate) stopped_version: Option<String>,
     /// Whether the process is of another binary than the installed one, or on trial.
     pub(crate) is_binary_stale: bool,
     /// The host's member, if it responds and has a leader.

@@ -107,7 +107,7 @@ impl Outcome {
     pub(super) fn other_version(&self, why: &str) -> DeployError {
         let text = format!(
             "its provision is of another version ({why}); name the package of version {} in deploy.packages, and run provision deploy",
-            env!("CARGO_PKG_VERSION")
+            crate::version::current()
         );
         DeployError::on(&self.host, Exit::BadConfiguration, &text)
     }

@@ -9,7 +9,7 @@ use super::DeployError;
 use crate::exit_code::Exit;
 use crate::host::state::Sha256Hex;
 
-/// The binaries by which a package is compared with a host. Development builds share one version number.
+/// The binaries by which a package is compared with a host. Builds with uncommitted changes share one version.
 const BINARIES: [&str; 2] = ["usr/bin/holdfast", "usr/bin/provision"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,12 +56,5 @@ impl Package {
                 "this is the package {name}; hosts need the package holdfast"
             ))),
         }
-    }
-
-    /// Whether this package's version is lower than `version`.
-    pub(crate) fn is_older_than(&self, version: &str) -> bool {
-        let compare = ["--compare-versions", &self.version, "lt", version];
-        let result = Subprocess::new("dpkg").args(compare).run_unchecked();
-        result.is_ok_and(|result| result.status.success())
     }
 }

@@ -11,6 +11,7 @@ use provision_base::subprocess::Subprocess;
 use super::{HostError, Ownership, file_error, replace_file, sync_parent, systemd};
 use crate::host::state::Sha256Hex;
 use crate::paths::{self, SERVER_UNIT};
+use crate::version;
 
 /// This file exists if SELinux is enforcing or permissive.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
@@ -42,11 +43,10 @@ impl ServerBinary {
         let content = std::fs::read(path).map_err(file_error("read", path.display()))?;
         let child = Subprocess::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
         let output = child.arg("--version").run()?.stdout_text();
-        let first = output.lines().next().unwrap_or_default();
         Ok(ServerBinary {
             path: path.to_owned(),
             hash: Sha256Hex::of(&content),
-            version: first.rsplit(' ').next().unwrap_or_default().to_owned(),
+            version: version::from_output(&output).to_owned(),
         })
     }
 
@@ -58,6 +58,14 @@ impl ServerBinary {
         let process = systemd::main_pid(SERVER_UNIT)?;
         let path = process.map(|process| PathBuf::from(format!("/proc/{process}/exe")));
         path.map(|path| ServerBinary::from_path(&path)).transpose()
+    }
+
+    /// The binary that the unit runs after a boot: the one that [`ServerBinary::select`] has chosen, or else the
+    /// installed one. `None` if it does not run.
+    pub(crate) fn selected() -> Option<ServerBinary> {
+        let drop_in = std::fs::read_to_string(paths::PROGRAM_DROP_IN).unwrap_or_default();
+        let chosen = drop_in.lines().rev().find_map(|line| line.strip_prefix("ExecStart="));
+        ServerBinary::from_path(chosen.unwrap_or(paths::SERVER_BINARY).as_ref()).ok()
     }
 
     /// The path of the stored copy of this binary, which survives package upgrades.

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use holdfast::tools::{self, ProgramName, Tool};
-use holdfast_server::config::{Config, ConfigError, Invocation};
+use holdfast_server::config::{Config, ConfigError, Invocation, set_holdfast_version};
 use holdfast_server::console::{print, print_error};
 use holdfast_server::serve::{self, Signals};
 
@@ -33,6 +33,7 @@ fn purge_free_memory() {
 /// Runs everything on a thread whose stack is large enough for deeply nested transactions in the log.
 fn main() -> ExitCode {
     Signals::block();
+    set_holdfast_version(build_version::version!());
     let main = thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     match main.spawn(run).map(thread::JoinHandle::join) {
         Ok(Ok(code)) => code,

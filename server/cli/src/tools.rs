@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use holdfast_server::config::{ETCD_VERSION, HOLDFAST_VERSION};
+use holdfast_server::config::{ETCD_VERSION, holdfast_version};
 
 /// Flags without a value that users may write before a tool's name. None of them takes a value in the server.
 const SWITCHES: [&str; 7] = [
@@ -79,7 +79,7 @@ impl ProgramName {
             ProgramName::Etcdctl => format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}"),
             ProgramName::Etcdutl => format!("etcdutl version: {ETCD_VERSION}\nAPI version: {api}"),
         };
-        Some(format!("{first}\nholdfast Version: {HOLDFAST_VERSION}\n"))
+        Some(format!("{first}\nholdfast Version: {}\n", holdfast_version()))
     }
 }
 

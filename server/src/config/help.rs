@@ -2,7 +2,7 @@ use std::fmt::Write;
 
 use super::flag::FlagSpec;
 use super::flags::FLAGS;
-use super::version::{ETCD_VERSION, HOLDFAST_VERSION};
+use super::version::{ETCD_VERSION, holdfast_version};
 
 /// The column in which the explanations of all flags begin.
 const EXPLANATION_COLUMN: usize = 42;
@@ -41,9 +41,10 @@ fn write_flag(text: &mut String, flag: &FlagSpec) -> std::fmt::Result {
 /// The output of `--version`.
 pub(super) fn version() -> String {
     format!(
-        "holdfast Version: {HOLDFAST_VERSION}\n\
+        "holdfast Version: {}\n\
          etcd Version: {ETCD_VERSION}\n\
          OS/Arch: {}/{}\n",
+        holdfast_version(),
         std::env::consts::OS,
         std::env::consts::ARCH,
     )
@@ -75,7 +76,7 @@ mod tests {
     #[test]
     fn version_shows_holdfast_and_etcd_versions() {
         let version = version();
-        assert!(version.starts_with(&format!("holdfast Version: {HOLDFAST_VERSION}\n")));
+        assert!(version.starts_with(&format!("holdfast Version: {}\n", holdfast_version())));
         assert!(
             version
                 .lines()

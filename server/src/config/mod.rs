@@ -39,7 +39,7 @@ pub use validated::{
     LogOutput, PrefixBudget, Quota,
 };
 pub use values::{DefragPace, MetricsDetail};
-pub use version::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION, HOLDFAST_VERSION};
+pub use version::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION, holdfast_version, set_holdfast_version};
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,17 @@
-/// The version of this program, printed by `--version` and in logs.
-pub const HOLDFAST_VERSION: &str = env!("CARGO_PKG_VERSION");
+use std::sync::OnceLock;
+
+static HOLDFAST_VERSION: OnceLock<&str> = OnceLock::new();
+
+/// Sets the version of this build. `main` passes it in, so that a new commit does not recompile the libraries.
+pub fn set_holdfast_version(version: &'static str) {
+    HOLDFAST_VERSION.get_or_init(|| version);
+}
+
+/// The version of this build with its commit, printed by `--version` and in logs; in unit tests, only the release.
+#[must_use]
+pub fn holdfast_version() -> &'static str {
+    HOLDFAST_VERSION.get().unwrap_or(&env!("CARGO_PKG_VERSION"))
+}
 
 /// The release of etcd that this program is compatible with and reports to clients and peers.
 pub const ETCD_VERSION: &str = "3.7.4";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::config::{AutoCompaction, Config, ETCD_VERSION, HOLDFAST_VERSION, InitialClusterState, KeepFiles, Quota};
+use crate::config::{AutoCompaction, Config, ETCD_VERSION, InitialClusterState, KeepFiles, Quota, holdfast_version};
 use crate::startup::data_dir::data_paths;
 
 /// Logs the settings.
@@ -18,7 +18,7 @@ fn settings(config: &Config) -> Value {
     let paths = data_paths(config);
     let mut settings = json!({
         "etcd-version": ETCD_VERSION,
-        "holdfast-version": HOLDFAST_VERSION,
+        "holdfast-version": holdfast_version(),
         "max-cpu-available": std::thread::available_parallelism().map_or(0, usize::from),
         "member-initialized": paths.wal.is_dir(),
         "name": config.name,

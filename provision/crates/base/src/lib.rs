@@ -1,5 +1,5 @@
 //! Code shared by the provisioner and the image builder: the clock, exit codes, output and progress, subprocesses,
-//! sizes, file paths, the builder's command line and image checks.
+//! sizes, versions, file paths, the builder's command line and image checks.
 
 pub mod builder;
 pub mod checks;
@@ -13,3 +13,4 @@ pub mod progress;
 pub mod size;
 pub mod subprocess;
 pub mod text;
+pub mod version;

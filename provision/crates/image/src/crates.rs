@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use provision_base::progress::warn;
 use provision_base::subprocess::Subprocess;
+use provision_base::version;
 use serde::Deserialize;
 
 use super::architecture::Architecture;
@@ -62,15 +63,18 @@ pub(super) fn of_binaries(binaries: &[PathBuf; 2], workspace: Option<&Path>) -> 
 
 fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageError> {
     let printed = Subprocess::new(binary).arg("--version").run()?.text();
-    let first_line = printed.lines().next().unwrap_or_default();
-    let version = first_line.rsplit(' ').next().unwrap_or_default();
+    let version = version::from_output(&printed);
+    let release = version::release(version);
     let visible = visible_crates(binary)?;
-    let difference = if version != expected.version {
-        format!("is release {version}, not {}", expected.version)
+    let difference = if release != expected.version {
+        format!("is release {release}, not {}", expected.version)
     } else if let Some(id) = visible.iter().find(|id| !expected.crates.contains_key(id)) {
         format!("contains {} {}, unlike the expected sources", id.name, id.version)
     } else {
-        return Ok(expected);
+        return Ok(LinkedCrates {
+            version: version.to_owned(),
+            ..expected
+        });
     };
     warn(
         "sbom",
@@ -398,7 +402,7 @@ mod tests {
     fn binary_from_other_sources_gets_only_its_visible_crates() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let expected = built_in("provision");
-        let own = &*expected.version;
+        let own = &*format!("{}+20261229124106.g98a1276d", expected.version);
         let known = expected.crates.keys().next().expect("there are some");
         let known = format!("{}-{}", known.name, known.version);
         let other = "md-5-0.0.1-rc.1+spec-1.1";
@@ -410,7 +414,8 @@ mod tests {
             write.arg(&binary).input(script).run().expect("sh runs");
             let found = verify(&binary, expected.clone()).expect("it runs");
             if is_complete {
-                assert_eq!(found, expected);
+                assert_eq!((&*found.version, &found.crates), (own, &expected.crates));
+                assert!(found.is_complete);
                 continue;
             }
             assert_eq!((found.is_complete, &*found.version), (false, version));

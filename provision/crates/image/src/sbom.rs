@@ -198,7 +198,7 @@ pub(super) fn describe(subject: &Subject<'_>, server: &LinkedCrates, provisioner
                 components: vec![component(
                     "application",
                     "provision",
-                    env!("CARGO_PKG_VERSION"),
+                    provision_base::version::current(),
                     String::new(),
                 )],
             },

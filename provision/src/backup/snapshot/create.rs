@@ -133,7 +133,7 @@ pub(crate) fn create(
             pairs: summary.pairs,
             content_hash: summary.content_hash,
             key_hash: summary.key_hash,
-            provision_version: env!("CARGO_PKG_VERSION").to_owned(),
+            provision_version: crate::version::current().to_owned(),
             config_sha256: Sha256Hex::of(options.config.as_bytes()),
             stored: None,
         };

@@ -24,6 +24,7 @@ use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
+use crate::version;
 
 const PHASE: &str = "upgrade";
 /// The key prefix under which failed versions are recorded by hash, so that hosts whose turn comes later skip them.
@@ -49,6 +50,9 @@ pub(crate) struct UpgradeArguments {
     /// Try a version again that was rolled back on a member before
     #[arg(long)]
     again: bool,
+    /// Allow a version that is older than the running one
+    #[arg(long)]
+    downgrade: bool,
     /// Skip the backup
     #[arg(long)]
     no_backup: bool,
@@ -72,7 +76,22 @@ pub(crate) fn run(
     let endpoint = MemberAddress::local(&spec);
     let installed = PathBuf::from(paths::SERVER_BINARY);
     let new = ServerBinary::from_path(arguments.program.as_ref().unwrap_or(&installed))?;
-    let Some(old) = ServerBinary::running()? else {
+    let running = ServerBinary::running()?;
+    // A version on trial is not proven, so the return to the selected one is not a downgrade.
+    let proven = running.clone().filter(|_| !ServerBinary::is_on_trial());
+    if let Some(present) = proven.or_else(ServerBinary::selected)
+        && !arguments.downgrade
+        && version::is_older(&new.version, &present.version)
+    {
+        let text = format!(
+            "the server is version {}, but {} is the older version {}; to go back, add --downgrade",
+            present.version,
+            new.path.display(),
+            new.version
+        );
+        return Err(BackupError::Refused(text).into());
+    }
+    let Some(old) = running else {
         return start_stopped_server(global, arguments, &spec, new, output);
     };
     if new.hash == old.hash && ServerBinary::is_on_trial() {
@@ -156,7 +175,9 @@ pub(crate) fn run(
         "leadership_to": outcome.new_leader,
         "kept": old.path,
     }));
-    output.line(&format!("To roll back: provision upgrade {}", old.path.display()));
+    let is_older = version::is_older(&old.version, &new.version);
+    let flag = if is_older { "--downgrade " } else { "" };
+    output.line(&format!("To roll back: provision upgrade {flag}{}", old.path.display()));
     Ok(Exit::Done)
 }
 

@@ -63,6 +63,8 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     };
     if state.running_version.is_some() {
         clock::wait_for(LEADER_TIMEOUT, || query_member(spec, &mut state));
+    } else if state.has_data {
+        state.stopped_version = ServerBinary::selected().map(|selected| selected.version);
     }
     if !state.members.is_empty() {
         let access = query_access(spec, &mut state.connecting);

@@ -83,7 +83,7 @@ fn output_dir() -> Option<PathBuf> {
 
 /// The absolute paths of the packages.
 fn packages(given: &[PathBuf]) -> Result<Vec<PathBuf>, CommandError> {
-    let prefix = format!("holdfast_{}_", env!("CARGO_PKG_VERSION"));
+    let prefix = format!("holdfast_{}_", crate::version::current());
     let in_dir = |dir| {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         let is_package = |name: &str| name.starts_with(&prefix) && name.ends_with(".deb");

@@ -122,7 +122,7 @@ fn host_report(
         "Holdfast on {host_and_time}, provision {}\n\
          Contains no passwords and no private keys. Logs and settings name hosts, addresses and some keys of the store.\n\n\
          {contents}{body}",
-        env!("CARGO_PKG_VERSION")
+        crate::version::current()
     );
     let lines = text.lines().map(|line| redact_secrets(&sanitize(line)) + "\n");
     Ok(lines.collect())

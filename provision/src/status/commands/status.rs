@@ -22,13 +22,13 @@ use crate::host::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, METRICS_TIMER,
     OS_UPDATE_TIMER, REPAIR_TIMER,
 };
-use crate::host::{Host, HostError, maintenance, unit_failure};
+use crate::host::{Host, HostError, ServerBinary, maintenance, unit_failure};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::plan::{Conflict, Goal};
 use crate::setup::{drop_ins, planning};
 use crate::status::live::{self, ClusterQuery, leader_name, responding_summary};
-use crate::{backup, clock};
+use crate::{backup, clock, version};
 
 /// How long each member may take to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -74,6 +74,7 @@ pub(crate) fn run(
         return watch(&prepared, arguments, output);
     }
     let spec = &prepared.configuration.spec;
+    show_version(output);
     let in_sync = show_sync(&prepared, output);
     drop_ins::show_ineffective(&prepared, output);
     let units = show_units(&prepared, output)?;
@@ -131,6 +132,7 @@ fn without_systemd(
         return Err(CommandError::Usage(text.to_owned()));
     }
     let (spec, record) = spec_and_record(global)?;
+    show_version(output);
     let text = "systemd is not running on this host, so there are no units";
     show(output, false, "units", text, json!({ "systemd": false }));
     Ok(show_services(&spec, record.as_ref(), None, None, output))
@@ -228,6 +230,19 @@ fn show_conditions(spec: &Spec, output: &Output) -> bool {
         show(output, row.severity == Severity::Good, row.phase, &row.text, json!({}));
     }
     rows.iter().all(|row| row.severity != Severity::Unhealthy)
+}
+
+fn show_version(output: &Output) {
+    // Only root may read the binary of the server's process.
+    let server = ServerBinary::running().ok().flatten().map(|running| running.version);
+    let provision = version::current();
+    let text = match &server {
+        Some(server) if server == provision => format!("holdfast and provision {provision}"),
+        Some(server) => format!("holdfast {server}, provision {provision}"),
+        None => format!("provision {provision}"),
+    };
+    let facts = json!({ "server_version": server, "provision_version": provision });
+    show(output, true, "version", &text, facts);
 }
 
 fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {

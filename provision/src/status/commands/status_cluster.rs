@@ -24,6 +24,7 @@ struct Facts {
     role: Option<String>,
     revision: Option<i64>,
     size: Option<u64>,
+    server_version: Option<String>,
 }
 
 pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Result<Exit, CommandError> {
@@ -34,7 +35,7 @@ pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Res
 }
 
 fn screen(replies: &[HostReply], exit: Exit) -> String {
-    let mut table = vec![["NAME", "STATE", "ROLE", "REVISION", "DATABASE"].map(str::to_owned)];
+    let mut table = vec![["NAME", "STATE", "ROLE", "VERSION", "REVISION", "DATABASE"].map(str::to_owned)];
     let mut failures = Vec::new();
     let mut warnings: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     let mut serving = 0;
@@ -68,6 +69,7 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
             Some(name.clone()),
             Some(state.to_owned()),
             member.and_then(|it| it.role.clone()),
+            facts("version").and_then(|it| it.server_version.clone()),
             member.and_then(|it| it.revision).map(|it| it.to_string()),
             facts("database")
                 .and_then(|it| it.size)
@@ -105,11 +107,13 @@ mod tests {
     fn warning_of_several_hosts_is_shown_once() {
         let host = |name: &str| {
             let member = json!({ "phase": "member", "status": StepStatus::Ok, "detail": "", "healthy": true });
+            let version =
+                json!({ "phase": "version", "status": StepStatus::Ok, "detail": "", "server_version": "0.2.0" });
             let warning = json!({ "phase": "cluster", "status": StepStatus::Warning, "detail": "c is down" });
             (
                 name.to_owned(),
                 Ok(Reply {
-                    stdout: format!("{member}\n{warning}"),
+                    stdout: format!("{member}\n{version}\n{warning}"),
                     ..Reply::default()
                 }),
             )
@@ -118,10 +122,10 @@ mod tests {
         let expected = "\
 Needs attention: 2 of 3 members serving.
 
-NAME  STATE        ROLE  REVISION  DATABASE
-a     healthy      -     -         -
-b     healthy      -     -         -
-c     unreachable  -     -         -
+NAME  STATE        ROLE  VERSION  REVISION  DATABASE
+a     healthy      -     0.2.0    -         -
+b     healthy      -     0.2.0    -         -
+c     unreachable  -     -        -         -
 
 c: no route
 a, b: cluster: c is down";

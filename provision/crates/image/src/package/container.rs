@@ -10,8 +10,8 @@ use provision_base::package::PackageRequest;
 use provision_base::subprocess::Subprocess;
 use serde_json::{Value, json};
 
+use super::build_time;
 use super::tree::{Program, archive, gzip, install_program, make_parent, set_mode, write_file};
-use super::{VERSION, build_time};
 use crate::architecture::Architecture;
 use crate::digest;
 use crate::error::{ImageError, file_error};
@@ -44,7 +44,7 @@ pub(super) struct ContainerImage {
     pub(super) packages: Vec<Package>,
 }
 
-pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerImage, ImageError> {
+pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Result<ContainerImage, ImageError> {
     let server = Program::read(SERVER, &request.holdfast)?;
     let architecture = server.architecture;
     if architecture != Architecture::HOST.debian() {
@@ -53,8 +53,8 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerIm
         );
         return Err(ImageError::invalid(server.source, message));
     }
-    let version = Subprocess::new(std::path::absolute(server.source).unwrap_or_default()).arg("--version");
-    if !version.run()?.text().starts_with("holdfast Version") {
+    let command = Subprocess::new(std::path::absolute(server.source).unwrap_or_default()).arg("--version");
+    if !command.run()?.text().starts_with("holdfast Version") {
         return Err(ImageError::invalid(
             server.source,
             "is not the server; name it with --holdfast",
@@ -65,7 +65,7 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerIm
 
     let tar = work.join("layer.tar");
     archive(&root, &["."], &tar)?;
-    let config = configuration(architecture, &digest::of_file(&tar)?);
+    let config = configuration(version, architecture, &digest::of_file(&tar)?);
     let layer = gzip(&tar)?;
     let layer = fs::read(&layer).map_err(file_error("read", &layer))?;
     let layer = add_blob(&layout, "layer.v1.tar+gzip", &layer)?;
@@ -77,7 +77,8 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerIm
         "layers": [layer],
     });
     let mut manifest = add_blob(&layout, "manifest.v1+json", manifest.to_string().as_bytes())?;
-    let name = format!("localhost/holdfast:{VERSION}");
+    // A tag cannot contain `+`. The label and the name of the file have the commit.
+    let name = format!("localhost/holdfast:{}", provision_base::version::release(version));
     manifest["annotations"] = json!({
         "org.opencontainers.image.ref.name": name,
         "io.containerd.image.name": name,
@@ -91,7 +92,7 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerIm
     for (path, document) in &documents {
         write_file(&layout, path, document.to_string().as_bytes(), 0o644)?;
     }
-    let file = work.join(format!("holdfast-{VERSION}-{architecture}.oci.tar"));
+    let file = work.join(format!("holdfast-{version}-{architecture}.oci.tar"));
     archive(&layout, &["oci-layout", "index.json", "manifest.json", "blobs"], &file)?;
 
     let bytes = fs::metadata(&file).map_err(file_error("access", &file))?.len();
@@ -159,7 +160,7 @@ fn public_cas() -> Result<Vec<u8>, ImageError> {
 }
 
 /// `layer` is the digest of the uncompressed layer.
-fn configuration(architecture: &str, layer: &str) -> Value {
+fn configuration(version: &str, architecture: &str, layer: &str) -> Value {
     let created = timespec::format_utc(build_time());
     json!({
         "created": created,
@@ -183,7 +184,7 @@ fn configuration(architecture: &str, layer: &str) -> Value {
             },
             "Labels": {
                 "org.opencontainers.image.title": "holdfast",
-                "org.opencontainers.image.version": VERSION,
+                "org.opencontainers.image.version": version,
                 "org.opencontainers.image.licenses": env!("CARGO_PKG_LICENSE"),
             },
         },

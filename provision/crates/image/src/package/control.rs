@@ -4,7 +4,6 @@ use provision_base::builder::PACKAGE;
 use provision_base::elf;
 
 const MAINTAINER: &str = "Holdfast <holdfast@localhost>";
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The packages needed to bake images. `packaging/tools/install-packages` explains why each package is needed. Signing
 /// and comparing images need fewer packages.
@@ -28,6 +27,7 @@ const BAKE_DEPS_ARM64: [&str; 2] = ["qemu-efi-aarch64", "qemu-system-arm"];
 
 /// The control fields that both packages have.
 pub(super) struct ControlFields<'a> {
+    pub(super) version: &'a str,
     pub(super) architecture: &'a str,
     /// The Debian packages of the libraries that the packaged programs link to.
     pub(super) libraries: Vec<String>,
@@ -63,7 +63,7 @@ Description: drop-in replacement for etcd, and its provisioner
 
 /// The control file of the package with the image builder.
 pub(super) fn builder_control(facts: &ControlFields<'_>) -> String {
-    let mut depends = vec![format!("holdfast (= {VERSION})")];
+    let mut depends = vec![format!("holdfast (= {})", facts.version)];
     depends.extend(facts.libraries.iter().cloned());
     let mut recommends = BAKE_DEPS.to_vec();
     recommends.extend(match facts.architecture {
@@ -94,12 +94,13 @@ Description: bakes and tests VM images with Holdfast
 impl ControlFields<'_> {
     fn lines(&self) -> String {
         let ControlFields {
+            version,
             architecture,
             kibibytes,
             ..
         } = self;
         format!(
-            "Version: {VERSION}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\nInstalled-Size: {kibibytes}\n"
+            "Version: {version}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\nInstalled-Size: {kibibytes}\n"
         )
     }
 }
@@ -118,12 +119,12 @@ pub(super) fn libraries(programs: &[&[u8]]) -> Vec<String> {
 }
 
 /// The changelog in Debian's format, dated SOURCE_DATE_EPOCH or now.
-pub(super) fn changelog() -> String {
+pub(super) fn changelog(version: &str) -> String {
     let time = super::build_time();
     let timestamp = jiff::Timestamp::from_second(time.cast_signed()).unwrap_or(jiff::Timestamp::MAX);
     let date = timestamp.strftime("%a, %d %b %Y %H:%M:%S +0000");
     format!(
-        "holdfast ({VERSION}) unstable; urgency=medium\n\n  * Built from the source of {}; see CHANGELOG.md there for the changes.\n\n -- {MAINTAINER}  {date}\n",
+        "holdfast ({version}) unstable; urgency=medium\n\n  * Built from the source of {}; see CHANGELOG.md there for the changes.\n\n -- {MAINTAINER}  {date}\n",
         timestamp.strftime("%F"),
     )
 }
@@ -151,7 +152,7 @@ mod tests {
 
     #[test]
     fn changelog_has_debian_format() {
-        let text = changelog();
+        let text = changelog("0.2.0");
         assert!(text.starts_with("holdfast ("), "{text}");
         assert!(text.trim_end().ends_with(" +0000"), "{text}");
     }

@@ -29,7 +29,7 @@ pub(super) struct Packages {
 ///
 /// # Errors
 /// When a program is missing or was built for another architecture, or a file cannot be written.
-pub(super) fn build(request: &PackageRequest, out: &Path) -> Result<Packages, ImageError> {
+pub(super) fn build(request: &PackageRequest, version: &str, out: &Path) -> Result<Packages, ImageError> {
     let host_programs = vec![
         Program::read("usr/bin/holdfast", &request.holdfast)?,
         Program::read("usr/bin/provision", &request.provision)?,
@@ -54,8 +54,10 @@ pub(super) fn build(request: &PackageRequest, out: &Path) -> Result<Packages, Im
         control: control::builder_control,
     });
     Ok(Packages {
-        hosts: hosts.build(architecture, out)?,
-        builder: builder.map(|builder| builder.build(architecture, out)).transpose()?,
+        hosts: hosts.build(version, architecture, out)?,
+        builder: builder
+            .map(|builder| builder.build(version, architecture, out))
+            .transpose()?,
     })
 }
 
@@ -70,8 +72,7 @@ struct Package<'a> {
 
 impl Package<'_> {
     /// Builds the package in the directory `out` and returns its path.
-    fn build(self, architecture: &str, out: &Path) -> Result<PathBuf, ImageError> {
-        let version = env!("CARGO_PKG_VERSION");
+    fn build(self, version: &str, architecture: &str, out: &Path) -> Result<PathBuf, ImageError> {
         let name = format!("{}_{version}_{architecture}", self.name);
         let staging = out.join(format!("{name}.staging"));
         let root = staging.join("root");
@@ -80,7 +81,7 @@ impl Package<'_> {
         }
         let changelog = PackagedFile {
             path: format!("/usr/share/doc/{}/changelog", self.name),
-            content: control::changelog(),
+            content: control::changelog(version),
             is_compressed: true,
         };
         for file in self.files.iter().chain([&changelog]) {
@@ -90,6 +91,7 @@ impl Package<'_> {
         write_file(&root, "DEBIAN/md5sums", sums.md5sums.as_bytes(), 0o644)?;
         let contents = self.programs.iter().map(|program| &program.content[..]);
         let control = (self.control)(&ControlFields {
+            version,
             architecture,
             libraries: control::libraries(&contents.collect::<Vec<_>>()),
             kibibytes: sums.kibibytes,
@@ -153,6 +155,8 @@ fn walk(dir: &Path, files: &mut Vec<PathBuf>) -> Result<(), ImageError> {
 mod tests {
     use super::*;
 
+    const VERSION: &str = "0.2.0+20261229124106.g98a1276d";
+
     /// The output of `dpkg-deb` for a package.
     fn dpkg_deb(package: &Path, what: &str) -> String {
         let command = Subprocess::new("dpkg-deb").arg(what).arg(package);
@@ -180,7 +184,7 @@ mod tests {
             }],
             ..PackageRequest::default()
         };
-        build(&request, out).expect("packages")
+        build(&request, VERSION, out).expect("packages")
     }
 
     #[test]
@@ -194,6 +198,7 @@ mod tests {
             &control,
             &[
                 "Package: holdfast\n",
+                &format!("Version: {VERSION}\n"),
                 "libc6 (>= 2.",
                 "systemd (>= 249)",
                 "holdfast-image,",
@@ -222,12 +227,11 @@ mod tests {
         let builder = packages.builder.expect("a second package");
         let name = builder.file_name().and_then(|name| name.to_str());
         assert!(name.is_some_and(|name| name.starts_with("holdfast-image_")), "{name:?}");
-        let version = env!("CARGO_PKG_VERSION");
         assert_contains(
             &dpkg_deb(&builder, "--field"),
             &[
                 "Package: holdfast-image\n",
-                &format!("Depends: holdfast (= {version}), libc6 (>= 2."),
+                &format!("Depends: holdfast (= {VERSION}), libc6 (>= 2."),
                 "qemu-utils",
             ],
         );
@@ -262,7 +266,7 @@ mod tests {
             provision: PathBuf::from("/proc/self/exe"),
             ..PackageRequest::default()
         };
-        let error = build(&request, dir.path()).expect_err("refused").to_string();
+        let error = build(&request, VERSION, dir.path()).expect_err("refused").to_string();
         assert!(error.contains("text: not a program"), "{error}");
     }
 }

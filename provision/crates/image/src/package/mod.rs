@@ -16,12 +16,13 @@ use std::path::{Path, PathBuf};
 use provision_base::clock;
 use provision_base::output::Output;
 use provision_base::package::{PackageFormat, PackageRequest};
+use provision_base::subprocess::Subprocess;
+use provision_base::version;
 use serde_json::{Map, Value};
 
+use self::tree::Program;
 use crate::error::{ImageError, file_error};
 use crate::remove::remove;
-
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// A finished file.
 struct Artifact {
@@ -67,15 +68,22 @@ fn build(request: &PackageRequest) -> Result<Vec<Artifact>, ImageError> {
 
 fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, ImageError> {
     let wants = |format| [format, PackageFormat::Release].contains(&request.format);
+    let mut others = vec![request.provision.as_path()];
+    others.extend(request.builder.as_deref().filter(|_| wants(PackageFormat::Deb)));
+    let version = &match request.format {
+        // The container image has only the server.
+        PackageFormat::Container => common_version(&request.holdfast, &[])?,
+        _ => common_version(&request.holdfast, &others)?,
+    };
     let mut artifacts = Vec::new();
     let mut add = |key, path, advice| artifacts.push(Artifact { key, path, advice });
     if wants(PackageFormat::Tar) {
         let advice = ". Next, on a host: tar -C /usr --no-overwrite-dir --strip-components=1 -xf FILE";
-        add("tarball", tarball::build(request, work)?, advice);
+        add("tarball", tarball::build(request, version, work)?, advice);
     }
     let mut image = None;
     if wants(PackageFormat::Container) {
-        let built = image.insert(container::build(request, work)?);
+        let built = image.insert(container::build(request, version, work)?);
         add(
             "container",
             built.archive.clone(),
@@ -83,7 +91,7 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
         );
     }
     if wants(PackageFormat::Deb) {
-        let packages = deb::build(request, work)?;
+        let packages = deb::build(request, version, work)?;
         let advice = ". Next, on a host: apt install ./FILE, then provision check";
         add("package", packages.hosts, advice);
         if let Some(builder) = packages.builder {
@@ -91,7 +99,7 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
         }
     }
     if let Some(image) = image.filter(|_| request.format == PackageFormat::Release) {
-        add("sbom", release::write_sbom(&image, work)?, "");
+        add("sbom", release::write_sbom(&image, version, work)?, "");
         let sums = release::write_sums(artifacts.iter().map(|it| it.path.as_path()), work)?;
         artifacts.push(Artifact {
             key: "checksums",
@@ -100,6 +108,27 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
         });
     }
     Ok(artifacts)
+}
+
+/// The version of the server, which the `others` must have too.
+fn common_version(server: &Path, others: &[&Path]) -> Result<String, ImageError> {
+    let version_of = |binary: &Path| -> Result<String, ImageError> {
+        // Gives a missing file, or one that is not a binary, a better error than running it would.
+        Program::read("", binary)?;
+        let command = Subprocess::new(std::path::absolute(binary).map_err(file_error("find", binary))?);
+        let output = command.without_variables("ETCD").arg("--version").run()?.text();
+        Ok(version::from_output(&output).to_owned())
+    };
+    let version = version_of(server)?;
+    for binary in others {
+        let other = version_of(binary)?;
+        if other != version {
+            let server = server.display();
+            let message = format!("is version {other}, but {server} is version {version}; build all from one commit");
+            return Err(ImageError::invalid(binary, message));
+        }
+    }
+    Ok(version)
 }
 
 /// Moves the files into `out`. The checksums are last, and the old ones are removed first, so that they never describe
@@ -130,6 +159,22 @@ fn build_time() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn binaries_of_different_versions_are_refused() {
+        let out = tempfile::tempdir().expect("temporary directory");
+        for (provision, builder) in [("/bin/bash", "/bin/true"), ("/bin/true", "/bin/bash")] {
+            let request = PackageRequest {
+                holdfast: "/bin/true".into(),
+                provision: provision.into(),
+                builder: Some(builder.into()),
+                out: out.path().to_owned(),
+                ..PackageRequest::default()
+            };
+            let error = build(&request).err().expect("refused").to_string();
+            assert!(error.contains("/bin/bash: is version"), "{error}");
+        }
+    }
 
     #[test]
     fn failed_release_leaves_no_file_and_keeps_the_earlier_ones() {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::container::ContainerImage;
-use super::{VERSION, build_time, tarball};
+use super::{build_time, tarball};
 use crate::command::current_workspace;
 use crate::error::{ImageError, file_error};
 use crate::provenance::sum_line;
@@ -14,7 +14,7 @@ use crate::{crates, digest, finish};
 pub(super) const SUMS: &str = "SHA256SUMS";
 
 /// Lists the crates of both binaries, and the system's packages that the container image has files of.
-pub(super) fn write_sbom(image: &ContainerImage, work: &Path) -> Result<PathBuf, ImageError> {
+pub(super) fn write_sbom(image: &ContainerImage, version: &str, work: &Path) -> Result<PathBuf, ImageError> {
     let shipped = work.join(tarball::TREE).join("bin");
     let binaries = ["holdfast", "provision"].map(|name| shipped.join(name));
     let [server, provisioner] = crates::of_binaries(&binaries, current_workspace().as_deref())?;
@@ -29,7 +29,7 @@ pub(super) fn write_sbom(image: &ContainerImage, work: &Path) -> Result<PathBuf,
         packages: &image.packages,
         customization: None,
     };
-    let path = work.join(format!("holdfast-{VERSION}-{}.cdx.json", image.architecture));
+    let path = work.join(format!("holdfast-{version}-{}.cdx.json", image.architecture));
     let text = sbom::describe(&subject, &server, &provisioner).json();
     fs::write(&path, text).map_err(file_error("write", &path))?;
     Ok(path)

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use provision_base::elf;
 use provision_base::package::PackageRequest;
 
-use super::VERSION;
 use super::tree::{Program, archive, common_architecture, gzip, install_file, install_program};
 use crate::error::ImageError;
 
@@ -14,13 +13,13 @@ const LIBC_MAX: (u32, u32) = (2, 34);
 /// The directory below the scratch directory that has the files.
 pub(super) const TREE: &str = "tarball";
 
-pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<PathBuf, ImageError> {
+pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Result<PathBuf, ImageError> {
     let programs = [
         Program::read("bin/holdfast", &request.holdfast)?,
         Program::read("bin/provision", &request.provision)?,
     ];
     let architecture = common_architecture(programs.iter())?;
-    let name = format!("holdfast-{VERSION}-linux-{architecture}");
+    let name = format!("holdfast-{version}-linux-{architecture}");
     let root = work.join(TREE);
     for program in &programs {
         if let Some((major, minor)) = elf::libc_version(&program.content).filter(|it| *it > LIBC_MAX) {

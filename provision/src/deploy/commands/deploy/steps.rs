@@ -9,12 +9,13 @@ use crate::clock::{self, Deadline};
 use crate::config::{CheckId, Profile};
 use crate::deploy::fleet::{Fleet, Progress, Remote, show};
 use crate::deploy::outcome::Outcome;
+use crate::deploy::package::Package;
 use crate::deploy::{Action, DeployError, Input, Observed, SecretsDir, Step};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
-use crate::paths;
 use crate::pki::commands::token::CreatedToken;
 use crate::pki::{CertDir, CertificateAuthority};
+use crate::{paths, version};
 
 /// The pause before a command is repeated that found a lock held.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -22,6 +23,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const SIGNER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A token is revoked after its use; this limits it if the run is interrupted.
 const TOKEN_TTL: &str = "10m";
+/// Earlier releases of `provision upgrade` have no `--downgrade`, and go back without it.
+const DOWNGRADE_FLAG_SINCE: &str = "0.2.0";
 /// The key with which the cluster is tested.
 const TEST_KEY: &str = "/provision/deploy/test";
 /// Checks that only warn on a single host, whose peers may be set up later. Here all hosts must work together.
@@ -250,7 +253,12 @@ impl Executor<'_> {
                 let root = staged.as_ref().map(|dir| format!("{dir}/root"));
                 let server = format!("{}{}", root.unwrap_or_default(), paths::SERVER_BINARY);
                 let trial = format!("--trial={}", arguments.trial);
-                let line = ["upgrade", &server, "--rolling", &wait, &trial];
+                let mut line = vec!["upgrade", &server, "--rolling", &wait, &trial];
+                // The package's own `provision` runs this command.
+                let has_flag = |it: &Package| !version::is_older(&it.version, DOWNGRADE_FLAG_SINCE);
+                if arguments.downgrade && remote.package.as_ref().is_some_and(has_flag) {
+                    line.push("--downgrade");
+                }
                 as_configured(&line, arguments.again.then_some("--again")).map_err(suggest_old_package)?;
                 if let Some(dir) = staged {
                     remote.script(INSTALL, &[&dir], Input::None, progress)?;

@@ -7,6 +7,7 @@ use crate::host::UnitAction;
 use crate::output::Output;
 use crate::paths::SERVER_UNIT;
 use crate::setup::plan::UnitStepFacts;
+use crate::version;
 
 pub(super) fn observe<'a>(
     fleet: &mut Fleet<'a>,
@@ -15,12 +16,14 @@ pub(super) fn observe<'a>(
 ) -> Result<Vec<Observed<'a>>, DeployError> {
     fleet.on_all("inspect", output, |host, progress| {
         let observed = observe_host(host, progress)?;
-        if let (Some(package), Some(running)) = (&host.package, &observed.state.running_version)
+        let state = &observed.state;
+        let present = state.running_version.as_ref().or(state.stopped_version.as_ref());
+        if let (Some(package), Some(present)) = (&host.package, present)
             && !may_downgrade
-            && package.is_older_than(running)
+            && version::is_older(&package.version, present)
         {
             let text = format!(
-                "it runs version {running}, but {} is version {}; name the newer package, or add --downgrade",
+                "its server is version {present}, but {} is version {}; name the newer package, or add --downgrade",
                 package.path.display(),
                 package.version
             );

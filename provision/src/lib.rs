@@ -1,0 +1,29 @@
+//! Sets up machines that run holdfast; the crate `image` bakes images that set themselves up.
+//!
+//! Each directory is one feature, with its logic and its commands. ARCHITECTURE.md lists them in the order of their
+//! dependencies.
+
+mod backup;
+mod checks;
+mod cli;
+mod client;
+mod cluster;
+mod command;
+mod config;
+mod deploy;
+mod host;
+mod image;
+mod pki;
+mod setup;
+mod status;
+
+use std::process::ExitCode;
+
+use provision_base::{clock, exit_code, output, paths, progress, version};
+
+/// Runs the command in the arguments of the process. `build_version` is the version of the binary.
+#[must_use]
+pub fn run(build_version: &'static str) -> ExitCode {
+    version::set_current(build_version);
+    cli::run(std::env::args_os()).into()
+}
