@@ -68,6 +68,24 @@ impl ServerBinary {
         ServerBinary::from_path(chosen.unwrap_or(paths::SERVER_BINARY).as_ref()).ok()
     }
 
+    /// The installed binary, if `provision upgrade` has yet to start it. It does not count if the operator has selected
+    /// another binary that is not older, or if a binary cannot be read.
+    pub(crate) fn awaiting_upgrade() -> Option<ServerBinary> {
+        let process = systemd::main_pid(SERVER_UNIT).ok()??;
+        let installed = Path::new(paths::SERVER_BINARY);
+        // Saves reading both binaries in the common case.
+        if std::fs::read_link(format!("/proc/{process}/exe")).ok()? == installed {
+            return None;
+        }
+        let (running, installed) = (ServerBinary::running().ok()??, ServerBinary::from_path(installed).ok()?);
+        let is_pending = if Path::new(paths::PROGRAM_DROP_IN).exists() {
+            version::is_older(&running.version, &installed.version)
+        } else {
+            running.hash != installed.hash
+        };
+        is_pending.then_some(installed)
+    }
+
     /// The path of the stored copy of this binary, which survives package upgrades.
     pub(crate) fn stored_path(&self) -> PathBuf {
         let start: String = self.hash.as_str().chars().take(12).collect();

@@ -18,6 +18,8 @@ pub(crate) struct FakeHost {
     has_accounts: bool,
     pub(crate) enabled: BTreeSet<String>,
     pub(crate) active: BTreeSet<String>,
+    /// Running units whose executable was replaced.
+    pub(crate) outdated: BTreeSet<String>,
     /// Unit files that changed since systemd loaded them.
     stale: BTreeSet<String>,
     /// All changes, in order.
@@ -57,6 +59,7 @@ impl FakeHost {
             has_accounts: false,
             enabled: BTreeSet::new(),
             active: BTreeSet::new(),
+            outdated: BTreeSet::new(),
             stale: BTreeSet::new(),
             calls: Vec::new(),
             changes_until_power_cut: Cell::new(None),
@@ -142,6 +145,7 @@ impl Host for FakeHost {
             active: self.active.contains(name),
             ready: self.active.contains(name),
             needs_reload: self.target == Target::Live && self.stale.contains(name),
+            is_outdated: self.outdated.contains(name),
         })
     }
 
@@ -256,6 +260,7 @@ impl Host for FakeHost {
                     "{name} starts before systemd has loaded the unit"
                 );
                 self.active.insert(name.to_owned());
+                self.outdated.remove(name);
             }
             UnitAction::Stop => {
                 self.active.remove(name);

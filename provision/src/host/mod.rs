@@ -122,6 +122,8 @@ pub(crate) struct UnitFacts {
     pub(crate) ready: bool,
     /// Whether the unit file has changed since systemd loaded it.
     pub(crate) needs_reload: bool,
+    /// Whether the executable of the unit's process has been replaced since the process started.
+    pub(crate) is_outdated: bool,
 }
 
 /// An action on a unit.

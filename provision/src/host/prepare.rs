@@ -117,8 +117,17 @@ fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Confi
 fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, CommandError> {
     let root = global.root.as_deref().unwrap_or(Path::new("/"));
     let dir = root.join(dir.trim_start_matches('/'));
-    let Ok(entries) = std::fs::read_dir(&dir) else {
-        return Ok(Vec::new());
+    let entries = match std::fs::read_dir(&dir) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        // Going on without the files could drop a setting such as `encrypt_to`.
+        Err(source) => {
+            return Err(CommandError::ConfigUnreadable {
+                path: dir.display().to_string(),
+                source,
+                hint: "",
+            });
+        }
     };
     let mut files: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
@@ -244,6 +253,15 @@ mod tests {
         let second = configuration(&global, WhenMissing::Refuse).expect("good");
         assert_eq!(second.spec, first.spec);
         assert_eq!(second.text, first.text);
+    }
+
+    #[test]
+    fn unreadable_drop_in_directory_is_an_error() {
+        let root = tempfile::tempdir().expect("temporary directory");
+        put(root.path(), paths::CONFIG_FILE, "");
+        put(root.path(), paths::CONFIG_LAYERS, "not a directory");
+        let error = configuration(&global(root.path()), WhenMissing::Defaults).err();
+        assert!(error.expect("refused").to_string().contains("provision.d"));
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
             })
         }
         Target::Live => {
-            let properties = "--property=ActiveState,UnitFileState,NeedDaemonReload";
+            let properties = "--property=ActiveState,UnitFileState,NeedDaemonReload,MainPID";
             Ok(parse_unit(&show(name, properties)?))
         }
     }
@@ -66,7 +66,14 @@ fn parse_unit(output: &str) -> UnitFacts {
         active: matches!(value("ActiveState"), "active" | "activating" | "reloading"),
         ready: value("ActiveState") == "active",
         needs_reload: value("NeedDaemonReload") == "yes",
+        is_outdated: value("MainPID").parse().is_ok_and(has_replaced_executable),
     }
+}
+
+/// Whether the executable of a process was replaced or removed. Only root can tell for another user's process.
+fn has_replaced_executable(process: u32) -> bool {
+    let executable = std::fs::read_link(format!("/proc/{process}/exe"));
+    executable.is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }
 
 /// Runs an action on a unit. Enabling and disabling take effect at the next [`reload`]; one reload is enough for
@@ -305,6 +312,29 @@ mod tests {
             parse_unit("UnitFileState=\nActiveState=inactive\n"),
             UnitFacts::default()
         );
+    }
+
+    #[test]
+    fn unit_is_outdated_once_its_executable_is_replaced() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("cat");
+        // Another process writes the file, so that no forked test thread holds it open.
+        let install = || {
+            Subprocess::new("install")
+                .arg("/bin/cat")
+                .arg(&path)
+                .run()
+                .expect("a copy")
+        };
+        install();
+        let mut command = std::process::Command::new(&path);
+        let mut child = command.stdin(std::process::Stdio::piped()).spawn().expect("cat runs");
+        let properties = format!("MainPID={}\n", child.id());
+        assert!(!parse_unit(&properties).is_outdated);
+        install();
+        assert!(parse_unit(&properties).is_outdated);
+        assert!(!parse_unit("MainPID=0\n").is_outdated);
+        child.wait().expect("cat exits at the end of its input");
     }
 
     #[test]

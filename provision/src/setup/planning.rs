@@ -6,6 +6,7 @@ use crate::client::{MemberAddress, peer_address};
 use crate::clock;
 use crate::exit_code::Exit;
 use crate::host::Host;
+use crate::host::ServerBinary;
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::SERVER_UNIT;
@@ -18,6 +19,20 @@ use crate::setup::sandbox;
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
 const CHANGED_LINES_MAX: usize = 40;
+
+/// Warns if the server still runs another binary than the installed one, and returns whether it does.
+pub(crate) fn show_pending_upgrade(output: &Output) -> bool {
+    let Some(installed) = ServerBinary::awaiting_upgrade() else {
+        return false;
+    };
+    let text = format!(
+        "the server does not run the installed version {} yet; run: provision upgrade --rolling",
+        installed.version
+    );
+    let facts = json!({ "installed_version": installed.version });
+    output.log(StepStatus::Warning, "upgrade", &text, facts);
+    true
+}
 
 /// Whether this host's server is running. Also true if the server is not meant to run.
 pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {

@@ -295,6 +295,33 @@ fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
 }
 
 #[test]
+fn archiver_stores_nothing_with_an_outdated_configuration() {
+    let (_directory, member) = single_member(0, 0);
+    let host = Host::for_member(&member, ARCHIVE);
+    for (change, code) in [("unknown_key = 1", 3), ("jitter = \"7m\"", 0)] {
+        host.configure(ARCHIVE);
+        let start = next_second();
+        let mut archiver = Archiver::start(&host);
+        wait_for("the archive", || {
+            host.spans(&[]).pop().filter(|span| *span.end() >= start)
+        });
+        // The configuration is replaced in one step, as `provision apply` does it.
+        let (path, new) = (host.path("provision.toml"), host.path("new.toml"));
+        let text = std::fs::read_to_string(&path).expect("configuration");
+        std::fs::write(&new, format!("{text}{change}\n")).expect("configuration");
+        std::fs::rename(new, path).expect("configuration");
+        member.fill(1, 100);
+        let status = wait_for("the exit", || archiver.0.try_wait().expect("a process"));
+        assert_eq!(status.code(), Some(code), "{change}");
+        host.configure(ARCHIVE);
+        // Only the write of an earlier round may be in the archive.
+        let history = host.backup("history", &["key-0"]);
+        let changes = history.result()["changes"].as_array().map(Vec::len);
+        assert_eq!(changes, Some(usize::from(code == 0)), "{history:?}");
+    }
+}
+
+#[test]
 fn archiver_that_has_never_succeeded_is_reported() {
     let (directory, member) = single_member(0, 0);
     let store = S3Server::plain();

@@ -78,10 +78,10 @@ enum ArchiverRole {
 
 pub(crate) fn run(
     global: &GlobalArguments,
-    configuration: &Configuration,
     arguments: &ArchiveArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
+    let configuration = &read_configuration(global, arguments)?;
     let recorded = maintenance::archive_state(&arguments.test_paths.state_file(paths::ARCHIVE_STATE));
     let mut archiver = Archiver {
         global,
@@ -98,7 +98,7 @@ pub(crate) fn run(
     loop {
         let is_last = archiver.is_last_run();
         let error = match archiver.run_session() {
-            Ok(()) if is_last || archiver.must_exit() => return Ok(Exit::Done),
+            Ok(()) if is_last || archiver.must_exit() => return archiver.exit(),
             Ok(()) => continue,
             Err(error) => error,
         };
@@ -116,9 +116,19 @@ pub(crate) fn run(
         }
         clock::wait_for(backoff, || archiver.is_last_run().then_some(()));
         if is_last || archiver.has_new_configuration() {
-            return Ok(Exit::Done);
+            return archiver.exit();
         }
     }
+}
+
+/// The service does not fall back to the defaults, which neither encrypt nor use the bucket.
+fn read_configuration(global: &GlobalArguments, arguments: &ArchiveArguments) -> Result<Configuration, CommandError> {
+    let when_missing = if arguments.once {
+        WhenMissing::Defaults
+    } else {
+        WhenMissing::Refuse
+    };
+    configuration(global, when_missing)
 }
 
 impl Archiver<'_> {
@@ -131,10 +141,19 @@ impl Archiver<'_> {
         self.is_last_run() || self.has_new_configuration()
     }
 
-    /// Whether the configuration has changed. If so, the process exits and its unit restarts it.
+    /// Whether the configuration has changed or has become unreadable. If so, the process exits and its unit restarts
+    /// it. A single run keeps the configuration with which it started.
     fn has_new_configuration(&self) -> bool {
-        configuration(self.global, WhenMissing::Defaults)
-            .is_ok_and(|new| new.spec.backup != self.configuration.spec.backup)
+        let is_same = |new: Configuration| new.spec.backup == self.configuration.spec.backup;
+        !self.arguments.once && !read_configuration(self.global, self.arguments).is_ok_and(is_same)
+    }
+
+    /// The result of the process: a failure if it exits because of an unreadable configuration.
+    fn exit(&self) -> Result<Exit, CommandError> {
+        if !self.is_last_run() {
+            read_configuration(self.global, self.arguments)?;
+        }
+        Ok(Exit::Done)
     }
 
     /// Waits until this host should be the archiver, then archives the log until that is no longer the case.

@@ -62,6 +62,6 @@ pub(crate) fn run(global: &GlobalArguments, command: &BackupCommand, output: &Ou
         BackupCommand::Drill(arguments) => drill::run(&spec()?, arguments, output),
         BackupCommand::History(arguments) => history::run(&spec()?, arguments, output),
         BackupCommand::Keygen(arguments) => keygen::run(arguments, output),
-        BackupCommand::Archive(arguments) => archiver::run(global, &configuration()?, arguments, output),
+        BackupCommand::Archive(arguments) => archiver::run(global, arguments, output),
     }
 }

@@ -21,6 +21,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
+use crate::host::render::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
@@ -91,6 +92,7 @@ pub(crate) fn run(
         );
         return Err(BackupError::Refused(text).into());
     }
+    let has_outdated_services = restart_outdated_services(arguments.plan, output)?;
     let Some(old) = running else {
         return start_stopped_server(global, arguments, &spec, new, output);
     };
@@ -109,12 +111,16 @@ pub(crate) fn run(
         if host.unit(SERVER_UNIT)?.needs_reload && !arguments.plan {
             host.reload_manager()?;
         }
-        output.result(json!({ "changed": false, "version": old.version }));
-        output.line(&format!(
-            "Nothing changed: this host's member runs {} already.",
-            old.version
-        ));
-        return Ok(Exit::Done);
+        let changed = has_outdated_services && !arguments.plan;
+        output.result(json!({ "changed": changed, "version": old.version }));
+        let start = if has_outdated_services {
+            "This"
+        } else {
+            "Nothing changed: this"
+        };
+        output.line(&format!("{start} host's member runs {} already.", old.version));
+        let is_pending = has_outdated_services && arguments.plan;
+        return Ok(if is_pending { Exit::ChangesPending } else { Exit::Done });
     }
     let view = inspect_cluster(&spec, &endpoint)?;
     let work = format!(
@@ -179,6 +185,28 @@ pub(crate) fn run(
     let flag = if is_older { "--downgrade " } else { "" };
     output.line(&format!("To roll back: provision upgrade {flag}{}", old.path.display()));
     Ok(Exit::Done)
+}
+
+/// Restarts the services that still run a replaced `provision`, and returns whether there are any. They serve no
+/// clients, so they need not wait for this host's turn.
+fn restart_outdated_services(is_plan: bool, output: &Output) -> Result<bool, HostError> {
+    let mut host = RealHost::open(None)?;
+    let mut has_outdated = false;
+    for name in [ARCHIVE_UNIT, PKI_UNIT] {
+        let unit = host.unit(name)?;
+        if !(unit.active && unit.is_outdated) {
+            continue;
+        }
+        has_outdated = true;
+        let status = if is_plan {
+            StepStatus::Pending
+        } else {
+            host.act_on_unit(name, UnitAction::Restart)?;
+            StepStatus::Changed
+        };
+        output.log(status, PHASE, &format!("restart {name}"), json!({ "unit": name }));
+    }
+    Ok(has_outdated)
 }
 
 /// Whether the server would require client certificates although the configuration does not ask for them. Earlier

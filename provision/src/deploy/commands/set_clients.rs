@@ -1,6 +1,5 @@
 //! `provision set-clients`: converges users, roles and renewals on a host, for `provision deploy`.
 
-use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{MemberAddress, MemberClient};
@@ -10,7 +9,6 @@ use crate::deploy::clients::{ManagedUser, access_changes};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
-use crate::host::render::PKI_UNIT;
 use crate::output::Output;
 use crate::pki::commands::token::start_signing;
 use crate::pki::{Applications, CertDir};
@@ -34,8 +32,6 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let dir = CertDir::for_host(&spec.tls);
     if dir.has_authority() && Applications::read(&dir)? != wanted.applications {
         wanted.applications.write(&dir)?;
-        // A process from before an upgrade may not know applications. If the unit fails, the next call says so.
-        let _ = Subprocess::new("systemctl").args(["try-restart", PKI_UNIT]).run();
         start_signing(&spec, output);
     }
     Ok(Exit::Done)

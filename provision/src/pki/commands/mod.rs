@@ -58,7 +58,7 @@ pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Outpu
         PkiCommand::Issue(arguments) => issue::run(&spec()?, arguments, output),
         PkiCommand::Status(_) => Ok(status::run(&spec()?, output)),
         PkiCommand::Renew(arguments) => renew::run(global, &spec()?, &arguments.local, output),
-        PkiCommand::Serve(arguments) => serve::run(&spec()?, arguments, output),
+        PkiCommand::Serve(arguments) => serve::run(spec, arguments, output),
         PkiCommand::Join(arguments) => join::run(global, &spec()?, arguments, output),
         PkiCommand::RotateCa(arguments) => rotate::run(global, &spec()?, arguments, output),
         PkiCommand::FinishRenewal => renew::finish_renewal(&spec()?, output),

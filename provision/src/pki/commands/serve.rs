@@ -1,6 +1,8 @@
 //! `provision pki serve`: signs certificates for other hosts.
 
+use std::cell::Cell;
 use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -14,6 +16,9 @@ use crate::host::file_error;
 use crate::output::{Output, StepStatus};
 use crate::pki::{self, Admission, CertDir, ConnectionOutcome};
 
+/// How often to reread the configuration.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Args)]
 pub(crate) struct ServeArguments {
     /// The address to listen on
@@ -21,7 +26,13 @@ pub(crate) struct ServeArguments {
     listen: SocketAddr,
 }
 
-pub(super) fn run(spec: &Spec, arguments: &ServeArguments, output: &Output) -> Result<Exit, CommandError> {
+/// Follows changes of the configuration, and fails when `read_spec` cannot read it.
+pub(super) fn run(
+    read_spec: impl Fn() -> Result<Spec, CommandError>,
+    arguments: &ServeArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let mut spec = read_spec()?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let listen = arguments.listen;
     if pki::admission(&cert_dir, clock::unix_seconds())? == Admission::Closed {
@@ -42,7 +53,21 @@ pub(super) fn run(spec: &Spec, arguments: &ServeArguments, output: &Output) -> R
         };
         output.log(status, PHASE, &text, facts);
     };
-    pki::serve(&cert_dir, spec, &listener, || false, report)?;
+    loop {
+        let (checked, is_stale) = (Cell::new(clock::now()), Cell::new(false));
+        let must_reload = || {
+            if checked.get().elapsed() >= CHECK_INTERVAL {
+                checked.set(clock::now());
+                is_stale.set(!read_spec().is_ok_and(|new| new == spec));
+            }
+            is_stale.get()
+        };
+        pki::serve(&CertDir::for_host(&spec.tls), &spec, &listener, must_reload, report)?;
+        if !is_stale.get() {
+            break;
+        }
+        spec = read_spec()?;
+    }
     output.line("No token is valid any more.");
     output.result(json!({ "served": true }));
     Ok(Exit::Done)

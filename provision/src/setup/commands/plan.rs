@@ -21,6 +21,9 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
     drop_ins::show_ineffective(&prepared, output);
+    if prepared.facts.is_live() {
+        planning::show_pending_upgrade(output);
+    }
     let exit = planning::show(&plan, output, "provision apply");
     if plan.conflicts.is_empty() && !planning::is_server_running_if_enabled(&prepared) {
         output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");

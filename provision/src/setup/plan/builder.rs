@@ -305,14 +305,15 @@ impl PlanBuilder<'_> {
         });
     }
 
+    /// Starts, restarts and stops all units but the server. An outdated server is left to `provision upgrade`, which
+    /// can roll back.
     fn timers(&mut self, desired: &DesiredState) {
         let running = self.facts.unit(SERVER_UNIT).active || self.options.goal == Goal::Serving;
         for unit in desired.units.iter().filter(|unit| unit.name != SERVER_UNIT) {
-            if !unit.is_long_running() {
-                continue;
-            }
-            let active = self.facts.unit(unit.name).active;
-            let action = match (unit.enabled, active) {
+            let present = self.facts.unit(unit.name);
+            let action = match (unit.enabled, present.active) {
+                (true, true) if present.is_outdated => UnitAction::Restart,
+                _ if !unit.is_long_running() => continue,
                 (true, false) if running && self.facts.is_live() => UnitAction::Start,
                 // The timer's schedule may have changed, and a timer applies a new schedule only when it is restarted.
                 (true, true) if self.writes_unit(unit.name) => UnitAction::Restart,

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
 use crate::host::facts::Facts;
 use crate::host::fake::FakeHost;
-use crate::host::render::{BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for};
+use crate::host::render::{
+    ARCHIVE_UNIT, BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for,
+};
 use crate::host::{Entry, FileAttributes, Host, Target};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::{ApplyError, execute};
@@ -190,6 +192,18 @@ fn apply_enables_pki_unit_and_neither_starts_nor_stops_it() {
     assert!(plan_for(&host, config, Goal::Serving).is_empty());
     host.active.insert(PKI_UNIT.to_owned());
     assert!(plan_for(&host, config, Goal::Serving).is_empty());
+}
+
+#[test]
+fn outdated_services_are_restarted_except_the_server() {
+    let config = "[tls]\nmode = \"cluster-ca\"\n[backup.archive]\nenabled = true\n";
+    let mut host = serving(config);
+    host.active.insert(PKI_UNIT.to_owned());
+    host.outdated = [SERVER_UNIT, ARCHIVE_UNIT, PKI_UNIT].map(str::to_owned).into();
+    let plan = apply(&mut host, config, Goal::Configured).expect("applied");
+    let steps: Vec<String> = plan.steps.iter().map(ToString::to_string).collect();
+    assert_eq!(steps, [ARCHIVE_UNIT, PKI_UNIT].map(|unit| format!("restart {unit}")));
+    assert!(plan_for(&host, config, Goal::Configured).is_empty());
 }
 
 #[test]

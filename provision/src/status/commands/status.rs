@@ -20,7 +20,7 @@ use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag}
 use crate::host::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use crate::host::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, METRICS_TIMER,
-    OS_UPDATE_TIMER, REPAIR_TIMER,
+    OS_UPDATE_TIMER, PKI_UNIT, REPAIR_TIMER,
 };
 use crate::host::{Host, HostError, ServerBinary, maintenance, unit_failure};
 use crate::output::{Output, StepLine, StepStatus};
@@ -75,7 +75,8 @@ pub(crate) fn run(
     }
     let spec = &prepared.configuration.spec;
     show_version(output);
-    let in_sync = show_sync(&prepared, output);
+    let is_upgrade_pending = planning::show_pending_upgrade(output);
+    let in_sync = show_sync(&prepared, output) && !is_upgrade_pending;
     drop_ins::show_ineffective(&prepared, output);
     let units = show_units(&prepared, output)?;
     Ok(show_services(
@@ -263,14 +264,27 @@ fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {
 fn show_units(prepared: &PreparedTarget, output: &Output) -> Result<bool, CommandError> {
     let spec = &prepared.configuration.spec;
     let mut good = true;
-    for (name, wanted) in wanted_units(spec) {
+    let mut units = wanted_units(spec);
+    // The signer exits when it is not needed, so it has a row only while it runs or fails.
+    let has_signer = prepared.desired.units.iter().any(|unit| unit.name == PKI_UNIT);
+    if has_signer && (prepared.facts.unit(PKI_UNIT).active || unit_failure(PKI_UNIT).is_some()) {
+        units.push((PKI_UNIT, true));
+    }
+    for (name, wanted) in units {
         let unit = prepared.host.unit(name)?;
         let next = next_elapse(name)
             .map(|next| format!(", next {next}"))
             .unwrap_or_default();
         let problem = unit_failure(name);
+        // The server has its own row for this.
+        let is_outdated = unit.is_outdated && name != SERVER_UNIT;
+        let outdated = if is_outdated {
+            "; it runs a replaced binary; run: provision apply"
+        } else {
+            ""
+        };
         let detail = format!(
-            "{name}: {}, {}{next}{}",
+            "{name}: {}, {}{next}{outdated}{}",
             if unit.active { "active" } else { "not active" },
             if unit.enabled { "enabled" } else { "disabled" },
             problem
@@ -284,8 +298,9 @@ fn show_units(prepared: &PreparedTarget, output: &Output) -> Result<bool, Comman
             "active": unit.active,
             "enabled": unit.enabled,
             "trouble": problem,
+            "outdated": is_outdated,
         });
-        show(output, as_wanted, "units", &detail, facts);
+        show(output, as_wanted && !is_outdated, "units", &detail, facts);
         good &= as_wanted;
     }
     Ok(good)

@@ -216,6 +216,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         loop {
             let message = match log.next(MESSAGE_TIMEOUT) {
                 Ok(message) => message,
+                Err(_) if self.archiver.has_new_configuration() => return Ok(()),
                 Err(error) => {
                     writer.flush()?;
                     return Err(BackupError::from(error).into());
@@ -231,7 +232,16 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             let is_idle = now - changed > IDLE_INTERVAL && !writer.has_entries();
             let due = if is_idle { interval.max(IDLE_INTERVAL) } else { interval };
             // Allow for jitter: messages arrive about once a second.
-            if now - stored + Duration::from_millis(500) >= due || writer.buffered_bytes() >= BUFFERED_BYTES_MAX {
+            let is_store_due =
+                now - stored + Duration::from_millis(500) >= due || writer.buffered_bytes() >= BUFFERED_BYTES_MAX;
+            let is_check_due = checked.is_none_or(|checked| now - checked >= CHECK_INTERVAL);
+            let is_last_run = self.archiver.is_last_run();
+            let may_store = is_store_due || is_check_due || is_last_run || now >= self.upkeep_due;
+            // The new settings may require encryption, so the buffered entries are left to the next process.
+            if may_store && self.archiver.has_new_configuration() {
+                return Ok(());
+            }
+            if is_store_due {
                 writer.flush()?;
                 stored = now;
             }
@@ -241,7 +251,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             }
             self.remove_obsolete();
 
-            if last_run.is_none() && self.archiver.is_last_run() {
+            if last_run.is_none() && is_last_run {
                 last_run = self.member.position().ok().map(|it| (it, clock::now()));
             }
             if let Some((end, since)) = &last_run {
@@ -249,12 +259,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 if last_index >= end.applied_index && is_confirmed {
                     return self.finish(writer);
                 }
-            } else if checked.is_none_or(|checked| now - checked >= CHECK_INTERVAL) {
+            } else if is_check_due {
                 checked = Some(now);
                 let has_other_archiver = self.has_other_archiver(checked_head, writer)?;
                 checked_head = writer.head();
                 self.record(writer);
-                if has_other_archiver || self.archiver.has_new_configuration() {
+                if has_other_archiver {
                     return Ok(writer.flush()?);
                 }
             }
