@@ -39,7 +39,7 @@ use crate::handle::local_member::{LocalMember, MemberLimits, ScrubState, WalLoca
 use crate::peer::{self, Transport};
 use crate::revision_log::stamp::Stamper;
 use crate::revision_log::{RecoveredPosition, RevisionLog};
-use crate::rpc::response_memory::{self, ResponseMemory};
+use crate::rpc::response_memory::ResponseMemory;
 use crate::space::SpaceGuard;
 use crate::startup::data_dir::{self, OpenedDataDir, data_paths};
 use crate::startup::ext4_fast_commit;
@@ -162,9 +162,7 @@ impl Node {
         let tokens = TokenProvider::new(&config.auth_token)
             .map_err(|what| StartError::Setting(format!("--auth-token: {what}")))?;
         let tokens = Arc::new(tokens);
-        let response_bytes = config
-            .response_memory_bytes
-            .unwrap_or_else(response_memory::default_limit_bytes);
+        let response_bytes = config.response_memory_bytes.unwrap_or_else(memory::response_bytes);
         let watch_limits = watchers::Limits {
             unsent_bytes: usize::try_from(response_bytes / 4).unwrap_or(usize::MAX),
             ..Default::default()
@@ -328,10 +326,7 @@ impl Node {
             metrics,
             revision_log,
             space,
-            watcher_memory: MemoryBudget::new(
-                "watchers",
-                usize::try_from(memory::available_bytes() / 4).unwrap_or(usize::MAX),
-            ),
+            watcher_memory: MemoryBudget::new("watchers", memory::watcher_bytes()),
             scrub: ScrubState::new(copy_marker),
             stopping: AtomicBool::new(false),
             wal_location: WalLocation {
@@ -432,21 +427,15 @@ fn start_consensus(
         commit_with_entries: true,
         seed: random::seed(),
         applied: consensus::Index(0),
-        limits: replication_limits(),
+        limits: consensus::Limits {
+            log_bytes_for_snapshot: memory::snapshot_log_bytes(),
+            ..consensus::Limits::DEFAULT
+        },
     };
     member::start_consensus(options, initial, machine).map_err(|error| {
         let what = format!("its log is inconsistent: {error}; {DAMAGE_ADVICE}");
         StartError::refused(&data_paths(config).wal, what)
     })
-}
-
-/// A larger database takes longer to send, and has a larger host. So the entries that are written meanwhile may take a
-/// quarter of the memory.
-fn replication_limits() -> consensus::Limits {
-    let mut limits = consensus::Limits::DEFAULT;
-    let share = usize::try_from(memory::available_bytes() / 4).unwrap_or(usize::MAX);
-    limits.log_bytes_for_snapshot = limits.log_bytes_for_snapshot.max(share);
-    limits
 }
 
 fn transport_settings(

@@ -606,3 +606,17 @@ async fn decompression_bombs_are_rejected() {
     let more = member.resident_bytes().saturating_sub(before);
     assert!(more < MEMORY_BYTES_MAX, "{more} more bytes for decompression bombs");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn memory_limits_are_logged_at_the_start() {
+    let flags = ["--answer-memory-bytes=67108864"];
+    let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
+    let line = member.wait_for_log_line("memory limits", 0).await;
+    let limits: Value = serde_json::from_str(&line).expect("JSON");
+    let available = limits["available-bytes"].as_u64().expect("a number");
+    assert!(available < 1 << 50, "{line}");
+    assert_eq!(limits["response-bytes"], 64 << 20);
+    assert_eq!(limits["unfinished-request-bytes"], available / 8);
+    assert_eq!(limits["watcher-bytes"], available / 4);
+    assert_eq!(limits["snapshot-log-bytes"], (available / 4).max(512 << 20));
+}

@@ -19,8 +19,7 @@ const SHARE_DIVISOR: u64 = 16;
 const PEER_CONNECTIONS_MIN: u64 = 128;
 /// Minimum slots for metrics: enough for a supervisor, a load balancer and some scrapers.
 const METRICS_CONNECTIONS_MIN: u64 = 16;
-/// Requests that have not arrived completely may take this fraction (1/n) of the memory, and this much per connection.
-const REQUEST_MEMORY_DIVISOR: u64 = 8;
+/// Requests that have not arrived completely may take this much memory per connection.
 const CONNECTION_REQUEST_BYTES_MAX: usize = 256 << 20;
 
 /// The file descriptor limit is too low to accept any client.
@@ -76,9 +75,8 @@ pub(crate) struct ConnectionSlots {
 
 impl ConnectionSlots {
     pub(crate) fn new(slots: usize) -> ConnectionSlots {
-        let share = usize::try_from(memory::available_bytes() / REQUEST_MEMORY_DIVISOR).unwrap_or(usize::MAX);
         ConnectionSlots {
-            request_memory: MemoryBudget::new("unfinished requests", share),
+            request_memory: MemoryBudget::new("unfinished requests", memory::unfinished_request_bytes()),
             free: Arc::new(Semaphore::new(slots)),
             total: slots,
         }

@@ -14,14 +14,12 @@ use futures_util::FutureExt as _;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time;
 
-use crate::sys::{clock, memory};
+use crate::sys::clock;
 
 /// Responses below this size are not counted, because the limit on concurrent calls already bounds their memory.
 const COUNTED_FROM_BYTES: u64 = 16 << 10;
 /// The size of the largest response that never waits for memory.
 pub(crate) const UNCOUNTED_BYTES_MAX: u64 = COUNTED_FROM_BYTES - 1;
-/// By default, responses may use the process's available memory divided by this.
-const MEMORY_DIVISOR: u64 = 4;
 /// A response whose size the server chooses uses at most the free memory divided by this.
 const SPARE_DIVISOR: u64 = 4;
 /// The reserve for small responses is the limit divided by this.
@@ -346,11 +344,6 @@ pub(crate) async fn detect_slow_reader(late: &Notify, sent: &AtomicU64) {
             return;
         }
     }
-}
-
-/// The default memory for responses, in bytes.
-pub(crate) fn default_limit_bytes() -> u64 {
-    memory::available_bytes() / MEMORY_DIVISOR
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The first log line of a server: its settings by flag name, as in etcd.
+//! The first log lines of a server: its settings by flag name, as in etcd, and its memory limits.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -7,11 +7,20 @@ use serde_json::{Value, json};
 
 use crate::config::{AutoCompaction, Config, ETCD_VERSION, InitialClusterState, KeepFiles, Quota, holdfast_version};
 use crate::startup::data_dir::data_paths;
+use crate::sys::memory;
 
-/// Logs the settings.
+/// Logs the settings and the memory limits.
 pub(crate) fn log(config: &Config) {
     let settings = settings(config).to_string();
     tracing::info!(settings = settings.as_bytes(), "starting an etcd server");
+    tracing::info!(
+        "available-bytes" = memory::available_bytes(),
+        "response-bytes" = config.response_memory_bytes.unwrap_or_else(memory::response_bytes),
+        "unfinished-request-bytes" = memory::unfinished_request_bytes(),
+        "watcher-bytes" = memory::watcher_bytes(),
+        "snapshot-log-bytes" = memory::snapshot_log_bytes(),
+        "memory limits"
+    );
 }
 
 fn settings(config: &Config) -> Value {
