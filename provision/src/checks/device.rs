@@ -192,9 +192,9 @@ fn device_number(source: &str, sys: &Path) -> Option<(u64, u64)> {
 }
 
 /// Marks Azure's temporary disk, which is erased when the machine moves to another host. Azure's agent creates a
-/// symlink to that disk.
+/// symlink to that disk. The link is not followed, because the sandbox of the scheduled check hides its target.
 fn mark_temporary_disk(dev: &Path, leaves: &mut [LeafDevice]) {
-    let Ok(disk) = dev.join("disk/azure/resource").canonicalize() else {
+    let Ok(disk) = std::fs::read_link(dev.join("disk/azure/resource")) else {
         return;
     };
     let name = disk.file_name().unwrap_or_default().to_string_lossy();
@@ -500,7 +500,6 @@ mod tests {
         let mut found = leaves(root.path(), (8, 1));
         let dev = root.path().join("nodes");
         std::fs::create_dir_all(dev.join("disk/azure")).expect("directory");
-        std::fs::write(dev.join("sdb"), "").expect("node");
         std::os::unix::fs::symlink("../../sdb", dev.join("disk/azure/resource")).expect("link");
         mark_temporary_disk(&dev, &mut found);
         assert_eq!(found[0].kind, LeafKind::LocalEphemeral);

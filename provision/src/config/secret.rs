@@ -27,6 +27,14 @@ impl SecretSource {
             SecretSource::File(_) => None,
         }
     }
+
+    /// The path of the file, or `None` if the secret is a systemd credential.
+    pub(crate) fn file(&self) -> Option<&AbsolutePath> {
+        match self {
+            SecretSource::Credential(_) => None,
+            SecretSource::File(path) => Some(path),
+        }
+    }
 }
 
 impl TryFrom<String> for SecretSource {

@@ -1,4 +1,4 @@
-//! Reads the drop-ins of the server's unit. The files are read directly, so that a change shows before
+//! Reads the drop-ins of units. The files are read directly, so that a change shows before
 //! `systemctl daemon-reload`, and in a directory tree too.
 
 use std::collections::BTreeMap;
@@ -23,10 +23,15 @@ pub(crate) struct DropInSetting {
     pub(crate) value: String,
 }
 
-/// The settings in the order in which systemd applies them, without those that an empty assignment has reset.
+/// The [`unit_drop_ins`] of the server.
 pub(crate) fn server_drop_ins(target: &Target) -> Vec<DropInSetting> {
+    unit_drop_ins(target, SERVER_UNIT)
+}
+
+/// The settings in the order in which systemd applies them, without those that an empty assignment has reset.
+pub(crate) fn unit_drop_ins(target: &Target, unit: &str) -> Vec<DropInSetting> {
     let mut files = BTreeMap::new();
-    for dir in UNIT_DIRS.map(|dir| format!("{dir}/{SERVER_UNIT}.d")) {
+    for dir in UNIT_DIRS.map(|dir| format!("{dir}/{unit}.d")) {
         let entries = std::fs::read_dir(target.path(&dir)).into_iter().flatten();
         for name in entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()) {
             if name.ends_with(".conf") {

@@ -10,6 +10,7 @@ pub(crate) mod execute;
 #[cfg(test)]
 mod execute_tests;
 pub(crate) mod first_boot_state;
+mod hidden_files;
 pub(crate) mod membership;
 pub(crate) mod plan;
 pub(crate) mod planning;

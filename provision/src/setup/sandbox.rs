@@ -51,8 +51,7 @@ enum Use {
 /// The paths that the server could not use. Only on a live host are the files themselves examined.
 pub(crate) fn conflicts(spec: &Spec, target: &Target) -> Vec<Conflict> {
     let drop_ins = server_drop_ins(target);
-    let replaces = |it: &DropInSetting| OTHER_SANDBOX.iter().any(|key| it.key.starts_with(key));
-    if drop_ins.iter().any(replaces) {
+    if is_replaced(&drop_ins) {
         return Vec::new();
     }
     let sandbox = Sandbox {
@@ -83,6 +82,17 @@ pub(crate) fn conflicts(spec: &Spec, target: &Target) -> Vec<Conflict> {
     conflicts
 }
 
+/// Whether the sandbox that the units have in common hides `path`.
+pub(super) fn is_hidden(path: &Path) -> bool {
+    HIDDEN.iter().any(|dir| path.starts_with(dir))
+}
+
+/// Whether a unit's drop-ins give it another sandbox.
+pub(super) fn is_replaced(drop_ins: &[DropInSetting]) -> bool {
+    let replaces = |it: &DropInSetting| OTHER_SANDBOX.iter().any(|key| it.key.starts_with(key));
+    drop_ins.iter().any(replaces)
+}
+
 fn paths_in<'v>(flag: &str, value: &'v str) -> Vec<(&'v str, Use)> {
     let after = |prefixes: [&str; 2], purpose| {
         value
@@ -110,7 +120,7 @@ struct Sandbox<'a> {
 
 impl Sandbox<'_> {
     fn read_problem(&self, path: &Path) -> Option<&'static str> {
-        if HIDDEN.iter().any(|dir| path.starts_with(dir)) {
+        if is_hidden(path) {
             return Some("which the server's unit hides; move the file, for example to /etc/holdfast");
         }
         // The plan may still create certificates.

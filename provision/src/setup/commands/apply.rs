@@ -15,7 +15,7 @@ use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
 use crate::output::Output;
 use crate::setup::plan::Goal;
 use crate::setup::rolling_apply::{self, ReadyPlan, RestartPolicy};
-use crate::setup::{drop_ins, planning, wait_for_members};
+use crate::setup::{drop_ins, hidden_files, planning, wait_for_members};
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArguments {
@@ -44,6 +44,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         let prepared = prepare(global, when_missing)?;
         let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
         drop_ins::show_ineffective(&prepared, output);
+        hidden_files::warn(&prepared, output);
         return Ok(planning::show(&plan, output, "provision apply"));
     }
     if global.root.is_none() {
@@ -61,6 +62,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
     };
     let mut ready = rolling_apply::prepare_plan(global, when, &make, output)?;
     drop_ins::show_ineffective(&ready.prepared, output);
+    hidden_files::warn(&ready.prepared, output);
     if !ready.plan.conflicts.is_empty() {
         return Ok(planning::show(&ready.plan, output, "provision apply"));
     }

@@ -18,7 +18,7 @@ use crate::pki::commands::token;
 use crate::pki::{self, CertDir};
 use crate::setup::plan::{Goal, Plan};
 use crate::setup::rolling_apply::{self, RestartPolicy};
-use crate::setup::{planning, wait_for_members};
+use crate::setup::{hidden_files, planning, wait_for_members};
 
 #[derive(Debug, Args)]
 pub(crate) struct BootstrapArguments {
@@ -145,6 +145,7 @@ fn show_notes(prepared: &PreparedTarget, output: &Output) {
             facts: json!({ "note": note }),
         });
     }
+    hidden_files::warn(prepared, output);
 }
 
 fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {

@@ -8,7 +8,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::output::Output;
 use crate::setup::plan::Goal;
-use crate::setup::{drop_ins, planning};
+use crate::setup::{drop_ins, hidden_files, planning};
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArguments {
@@ -21,6 +21,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
     drop_ins::show_ineffective(&prepared, output);
+    hidden_files::warn(&prepared, output);
     if prepared.facts.is_live() {
         planning::show_pending_upgrade(output);
     }
