@@ -19,6 +19,8 @@ use crate::member::{Member, call, cluster, follower, single_member, start};
 const CLUSTER_TOKEN: &str = "holdfast-cluster";
 const CONFIRM: [&str; 2] = ["--confirm", CLUSTER_TOKEN];
 const BUMP: i64 = 1_000_000_000;
+/// lua-cjson rounds revisions from here on.
+const EXACT_LIMIT: i64 = 100_000_000_000_000;
 
 /// Runs `provision COMMAND` for a member that runs without a service.
 pub(crate) fn run(host: &Host, command: &str, data: &Path, arguments: &[&str]) -> CommandOutput {
@@ -108,6 +110,7 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
     let again = start(&data, "n1", port, &[]);
     again.leader();
     assert!(again.revision() >= saved + BUMP, "{}", again.revision());
+    assert!(again.revision() < EXACT_LIMIT, "{}", again.revision());
     assert!(again.get("key-9").is_some() && again.get("key-11").is_none());
     assert!(again.is_compacted_at(saved), "revisions in the gap are compacted");
     // The data that was set aside is still valid.
@@ -115,6 +118,37 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
     std::fs::create_dir(&old).expect("a directory");
     std::fs::rename(kept, old.join("member")).expect("moved");
     check(&old);
+}
+
+#[test]
+fn revision_of_16_digits_keeps_rising_from_older_data() {
+    let (dir, member) = single_member(3, 10);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    let low = host.names().remove(0);
+    let port = member.port();
+    let data = member.kill();
+    // As release 0.1.0 restored: to the Unix time in microseconds.
+    run_restore(&host, &data, &[&low, "--bump-revision=1780000000000000"]).expect(0);
+    let restored = start(&data, "n1", port, &[]);
+    restored.leader();
+    let served = restored.revision();
+    host.backup("create", &[]).expect(0);
+    restored.kill();
+
+    // In both cases, only the second backup shows what clients have seen.
+    let stale = dir.path().join("stale");
+    std::fs::create_dir(&stale).expect("a directory");
+    std::fs::rename(&removed(&data)[0], stale.join("member")).expect("moved");
+    std::fs::remove_dir_all(data.join("member")).expect("removed");
+    let outputs = [
+        run_restore(&host, &data, &[&low]),
+        run(&host, "recover-quorum", &stale, &CONFIRM),
+    ];
+    for output in outputs {
+        let revision = output.expect(0).result()["revision"].as_i64();
+        assert!(revision > Some(served), "{revision:?}");
+    }
 }
 
 #[test]
@@ -270,6 +304,7 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     let alone = start(&data, "n1", port, &[]);
     assert_eq!(alone.leader(), alone.id());
     assert!(alone.revision() >= revision + BUMP && alone.is_compacted_at(revision));
+    assert!(alone.revision() < EXACT_LIMIT, "{}", alone.revision());
     assert_eq!(recovered.result()["member"], format!("{:x}", alone.id()));
     assert!(alone.get("key-9").is_some());
     alone.fill(1, 1);

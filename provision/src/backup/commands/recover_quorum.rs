@@ -4,7 +4,7 @@
 //! have a leader.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -14,10 +14,10 @@ use serde_json::json;
 
 use super::common::SCRATCH;
 use crate::backup::NewMember;
-use crate::backup::catalog::{HostIdentity, record_incarnation};
+use crate::backup::catalog::{BackupRepository, HostIdentity, record_incarnation};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::local_member::{LocalMember, OwnUrls, ServiceArguments};
-use crate::backup::revision::next_revision;
+use crate::backup::revision::{highest_saved_revision, next_revision};
 use crate::backup::snapshot::remove_tree;
 use crate::backup::{self, BackupError, MemberDirs, ScratchDir, split_brain_check};
 use crate::clock;
@@ -143,7 +143,8 @@ pub(crate) fn run(
     // ID, which keeps the old members out.
     bar.message("raising the revision");
     let recovered = status.revision.cast_unsigned();
-    let bump = next_revision(recovered, clock::unix_time()) - recovered;
+    let known = recovered.max(highest_local_revision(&spec, copies, output));
+    let bump = next_revision(known, clock::unix_time()) - recovered;
     let token = format!("{}-{bump:x}", spec.token.as_str());
     let new = NewMember {
         name: &own.name,
@@ -176,6 +177,15 @@ pub(crate) fn run(
         "copy": copy,
     }));
     Ok(Exit::Done)
+}
+
+/// The highest revision in this host's backups, which exceeds the member's if its data predates a restore. The bucket
+/// is left out, so that its timeouts cannot prolong the outage.
+fn highest_local_revision(spec: &Spec, dir: &Path, output: &Output) -> u64 {
+    let mut local = spec.backup.clone();
+    local.remote = None;
+    BackupRepository::open(&local, dir, output.bar(PHASE))
+        .map_or(0, |repository| highest_saved_revision(&repository, spec.token.as_str()))
 }
 
 /// Prints the values that the operator compares between the remaining hosts.

@@ -9,10 +9,9 @@ use serde_json::json;
 
 use super::point_in_time::Recovery;
 use super::selection::{SelectedSnapshot, SourceArguments, record_lineage};
-use crate::backup::catalog::Incarnation;
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::local_member::{LocalMember, OwnUrls, ServiceArguments};
-use crate::backup::revision::{BUMP_MIN, next_revision};
+use crate::backup::revision::{BUMP_MIN, highest_saved_revision, next_revision};
 use crate::backup::{self, BackupError, NewMember, RemoteBackups, split_brain_check};
 use crate::clock;
 use crate::clock::Deadline;
@@ -236,16 +235,8 @@ fn highest_revision(
     deadline: Deadline,
 ) -> u64 {
     let present = tool.snapshot_status(&member.dirs().database(), deadline.remaining());
-    recovery
-        .repository
-        .incarnations()
-        .unwrap_or_default()
-        .iter()
-        .filter(|it| it.may_be_named(spec.token.as_str()))
-        .map(Incarnation::revision)
-        .chain(present.map(|status| status.revision))
-        .max()
-        .unwrap_or(0)
+    let saved = highest_saved_revision(&recovery.repository, spec.token.as_str());
+    saved.max(present.map_or(0, |status| status.revision))
 }
 
 /// The step from the revision `restored` to the first one of the new cluster. Several hosts must take the same step, so
