@@ -26,6 +26,7 @@ use super::manifest::ImageFormat;
 use super::packer::{self, FinishOptions, PreparedInputs};
 use super::provenance::ImageArtifacts;
 use super::remove::remove;
+use super::sudo::create_dir_for_caller;
 
 /// Timeout for Packer: ten times the duration of a build without KVM on an idle host.
 const PACKER_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -120,7 +121,7 @@ pub(super) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
 fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     let out = absolute(&plan.out)?;
     let dir = out.join("bake");
-    fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
+    create_dir_for_caller(&dir)?;
     PreparedInputs::invalidate(&dir)?;
     // packer/cloud uses the binaries too, and Packer may be installed later: assume a current one.
     packer::declare_plugin(&plan.template, packer::needs_plugin().unwrap_or(true))?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use provision_base::subprocess::{CommandOutput, Subprocess};
 
 use super::error::{ImageError, file_error};
+use super::sudo::chown_to_caller;
 
 /// Timeout for a command in the guest. It is long, because an emulated guest responds slowly when the host is busy.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
@@ -47,6 +48,8 @@ impl SshKey {
                 .args(["-q", "-t", "ed25519", "-N", "", "-C", "holdfast-guest", "-f"])
                 .arg(&private)
                 .run()?;
+            chown_to_caller(&private)?;
+            chown_to_caller(&public)?;
         }
         let public_line = fs::read_to_string(&public).map_err(file_error("read", &public))?;
         Ok(Self {

@@ -38,6 +38,7 @@ mod remove;
 mod report;
 mod sbom;
 mod signature;
+mod sudo;
 #[cfg(test)]
 mod template_tests;
 

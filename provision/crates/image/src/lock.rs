@@ -4,6 +4,7 @@ use std::path::Path;
 use provision_base::progress::Step;
 
 use super::error::{ImageError, file_error};
+use super::sudo::{chown_to_caller, create_dir_for_caller};
 
 /// An exclusive lock on a directory, released on drop or when the process exits.
 pub(super) struct DirLock {
@@ -13,9 +14,9 @@ pub(super) struct DirLock {
 impl DirLock {
     /// Creates the directory and locks it. Fails if another run holds the lock.
     pub(super) fn acquire(dir: &Path) -> Result<Self, ImageError> {
-        std::fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+        create_dir_for_caller(dir)?;
         let path = dir.join("lock");
-        let lock = File::create(&path).map_err(file_error("create", &path))?;
+        let lock = open(&path)?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { _file: lock }),
             Err(TryLockError::WouldBlock) => Err(ImageError::Busy { path }),
@@ -26,15 +27,25 @@ impl DirLock {
     /// Creates the directory and locks it for `phase`. Waits while another run holds that lock, which is separate from
     /// the one of [`DirLock::acquire`].
     pub(super) fn wait(dir: &Path, phase: &'static str) -> Result<Self, ImageError> {
-        std::fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+        create_dir_for_caller(dir)?;
         let path = dir.join(format!("{phase}.lock"));
-        let lock = File::create(&path).map_err(file_error("create", &path))?;
+        let lock = open(&path)?;
         if lock.try_lock().is_err() {
             let what = format!("Waiting for another run that uses {}", dir.display());
             Step::run(phase, what, || lock.lock()).map_err(file_error("lock", &path))?;
         }
         Ok(Self { _file: lock })
     }
+}
+
+/// Opens a lock file. An existing one keeps its owner.
+fn open(path: &Path) -> Result<File, ImageError> {
+    let is_new = !path.exists();
+    let file = File::create(path).map_err(file_error("create", path))?;
+    if is_new {
+        chown_to_caller(path)?;
+    }
+    Ok(file)
 }
 
 #[cfg(test)]

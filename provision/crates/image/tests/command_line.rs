@@ -49,3 +49,69 @@ fn builder_exits_0_on_help_3_on_usage_error_and_1_on_failure() {
         assert!(printed.contains(expected), "{printed}");
     }
 }
+
+/// The stand-in for mmdebstrap packs a tree with the files of an amd64 system that the disk's assembly reads.
+#[cfg(target_arch = "x86_64")]
+#[test]
+fn build_under_sudo_changes_the_owner_only_of_its_own_files() {
+    use std::fs;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+
+    use prerequisites::Need;
+
+    const CALLER: u32 = 1234;
+    const OTHER: u32 = 4321;
+    prerequisites::require!(
+        Need::Root,
+        Need::File("/usr/lib/grub/i386-pc/boot.img"),
+        ["qemu-img", "mformat", "sfdisk", "mke2fs", "grub-mkimage"],
+    );
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let write = |name: &str, content: &str| {
+        let path = dir.path().join(name);
+        fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+        fs::write(&path, content).expect("a file");
+        path
+    };
+    for name in [
+        "tree/vmlinuz",
+        "tree/etc/hostname",
+        "tree/boot/signed/usr/lib/shim/shimx64.efi.signed",
+        "tree/boot/signed/usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed",
+        "system/files/etc/motd",
+        "pool/other.qcow2",
+        "pool/vm/disk.qcow2",
+    ] {
+        write(name, "content");
+    }
+    write(
+        "system/system.toml",
+        "name = 'tiny'\nsuite = 'bookworm'\nsize = '1GiB'\npackages = ['dash']\n",
+    );
+    let pack = "#!/bin/sh\nfor word; do case $word in *.tar) tar -C tree -cf \"$word\" . ;; esac; done\n";
+    fs::set_permissions(write("bin/mmdebstrap", pack), fs::Permissions::from_mode(0o755)).expect("a mode");
+    let foreign = ["pool", "pool/other.qcow2", "pool/vm", "pool/vm/disk.qcow2"].map(|name| dir.path().join(name));
+    for path in &foreign {
+        chown(path, Some(OTHER), Some(OTHER)).expect("an owner");
+    }
+
+    let search_path = std::env::var("PATH").expect("a search path");
+    let output = Command::new(env!("CARGO_BIN_EXE_provision-image"))
+        .args(["base", "--system=system", "--out=pool", "--cache=pool/new/cache"])
+        .env("PATH", format!("{}/bin:{search_path}", dir.path().display()))
+        .envs(["SUDO_UID", "SUDO_GID"].map(|name| (name, CALLER.to_string())))
+        .current_dir(dir.path())
+        .output()
+        .expect("it runs");
+    assert!(output.status.success(), "{output:?}");
+
+    assert!(dir.path().join("pool/tiny-base.qcow2").is_file());
+    let mut paths = vec![dir.path().join("pool")];
+    while let Some(path) = paths.pop() {
+        let found = fs::metadata(&path).expect("it exists");
+        let owner = if foreign.contains(&path) { OTHER } else { CALLER };
+        assert_eq!((found.uid(), found.gid()), (owner, owner), "{}", path.display());
+        let entries = fs::read_dir(&path).into_iter().flatten();
+        paths.extend(entries.map(|entry| entry.expect("an entry").path()));
+    }
+}

@@ -2,7 +2,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use provision_base::progress::{Step, skip};
-use provision_base::subprocess::{Subprocess, SubprocessError};
+use provision_base::subprocess::SubprocessError;
 
 use super::{disk, tree};
 use crate::description::BaseSystem;
@@ -10,6 +10,7 @@ use crate::digest;
 use crate::error::{ImageError, file_error};
 use crate::lock::DirLock;
 use crate::remove::remove;
+use crate::sudo::{chown_to_caller, create_dir_for_caller};
 
 /// The version of the build procedure. Increment it when the disk assembly changes.
 const RECIPE_VERSION: &str = "3";
@@ -42,7 +43,7 @@ impl BaseFiles {
 pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<BaseFiles, ImageError> {
     let files = BaseFiles::new(system, dir);
     for needed in [dir, cache] {
-        fs::create_dir_all(needed).map_err(file_error("create", needed))?;
+        create_dir_for_caller(needed)?;
     }
     if !nix::unistd::geteuid().is_root() {
         build_with_sudo(system, dir, cache)?;
@@ -63,7 +64,7 @@ pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<Bas
     match assemble(system, &tar, cache, &files) {
         Ok(()) => {
             fs::write(&files.stamp, stamp).map_err(file_error("write", &files.stamp))?;
-            chown_to_sudo_user(dir, cache)?;
+            chown_to_caller(&files.stamp)?;
             step.done(files.disk.display());
             Ok(files)
         }
@@ -82,11 +83,13 @@ fn assemble(system: &BaseSystem, tar: &Path, cache: &Path, files: &BaseFiles) ->
     tree::unpack(system, tar, &root)?;
     let kernel = root.join("vmlinuz");
     fs::copy(&kernel, &files.kernel).map_err(file_error("copy", &kernel))?;
+    chown_to_caller(&files.kernel)?;
     let made = work.join("disk.qcow2");
     disk::assemble(&root, system.disk_bytes, &work, &made)?;
     // The stamp describes the previous disk, so remove the stamp before that disk is replaced.
     remove(&files.stamp)?;
     fs::rename(&made, &files.disk).map_err(file_error("rename", &made))?;
+    chown_to_caller(&files.disk)?;
     remove(&work)
 }
 
@@ -114,22 +117,6 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
         message: "see above".to_owned(),
     }
     .into())
-}
-
-/// Changes the files' owner to the user who ran sudo.
-fn chown_to_sudo_user(dir: &Path, cache: &Path) -> Result<(), ImageError> {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u32>().ok());
-    let (Some(user), Some(group)) = (number("SUDO_UID"), number("SUDO_GID")) else {
-        return Ok(());
-    };
-    for owned_dir in [dir, cache] {
-        Subprocess::new("chown")
-            .arg("--recursive")
-            .arg(format!("{user}:{group}"))
-            .arg(owned_dir)
-            .run()?;
-    }
-    Ok(())
 }
 
 fn stamp(system: &BaseSystem, tar: &Path) -> Result<String, ImageError> {

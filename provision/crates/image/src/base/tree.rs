@@ -13,6 +13,7 @@ use crate::description::BaseSystem;
 use crate::digest;
 use crate::error::{ImageError, file_error};
 use crate::remove::remove;
+use crate::sudo::chown_to_caller;
 use provision_base::clock;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;
@@ -37,11 +38,15 @@ pub(super) fn packages(system: &BaseSystem, cache: &Path) -> Result<PathBuf, Ima
     let part = tar.with_extension("part.tar");
     let (suite, mirror) = (&system.suite, sources.host());
     let what = format!("Building the base system (Debian {suite} from {mirror})");
-    installer(system, &sources, &part)
-        .log(&cache.join("mmdebstrap.log"))
+    let log = cache.join("mmdebstrap.log");
+    let installed = installer(system, &sources, &part)
+        .log(&log)
         .timeout(INSTALL_TIMEOUT)
-        .run_step_with(Step::start("base", what), activity::of_mmdebstrap)?;
+        .run_step_with(Step::start("base", what), activity::of_mmdebstrap);
+    chown_to_caller(&log)?;
+    installed?;
     fs::rename(&part, &tar).map_err(file_error("rename", &part))?;
+    chown_to_caller(&tar)?;
     prune_cached_trees(cache)?;
     Ok(tar)
 }
