@@ -228,6 +228,30 @@ async fn output_equals_that_of_etcdctl() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_password_is_not_set_silently() {
+    let member = PRODUCTION.start(Product::Holdfast).await;
+    let at = &member.endpoint();
+    let blank_line = member.dir().sibling_path("password");
+    fs::write(&blank_line, "\n").expect("written");
+    for (line, expected) in [
+        ("user add ann --new-user-password ''", "the password is empty"),
+        ("user add ann:one --new-user-password=", "the password is empty"),
+        ("user add ann --interactive=false", "missing password"),
+        ("user passwd ann --interactive=false", "missing password"),
+    ] {
+        let refused = output(ours(at, line).stdin(File::open(&blank_line).expect("a file")));
+        assert_contains(&refused.failure(2), expected);
+    }
+    assert_contains(&client(at, "user get ann").failure(1), "user name not found");
+
+    // etcdctl accepts this form too.
+    let added = client(at, "user add ann:");
+    assert_eq!(added.code, 0, "{added:?}");
+    assert_contains(&added.stderr, "warning: user ann has an empty password");
+    assert_eq!(client(at, "user add tom --no-password").stderr, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_name_the_next_step() {
     let member = PRODUCTION.start(Product::Holdfast).await;
     let at = &member.endpoint();

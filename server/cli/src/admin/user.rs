@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{Parser, Subcommand};
+use holdfast_server::console::print_error;
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::{
@@ -35,7 +36,7 @@ enum Command {
         #[arg(long, conflicts_with = "new_user_password")]
         no_password: bool,
         /// The password. NAME may then contain a colon.
-        #[arg(long, value_name = "PASSWORD")]
+        #[arg(long, value_name = "PASSWORD", value_parser = parse_password)]
         new_user_password: Option<String>,
         #[command(flatten)]
         input: PasswordInput,
@@ -87,6 +88,14 @@ impl PasswordInput {
     }
 }
 
+/// An empty value usually comes from an unset variable, and would let anybody log in as the user.
+fn parse_password(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() {
+        return Err("the password is empty; for a user who logs in only with a certificate, use --no-password");
+    }
+    Ok(text.to_owned())
+}
+
 pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let Arguments { command, common } = parse_nested("holdfast user", arguments)?;
     Ok(common.run(async |session| execute(session, command).await)?)
@@ -107,6 +116,7 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 (None, Some((name, password))) => (name, password.to_owned()),
                 (None, None) => (&*name, input.read(&name)?),
             };
+            let has_empty_password = password.is_empty() && !no_password;
             let request = session.request(AuthUserAddRequest {
                 name: name.to_owned(),
                 password,
@@ -114,6 +124,13 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 ..AuthUserAddRequest::default()
             });
             let response = session.change("add the user", client.user_add(request)).await?;
+            // etcdctl accepts `NAME:`, and scripts that predate `--no-password` rely on it.
+            if has_empty_password {
+                print_error(&format!(
+                    "warning: user {name} has an empty password, so anybody can log in with that name; set one with \
+                     `holdfast user passwd`, or delete the user and add it with --no-password"
+                ));
+            }
             Ok(session.confirm(&format!("User {name} created"), response.header))
         }
         Command::Delete { name } => {
