@@ -764,13 +764,15 @@ async fn leases_expire_after_restore_with_auth_enabled() {
 /// tokens are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_survive_migration_to_and_from_etcd() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let ours = Product::Holdfast;
-    let theirs = Product::Etcd(EtcdVersion::V3_5);
+    let theirs = Product::reference();
     for (from, to) in [(ours, theirs), (theirs, ours)] {
         let (member, client, root) = start_with_auth(from).await;
         add_user_with(from, &client, &root, (Write as i32, "a", "c")).await;
-        member.set_level(EtcdVersion::V3_5, &["--user", "root:rootpw"]).await;
+        member
+            .set_level(EtcdVersion::reference(), &["--user", "root:rootpw"])
+            .await;
         let dir = member.stop();
         let member = FIXTURE.start_on(to, dir, &MIN_BCRYPT_COST).await;
         let client = member.client();
@@ -785,13 +787,17 @@ async fn users_survive_migration_to_and_from_etcd() {
 /// A session of an operator with etcdctl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_manages_users_and_roles() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     for product in both_products() {
         let (member, _) = start(product).await;
         let run = |user: &str, arguments: &str| {
             let user = (!user.is_empty()).then(|| format!("--user={user}"));
             let arguments = arguments.split(' ').map(ToString::to_string);
-            etcdctl(EtcdVersion::V3_5, &member.endpoint(), user.into_iter().chain(arguments))
+            etcdctl(
+                EtcdVersion::reference(),
+                &member.endpoint(),
+                user.into_iter().chain(arguments),
+            )
         };
         let conversation = [
             ("", "auth status", "Authentication Status: false\nAuthRevision: 1\n"),
@@ -895,6 +901,8 @@ async fn jwt_is_valid_until_auth_revision_changes() {
         // etcd supports EdDSA from 3.6 on.
         let products = match method {
             "EdDSA" => vec![Product::Holdfast],
+            // Later releases refuse to start with that public key.
+            "RS256" if EtcdVersion::reference() > EtcdVersion::V3_5 => vec![Product::Holdfast],
             _ => both_products(),
         };
         for product in products {
@@ -945,6 +953,8 @@ async fn jwt_private_key_alone_signs_and_verifies() {
         }
         let products = match method {
             "EdDSA" => vec![Product::Holdfast],
+            // Later releases refuse to start with that public key.
+            "RS256" if EtcdVersion::reference() > EtcdVersion::V3_5 => vec![Product::Holdfast],
             _ => both_products(),
         };
         for product in products {

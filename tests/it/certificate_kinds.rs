@@ -130,7 +130,7 @@ async fn all_server_key_types_are_supported() {
 /// If a data directory holds the certificate that etcd generated and its P-521 key, the server keeps using both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_auto_tls_certificate_is_reused() {
-    require!(EtcdVersion::V3_5, "curl");
+    require!(EtcdVersion::reference(), "curl");
     let url = format!("https://127.0.0.1:{}", free_port());
     let flags = [
         "--auto-tls",
@@ -149,7 +149,7 @@ async fn etcd_auto_tls_certificate_is_reused() {
         }
         panic!("no response: {}", member.log());
     };
-    let etcd = FIXTURE.spawn(Product::Etcd(EtcdVersion::V3_5), MemberDir::new(), &flags);
+    let etcd = FIXTURE.spawn(Product::reference(), MemberDir::new(), &flags);
     wait_until_serving(&etcd).await;
     let dir = etcd.stop();
     let made = dir.data().join("fixtures/client/cert.pem");

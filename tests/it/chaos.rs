@@ -132,7 +132,7 @@ fn five_members_stay_consistent_under_double_faults() {
 fn cluster_stays_consistent_under_replacements() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
-        other: Some(EtcdVersion::V3_6),
+        other: Some(EtcdVersion::reference()),
         seed: 5,
         faults: &[
             InjectedFault::Replace,

@@ -42,7 +42,7 @@ fn run_etcdctl(version: EtcdVersion, endpoint: &str, line: &str, input: &str) ->
 /// Replaces the values that always differ between two servers' outputs: ids, addresses, sizes and times.
 fn normalize(text: &str, member: &Member) -> String {
     let mut plain = text.replace(&member.endpoint(), "ENDPOINT");
-    for times in ["took = ", "took: "] {
+    for times in ["took = ", "took: ", "]. took "] {
         while let Some(at) = plain.find(times) {
             let end = plain[at + times.len()..].find(['\n', '"']).unwrap_or(0) + at + times.len();
             plain.replace_range(at..end, "took");
@@ -78,11 +78,11 @@ fn sort_members(line: &str) -> String {
 /// Runs every command of etcdctl against etcd and against the server under test, and compares the output.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_output_matches_etcd() {
-    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
-    for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
+    require!(EtcdVersion::V3_4, EtcdVersion::reference());
+    for version in [EtcdVersion::reference(), EtcdVersion::V3_4] {
         let cheap = ["--bcrypt-cost", "4"];
         let ours = FIXTURE.start_with(Product::subject(), &cheap).await;
-        let theirs = Product::Etcd(EtcdVersion::V3_5);
+        let theirs = Product::reference();
         let theirs = FIXTURE.start_with(theirs, &cheap).await;
         let lines = [
             "put a 1",
@@ -158,11 +158,11 @@ async fn etcdctl_output_matches_etcd() {
 /// The commands that keep running: watch, lock, elect, make-mirror, snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_long_running_commands_work() {
-    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
+    require!(EtcdVersion::V3_4, EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
-    let other = FIXTURE.start(Product::Etcd(EtcdVersion::V3_5)).await;
+    let other = FIXTURE.start(Product::reference()).await;
     let endpoint = member.endpoint();
-    for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
+    for version in [EtcdVersion::reference(), EtcdVersion::V3_4] {
         let start = |arguments: &[&str]| EtcdctlProcess::etcdctl(version, &endpoint, arguments.iter().copied());
         // A killed candidate remains the leader until its lease expires, so each version has its own names.
         let election = format!("{version:?}");

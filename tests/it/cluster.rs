@@ -17,12 +17,11 @@ use proto::etcdserverpb::{
 };
 
 const OURS: Product = Product::Holdfast;
-const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_can_be_renewed_through_every_member() {
-    for products in available([[OURS, OURS, OURS], [OURS, ETCD, OURS]]) {
+    for products in available([[OURS, OURS, OURS], [OURS, Product::reference(), OURS]]) {
         let cluster = PRODUCTION.cluster(&products, &[]).await;
         let clients = cluster.clients();
         clients[0].grant_lease(77, 5).await.expect("a lease");
@@ -75,7 +74,7 @@ async fn leases_can_be_renewed_through_every_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_cluster_commands_work() {
-    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
+    require!(EtcdVersion::V3_4, EtcdVersion::reference());
     let mut cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(|member| member.endpoint()).collect();
     let all = endpoints.join(",");
@@ -90,7 +89,7 @@ async fn etcdctl_cluster_commands_work() {
     let id = added.into_inner().member.expect("the new member").id;
     let removed = calls.member_remove(MemberRemoveRequest { id }).await;
     removed.expect("a learner can always be removed");
-    for version in [EtcdVersion::V3_4, EtcdVersion::V3_5] {
+    for version in [EtcdVersion::V3_4, EtcdVersion::reference()] {
         let run = |line: &str| etcdctl(version, &endpoints[0], line.split(' '));
         let json = |line: &str| -> Value {
             // With --cluster, etcdctl 3.4 sends a server name that HTTP/2 forbids and h2 rejects, so that version gets
@@ -168,16 +167,16 @@ async fn etcdctl_cluster_commands_work() {
 /// Commands of etcdctl that consist of several calls, some of which block.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
-    const VERSION: EtcdVersion = EtcdVersion::V3_5;
-    require!(EtcdVersion::V3_5);
+    let version = EtcdVersion::reference();
+    require!(EtcdVersion::reference());
     let cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
     let client = cluster.members[0].client();
 
     // 1. A client that waits for a lock through another member gets the lock when the first client releases it.
-    let mut holder = EtcdctlProcess::etcdctl(VERSION, &endpoints[0], ["lock", "mutex"]);
+    let mut holder = EtcdctlProcess::etcdctl(version, &endpoints[0], ["lock", "mutex"]);
     assert!(holder.line().starts_with("mutex/"));
-    let mut waiter = EtcdctlProcess::etcdctl(VERSION, &endpoints[1], ["lock", "mutex"]);
+    let mut waiter = EtcdctlProcess::etcdctl(version, &endpoints[1], ["lock", "mutex"]);
     let both = requests::range("mutex/", "mutex0");
     let two_keys = async || match client.range(both.clone()).await?.count {
         2 => Ok(()),
@@ -187,14 +186,14 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
     holder.interrupt();
     assert!(waiter.line().starts_with("mutex/"));
     waiter.interrupt();
-    let output = etcdctl(VERSION, &endpoints[2], ["lock", "mutex", "echo", "mine"]);
+    let output = etcdctl(version, &endpoints[2], ["lock", "mutex", "echo", "mine"]);
     assert_eq!(output.trim(), "mine");
 
     // 2. An observer on another member sees the elected leader.
-    let mut elected = EtcdctlProcess::etcdctl(VERSION, &endpoints[0], ["elect", "chair", "one"]);
+    let mut elected = EtcdctlProcess::etcdctl(version, &endpoints[0], ["elect", "chair", "one"]);
     assert!(elected.line().starts_with("chair/"));
     assert_eq!(elected.line(), "one");
-    let mut observer = EtcdctlProcess::etcdctl(VERSION, &endpoints[1], ["elect", "-l", "chair"]);
+    let mut observer = EtcdctlProcess::etcdctl(version, &endpoints[1], ["elect", "-l", "chair"]);
     assert!(observer.line().starts_with("chair/"));
     assert_eq!(observer.line(), "one");
     elected.interrupt();
@@ -207,7 +206,7 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
         .await;
     client.put("m/before", "1").await.expect("a put");
     let to = other.endpoint();
-    let _mirrors = EtcdctlProcess::etcdctl(VERSION, &endpoints[2], ["make-mirror", "--prefix=m/", &to]);
+    let _mirrors = EtcdctlProcess::etcdctl(version, &endpoints[2], ["make-mirror", "--prefix=m/", &to]);
     for key in ["m/before", "m/after"] {
         client.put(key, "2").await.expect("a put");
         let is_there = async || match other.client().value_of(key).await {
@@ -221,12 +220,12 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
 /// The speed depends on the machine, so the test allows `etcdctl check perf` to report that the speed is too low.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_check_perf_runs_and_cleans_up() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
     let arguments = ["check", "perf", "--load=s", "--auto-compact", "--auto-defrag"];
     let all = endpoints.join(",");
-    let measured = EtcdctlProcess::etcdctl(EtcdVersion::V3_5, &all, arguments).output();
+    let measured = EtcdctlProcess::etcdctl(EtcdVersion::reference(), &all, arguments).output();
     for done in ["Compacted with revision", "Defragmented", "hroughput", "Stddev"] {
         assert!(measured.contains(done), "{done}: {measured}");
     }

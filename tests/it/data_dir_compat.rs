@@ -32,62 +32,56 @@ enum Shutdown {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_3_5_opens_our_data_after_stop() {
-    require!(EtcdVersion::V3_5);
-    check_handover(Product::subject(), ETCD_3_5, Shutdown::Stopped).await;
+async fn etcd_opens_our_data_after_stop() {
+    require!(EtcdVersion::reference());
+    check_handover(Product::subject(), Product::reference(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_3_5_opens_our_data_after_kill() {
-    require!(EtcdVersion::V3_5);
-    check_handover(Product::subject(), ETCD_3_5, Shutdown::Killed).await;
+async fn etcd_opens_our_data_after_kill() {
+    require!(EtcdVersion::reference());
+    check_handover(Product::subject(), Product::reference(), Shutdown::Killed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn opens_etcd_3_5_data_after_stop() {
-    require!(EtcdVersion::V3_5);
-    check_handover(ETCD_3_5, Product::subject(), Shutdown::Stopped).await;
+async fn opens_etcd_data_after_stop() {
+    require!(EtcdVersion::reference());
+    check_handover(Product::reference(), Product::subject(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn opens_etcd_3_5_data_after_kill() {
-    require!(EtcdVersion::V3_5);
-    check_handover(ETCD_3_5, Product::subject(), Shutdown::Killed).await;
-}
-
-/// The newest release, with the cluster version of new clusters, in both directions.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_dir_is_interchangeable_with_etcd_3_7() {
-    require!(EtcdVersion::V3_5, EtcdVersion::V3_7);
-    for end in [Shutdown::Stopped, Shutdown::Killed] {
-        check_handover(Product::subject(), ETCD_3_7, end).await;
-        check_handover(ETCD_3_7, Product::subject(), end).await;
-    }
+async fn opens_etcd_data_after_kill() {
+    require!(EtcdVersion::reference());
+    check_handover(Product::reference(), Product::subject(), Shutdown::Killed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn opens_etcd_3_4_data_after_stop() {
-    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
+    require!(EtcdVersion::V3_4, EtcdVersion::reference());
     check_handover(ETCD_3_4, Product::subject(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn opens_etcd_3_4_data_after_kill() {
-    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
+    require!(EtcdVersion::V3_4, EtcdVersion::reference());
     check_handover(ETCD_3_4, Product::subject(), Shutdown::Killed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_dir_survives_alternating_servers() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let mut rng = Rng::new(3);
     let mut dir = MemberDir::new();
     let mut before: Option<StoreState> = None;
     for round in 0..ROUNDS {
-        let product = if round % 2 == 0 { Product::subject() } else { ETCD_3_5 };
+        let product = if round % 2 == 0 {
+            Product::subject()
+        } else {
+            Product::reference()
+        };
         // The snapshot count is low enough that a raft snapshot is taken in every second round.
         let member = FIXTURE.start_on(product, dir, &["--snapshot-count", "500"]).await;
-        member.lower_for_etcd_3_5().await;
+        member.lower_for_reference_etcd().await;
         let client = member.client();
         if let Some(before) = before {
             assert_eq!(StoreState::capture(&client).await, before, "round {round}, {product:?}");
@@ -101,8 +95,11 @@ async fn data_dir_survives_alternating_servers() {
 /// One server is killed during a compaction, and the other one completes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
-    require!(EtcdVersion::V3_5);
-    for (from, to) in [(Product::subject(), ETCD_3_5), (ETCD_3_5, Product::subject())] {
+    require!(EtcdVersion::reference());
+    for (from, to) in [
+        (Product::subject(), Product::reference()),
+        (Product::reference(), Product::subject()),
+    ] {
         // etcd commits after each compaction step.
         let slowly = [
             "--experimental-compaction-batch-limit=30",
@@ -110,7 +107,7 @@ async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
         ];
         let flags = [&RARE_COMMIT_FLAGS[..], &slowly].concat();
         let writer = FIXTURE.start_with(from, &flags).await;
-        writer.lower_for_etcd_3_5().await;
+        writer.lower_for_reference_etcd().await;
         let client = writer.client();
         write(&client, &mut Rng::new(6)).await;
         let newest = client
@@ -163,7 +160,7 @@ impl CompactionState {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_tools_read_our_database_file() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     write(&client, &mut Rng::new(4)).await;
@@ -177,34 +174,32 @@ async fn etcd_tools_read_our_database_file() {
 /// [MT-25], [MT-26]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdutl_restores_our_snapshot() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
-    member.lower_for_etcd_3_5().await;
+    member.lower_for_reference_etcd().await;
     let client = member.client();
     write(&client, &mut Rng::new(5)).await;
     let state = StoreState::capture(&client).await;
     let backup = member.dir().sibling_path("backup");
     let path = backup.to_str().expect("a temporary path is text");
-    etcdctl(EtcdVersion::V3_5, &member.endpoint(), ["snapshot", "save", path]);
+    etcdctl(EtcdVersion::reference(), &member.endpoint(), ["snapshot", "save", path]);
     assert_eq!(snapshot_status(&backup).revision, state.revision);
 
     let restored = MemberDir::new();
     let data = restored.data();
     etcdutl(["snapshot", "restore", path, "--data-dir", data.to_str().expect("text")]);
     // The restored directory belongs to a new cluster, with etcdutl's default names.
-    let etcd = FIXTURE.start_on(ETCD_3_5, restored, &[]).await;
+    let etcd = FIXTURE.start_on(Product::reference(), restored, &[]).await;
     assert_eq!(StoreState::capture(&etcd.client()).await, state);
 }
 
 const ETCD_3_4: Product = Product::Etcd(EtcdVersion::V3_4);
-const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
-const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 
 /// One server writes and exits; the other starts on a copy of its data.
 async fn check_handover(from: Product, to: Product, end: Shutdown) {
     let writer = FIXTURE.start_with(from, &RARE_COMMIT_FLAGS).await;
-    if to == ETCD_3_5 {
-        writer.lower_for_etcd_3_5().await;
+    if to == Product::reference() {
+        writer.lower_for_reference_etcd().await;
     }
     let client = writer.client();
     write(&client, &mut Rng::new(1)).await;

@@ -124,7 +124,7 @@ const TRANSCRIPT_LINES_SHOWN: usize = 40;
 
 impl ServerPair {
     pub(crate) async fn start() -> ServerPair {
-        ServerPair::start_with_release(EtcdVersion::V3_5).await
+        ServerPair::start_with_release(EtcdVersion::reference()).await
     }
 
     /// Compares with this release of etcd.

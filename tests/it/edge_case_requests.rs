@@ -24,7 +24,7 @@ const HOLDFAST: Product = Product::Holdfast;
 /// request gets an extreme value once, and members of both products must apply it in the same way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn extreme_numbers_apply_identically_in_mixed_cluster() {
-    for release in EtcdVersion::selected(&[EtcdVersion::V3_7]) {
+    for release in EtcdVersion::selected() {
         check_extreme_numbers(release).await;
     }
 }

@@ -35,7 +35,7 @@ type Case = (&'static str, &'static str, fn(base: i64) -> Vec<Step>);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kv_responses_match_etcd() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let mut pair = ServerPair::start().await;
     let mut found = Vec::new();
     for (label, what, steps) in CASES {
@@ -122,7 +122,7 @@ async fn key_deleted_and_put_in_one_txn_survives_compaction() {
 /// returns it for every hash request at revision 0, which should mean the newest revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn negative_revisions_return_compacted_error_on_a_fresh_store() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let mut pair = ServerPair::start().await;
     let txn_at = |revision| {
         let read = RangeRequest {

@@ -286,9 +286,9 @@ async fn leases_survive_restart_and_still_expire() {
 /// [LE-13]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_survive_migration_to_and_from_etcd() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let ours = Product::Holdfast;
-    let theirs = Product::Etcd(EtcdVersion::V3_5);
+    let theirs = Product::reference();
     for (from, to) in [(ours, theirs), (theirs, ours)] {
         let member = PRODUCTION
             .single_member("the leases must come from the disk")
@@ -299,7 +299,7 @@ async fn leases_survive_migration_to_and_from_etcd() {
         client.grant_lease(4, 2).await.expect("granted");
         client.put_with_lease("a", "", 3).await.expect("a put");
         client.put_with_lease("b", "", 4).await.expect("a put");
-        member.lower_for_etcd_3_5().await;
+        member.lower_for_reference_etcd().await;
         let dir = member.stop();
         let member = PRODUCTION.start_on(to, dir, &[]).await;
         let client = member.client();

@@ -71,7 +71,7 @@ impl Host<'_> {
 
     /// The output of etcdctl, if it succeeds.
     fn etcdctl(self, endpoint: &str, arguments: &[&str]) -> Option<String> {
-        let mut command = self.command(etcd_program(EtcdVersion::V3_5, "etcdctl"));
+        let mut command = self.command(etcd_program(EtcdVersion::reference(), "etcdctl"));
         command.env("ETCDCTL_API", "3").arg("--endpoints");
         let output = command
             .arg(endpoint)
@@ -160,9 +160,9 @@ fn wait_for_open_addresses(addresses: &[String]) -> Vec<String> {
 
 #[test]
 fn host_names_and_wildcards_bind_like_etcd() {
-    require!(Need::Root, Need::Ipv6, EtcdVersion::V3_5);
+    require!(Need::Root, Need::Ipv6, EtcdVersion::reference());
     for host in ["localhost", "0.0.0.0", "[::]", "127.0.0.1", "[::1]"] {
-        let served = [Product::subject(), Product::Etcd(EtcdVersion::V3_5)].map(|product| {
+        let served = [Product::subject(), Product::reference()].map(|product| {
             let ports = [free_port(), free_port(), free_port()];
             let [clients, members, metrics] = ports.map(|port| format!("http://{host}:{port}"));
             let advertised = format!("http://127.0.0.1:{}", ports[1]);
@@ -199,7 +199,7 @@ fn host_names_and_wildcards_bind_like_etcd() {
 /// A proxy or template may name both schemes, or the same URL twice.
 #[tokio::test]
 async fn one_port_serves_http_and_https() {
-    require!(EtcdVersion::V3_5, "curl", "openssl");
+    require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     let authority = certificates.path("ca.crt");
@@ -296,10 +296,10 @@ async fn idle_http1_connection_stays_open() {
 
 #[test]
 fn peers_and_clients_work_over_unix_sockets() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let dir = tempfile::tempdir().expect("a directory can be made");
     let host = Host::here(dir.path());
-    let products = [Product::subject(), Product::Etcd(EtcdVersion::V3_5), Product::subject()];
+    let products = [Product::subject(), Product::reference(), Product::subject()];
     // etcd requires a number after the colon, and allows no path in peer URLs.
     let peer_url = |number: usize| format!("unix://peer:{number}");
     let initial: Vec<String> = (0..products.len())
@@ -341,7 +341,7 @@ fn peers_and_clients_work_over_unix_sockets() {
 /// With a default route, a host can determine its own address.
 #[test]
 fn wildcard_listener_advertises_the_host_address() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let Some(network) = Network::new(1) else {
         return;
     };
@@ -351,7 +351,7 @@ fn wildcard_listener_advertises_the_host_address() {
         .arg(network.switch_address())
         .status();
     assert!(route.expect("ip can be run").success());
-    let listed = [Product::subject(), Product::Etcd(EtcdVersion::V3_5)].map(|product| {
+    let listed = [Product::subject(), Product::reference()].map(|product| {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let host = Host {
             dir: dir.path(),
@@ -373,8 +373,8 @@ fn wildcard_listener_advertises_the_host_address() {
 
 #[tokio::test]
 async fn members_bootstrap_through_discovery() {
-    require!(EtcdVersion::V3_5);
-    let registry = FIXTURE.start(Product::Etcd(EtcdVersion::V3_5)).await;
+    require!(EtcdVersion::reference());
+    let registry = FIXTURE.start(Product::reference()).await;
     let put = |key: &str, value: &str| {
         let (key, value) = (format!("/_etcd/registry/t/{key}"), value.to_owned());
         let client = registry.client();

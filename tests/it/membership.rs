@@ -26,7 +26,6 @@ use tonic::{Code, Status};
 const PUTS_BEYOND_WINDOW: i64 = consensus::Limits::DEFAULT.appends_in_flight as i64 + 200;
 
 const HOLDFAST: Product = Product::Holdfast;
-const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 
 async fn add(client: &Client, url: &str, is_learner: bool) -> Result<MemberAddResponse, Status> {
     let request = MemberAddRequest {
@@ -123,8 +122,10 @@ async fn recently_reconnected_member_cannot_be_removed() {
 /// [MT-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_status_reports_is_learner() {
-    require!(EtcdVersion::V3_5);
-    let mut cluster = PRODUCTION.cluster(&[HOLDFAST, ETCD, HOLDFAST], &[]).await;
+    require!(EtcdVersion::reference());
+    let mut cluster = PRODUCTION
+        .cluster(&[HOLDFAST, Product::reference(), HOLDFAST], &[])
+        .await;
     let (learner, _) = cluster.join_as_learner(HOLDFAST).await;
     let reports_learner = async || match learner.client().try_status().await? {
         status if status.is_learner => Ok(()),
@@ -232,7 +233,10 @@ async fn force_new_cluster_leaves_a_single_member() {
 /// [M7], [CL-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_member_cannot_rejoin_with_old_data() {
-    for products in available([[HOLDFAST, HOLDFAST, HOLDFAST], [ETCD, ETCD, HOLDFAST]]) {
+    for products in available([
+        [HOLDFAST, HOLDFAST, HOLDFAST],
+        [Product::reference(), Product::reference(), HOLDFAST],
+    ]) {
         let mut cluster = PRODUCTION.cluster(&products, &[]).await;
         let removed = cluster.members[2].id().await;
         cluster.members[2].kill_process();

@@ -15,16 +15,12 @@ const HOLDFAST: Product = Product::Holdfast;
 
 /// The etcd releases that can share a cluster with Holdfast.
 fn etcd_releases() -> impl Iterator<Item = Product> {
-    EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS)
-        .into_iter()
-        .map(Product::Etcd)
+    EtcdVersion::selected().into_iter().map(Product::Etcd)
 }
 
 /// For the longest tests. `make test-release` runs them with the other releases, and with the upcoming one.
 fn newest_etcd_release() -> impl Iterator<Item = Product> {
-    EtcdVersion::selected(&[EtcdVersion::V3_7])
-        .into_iter()
-        .map(Product::Etcd)
+    EtcdVersion::selected().into_iter().map(Product::Etcd)
 }
 
 /// [KV-50]
@@ -181,7 +177,7 @@ async fn lagging_member_catches_up_from_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_replacement_from_etcd_and_back() {
     // Each new member must first be healthy for a few seconds. The chaos tests do the same with 3.5.
-    for release in EtcdVersion::selected(&[EtcdVersion::V3_7]) {
+    for release in EtcdVersion::selected() {
         replace_all_members_and_back(Product::Etcd(release)).await;
     }
 }

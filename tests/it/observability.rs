@@ -369,7 +369,7 @@ async fn prefix_keys(endpoint: &str) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let listener = format!("127.0.0.1:{}", free_port());
     let urls = format!("--listen-metrics-urls=http://{listener}");
     let flags = ["--bcrypt-cost=4", &urls];
@@ -380,7 +380,7 @@ async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
     assert_eq!(prefix_keys(&member.endpoint()).await, expected);
 
     for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        etcdctl(EtcdVersion::V3_5, &member.endpoint(), line.split(' '));
+        etcdctl(EtcdVersion::reference(), &member.endpoint(), line.split(' '));
     }
     for endpoint in [&listener, &member.endpoint()] {
         for path in ["/metrics", "/debug/vars", "/health", "/readyz?verbose", "/version"] {

@@ -13,7 +13,6 @@ use crate::tls::Certificates;
 const FIXTURE: Fixture = PRODUCTION.plaintext("the tests configure TLS themselves");
 
 const HOLDFAST: Product = Product::Holdfast;
-const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 
 fn https() -> ClusterOptions<'static> {
     ClusterOptions {
@@ -36,12 +35,14 @@ fn mutual_tls_flags<'a>(certificate: &'a str, key: &'a str, authority: &'a str) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_use_mutual_tls() {
-    require!(EtcdVersion::V3_5, "curl", "openssl");
+    require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let [certificate, key, authority] = ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &authority);
-    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, Product::reference(), HOLDFAST], &flags, https())
+        .await;
     write_through_all_members(&cluster).await;
     for member in &cluster.members {
         let url = format!("https://{}/members", member.dir().peer_endpoint());
@@ -75,7 +76,7 @@ fn is_accepted(member: &Member, certificates: &Certificates, name: &str) -> bool
 /// A member's certificate is rejected on hosts that it does not name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_certificate_san_must_match_the_host() {
-    require!(EtcdVersion::V3_5, "curl", "openssl");
+    require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let rows = [
@@ -90,7 +91,9 @@ async fn peer_certificate_san_must_match_the_host() {
     }
     let [certificate, key, authority] = ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &authority);
-    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, Product::reference(), HOLDFAST], &flags, https())
+        .await;
     for (name, _, expected) in rows {
         for member in &cluster.members {
             let found = is_accepted(member, &certificates, name);
@@ -99,7 +102,9 @@ async fn peer_certificate_san_must_match_the_host() {
     }
     let mut flags = flags.to_vec();
     flags.push("--experimental-peer-skip-client-san-verification");
-    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, Product::reference(), HOLDFAST], &flags, https())
+        .await;
     for member in &cluster.members {
         let product = member.product();
         assert!(is_accepted(member, &certificates, "other-address"), "{product:?}");
@@ -109,19 +114,21 @@ async fn peer_certificate_san_must_match_the_host() {
 /// All members share one certificate created by `openssl req -x509`, as many guides recommend.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
-    require!(EtcdVersion::V3_5, "openssl");
+    require!(EtcdVersion::reference(), "openssl");
     let certificates = Certificates::new();
     self_signed(&certificates, "all", "-newkey ec -pkeyopt ec_paramgen_curve:P-521");
     let [certificate, key] = ["all.crt", "all.key"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &certificate);
-    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, Product::reference(), HOLDFAST], &flags, https())
+        .await;
     write_through_all_members(&cluster).await;
 }
 
 /// Without a CA file, members trust the system's CA store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_fall_back_to_system_ca_store() {
-    require!(EtcdVersion::V3_5, "openssl");
+    require!(EtcdVersion::reference(), "openssl");
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let [certificate, key, authority] = ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
@@ -131,15 +138,21 @@ async fn peers_fall_back_to_system_ca_store() {
         environment: &[("SSL_CERT_FILE", &authority)],
         ..ClusterOptions::default()
     };
-    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, options).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, Product::reference(), HOLDFAST], &flags, options)
+        .await;
     write_through_all_members(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_auto_tls_works() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let cluster = FIXTURE
-        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &["--peer-auto-tls"], https())
+        .cluster_in(
+            &[HOLDFAST, Product::reference(), HOLDFAST],
+            &["--peer-auto-tls"],
+            https(),
+        )
         .await;
     write_through_all_members(&cluster).await;
 }

@@ -49,7 +49,7 @@ struct Divergence {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_requests_match_etcd() {
     const FIRST: u64 = 20_261_126;
-    if EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS).is_empty() {
+    if EtcdVersion::selected().is_empty() {
         return;
     }
     let worlds = std::env::var("TEST_WORLDS").map(|count| count.parse().expect("a number"));
@@ -152,7 +152,7 @@ struct RunState {
 
 /// Sends the requests `kept` of a run. Each request has its own RNG, so that omitting one does not change the others.
 async fn run_sequence(seed: u64, kept: &[usize]) -> Result<Counts, Divergence> {
-    let releases = EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS);
+    let releases = EtcdVersion::selected();
     let release = releases[(seed % releases.len() as u64) as usize];
     let mut pair = ServerPair::start_with_release(release).await;
     pair.open_watch_streams().await;

@@ -99,7 +99,7 @@ async fn assert_values(client: &Client, round: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn file_shrinks_automatically_after_compaction() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
     write(&client, 0..6).await;
@@ -118,9 +118,9 @@ async fn file_shrinks_automatically_after_compaction() {
     let hash = client.hash_kv(0).await;
 
     // The result is an intact file that etcd can open, with the same content.
-    member.lower_for_etcd_3_5().await;
+    member.lower_for_reference_etcd().await;
     let dir = member.stop();
-    let etcd = FIXTURE.start_on(Product::Etcd(EtcdVersion::V3_5), dir, &[]).await;
+    let etcd = FIXTURE.start_on(Product::reference(), dir, &[]).await;
     assert_eq!(etcd.client().hash_kv(0).await.hash, hash.hash);
     assert_values(&etcd.client(), 5).await;
 }

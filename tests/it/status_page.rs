@@ -29,7 +29,7 @@ fn browse(member: &Member, arguments: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_shows_cluster_sizes_and_key_history() {
-    require!(EtcdVersion::V3_5, Need::Clients, "node");
+    require!(EtcdVersion::reference(), Need::Clients, "node");
     let flags = ["--status-page", "--bcrypt-cost", "4"];
     let cluster = FIXTURE
         .with_size(2, "the browser script expects two rows")
@@ -38,7 +38,7 @@ async fn page_shows_cluster_sizes_and_key_history() {
     let endpoint = cluster.members[0].endpoint();
     let ctl = |lines: &[&str]| {
         for line in lines {
-            etcdctl(EtcdVersion::V3_5, &endpoint, line.split(' '));
+            etcdctl(EtcdVersion::reference(), &endpoint, line.split(' '));
         }
     };
     ctl(&[

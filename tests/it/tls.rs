@@ -123,7 +123,7 @@ impl TlsMember {
 /// [GR-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn https_serves_http_endpoints_gateway_and_grpc() {
-    require!(EtcdVersion::V3_5, "curl", "openssl");
+    require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     let [certificate, key] = ["server.crt", "server.key"].map(|name| certificates.path(name));
@@ -142,10 +142,9 @@ async fn https_serves_http_endpoints_gateway_and_grpc() {
         let plain = server.url.replace("https://", "http://") + "/version";
         let response = try_curl(&[&plain]);
         assert!(response.is_none_or(|response| response.status == 400), "{product:?}");
-        let etcdctl = Command::new(etcd_program(EtcdVersion::V3_5, "etcdctl"))
+        let etcdctl = Command::new(etcd_program(EtcdVersion::reference(), "etcdctl"))
             .args(["--endpoints", &server.url, "--cacert", &certificates.path("ca.crt")])
             .args(["put", "a", "b"])
-            .env("ETCDCTL_API", "3")
             .output()
             .expect("etcdctl runs");
         assert_eq!(String::from_utf8_lossy(&etcdctl.stdout), "OK\n", "{product:?}");
@@ -155,7 +154,7 @@ async fn https_serves_http_endpoints_gateway_and_grpc() {
 /// [AU-12], [HT-10], [A6]: a client of the gateway never acts as the user in the server's own certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_certificate_cn_is_the_user() {
-    require!(EtcdVersion::V3_5, "curl", "openssl");
+    require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
     certificates.create_ca("other");
     certificates.issue("server", "ca", "root");
@@ -187,11 +186,10 @@ async fn client_certificate_cn_is_the_user() {
             assert!(server.request(&nobody, "/version").is_none(), "{product:?}");
         }
         let etcdctl = |arguments: &[&str]| {
-            let output = Command::new(etcd_program(EtcdVersion::V3_5, "etcdctl"))
+            let output = Command::new(etcd_program(EtcdVersion::reference(), "etcdctl"))
                 .args(["--endpoints", &server.url, "--cacert", &path("ca.crt")])
                 .args(["--cert", &path("root.crt"), "--key", &path("root.key")])
                 .args(arguments)
-                .env("ETCDCTL_API", "3")
                 .output()
                 .expect("etcdctl runs");
             String::from_utf8_lossy(&output.stdout).into_owned()
@@ -227,7 +225,7 @@ async fn client_certificate_cn_is_the_user() {
 /// With this flag alone, common names are not treated as user names.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trusted_ca_file_alone_requires_client_certificates() {
-    require!(EtcdVersion::V3_5, "curl", "openssl");
+    require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
     certificates.create_ca("other");
     for (name, authority) in [("server", "ca"), ("root", "ca"), ("stranger", "other")] {
@@ -265,11 +263,10 @@ async fn trusted_ca_file_alone_requires_client_certificates() {
         }
 
         let etcdctl = |arguments: &[&str]| {
-            let output = Command::new(etcd_program(EtcdVersion::V3_5, "etcdctl"))
+            let output = Command::new(etcd_program(EtcdVersion::reference(), "etcdctl"))
                 .args(["--endpoints", &server.url, "--cacert", &path("ca.crt")])
                 .args(["--cert", &path("root.crt"), "--key", &path("root.key")])
                 .args(arguments)
-                .env("ETCDCTL_API", "3")
                 .output()
                 .expect("etcdctl runs");
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()

@@ -252,7 +252,7 @@ async fn logs_and_pages_have_no_token_or_password() {
 /// [AU-19]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_interchangeable_with_etcd() {
-    for release in EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS) {
+    for release in EtcdVersion::selected() {
         let products = [Product::Holdfast, Product::Etcd(release), Product::Holdfast];
         let cluster = FIXTURE.cluster(&products, &["--bcrypt-cost=4"]).await;
         let [ours, theirs] = [0, 1].map(|index| cluster.members[index].client());

@@ -427,13 +427,10 @@ async fn large_responses_are_fragmented_on_request() {
 /// [WA-18], [W7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_watchers_get_periodic_progress_notifications() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     for (product, flag) in [
         (Product::subject(), "--watch-progress-notify-interval"),
-        (
-            Product::Etcd(EtcdVersion::V3_5),
-            "--experimental-watch-progress-notify-interval",
-        ),
+        (Product::reference(), "--experimental-watch-progress-notify-interval"),
     ] {
         let member = PRODUCTION.start_with(product, &[flag, "1s"]).await;
         let client = member.client();

@@ -216,7 +216,7 @@ async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
 /// [X10] etcd logs unknown fields along with a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn noncanonical_requests_through_either_product_leave_all_members_equal() {
-    for release in EtcdVersion::selected(&[EtcdVersion::V3_5, EtcdVersion::V3_7]) {
+    for release in EtcdVersion::selected() {
         let cluster = PRODUCTION
             .cluster(&[HOLDFAST, Product::Etcd(release), HOLDFAST], &[])
             .await;

@@ -104,7 +104,7 @@ impl Drop for EtcdctlProcess {
     }
 }
 
-/// Runs `etcdutl` (3.5) and returns its output.
+/// Runs `etcdutl` of the reference release and returns its output.
 ///
 /// # Panics
 /// If `etcdutl` fails. The panic message contains the output.
@@ -113,7 +113,7 @@ where
     I: IntoIterator<Item = S>,
     S: AsRef<OsStr>,
 {
-    let mut command = Command::new(etcd_program(EtcdVersion::V3_5, "etcdutl"));
+    let mut command = Command::new(etcd_program(EtcdVersion::reference(), "etcdutl"));
     command.args(arguments);
     run(command)
 }

@@ -54,6 +54,11 @@ impl Product {
         }
     }
 
+    /// The etcd that tests compare with; see [`EtcdVersion::reference`].
+    pub fn reference() -> Product {
+        Product::Etcd(EtcdVersion::reference())
+    }
+
     /// The path of the program.
     ///
     /// # Panics
@@ -75,9 +80,9 @@ impl Prerequisite for Product {
     }
 }
 
-/// The server under test and, if it is installed, etcd 3.5, for tests that both must pass.
+/// The server under test and, if it is installed, the reference release of etcd, for tests that both must pass.
 pub fn both_products() -> Vec<Product> {
-    subject_and(EtcdVersion::V3_5)
+    subject_and(EtcdVersion::reference())
 }
 
 /// Like [`both_products`], with another release of etcd.
@@ -281,12 +286,12 @@ impl Member {
         status.header.expect("a header").member_id
     }
 
-    /// Lowers the cluster version of a new holdfast cluster, so that etcd 3.5 can open its data.
+    /// Lowers the cluster version of a new holdfast cluster, so that the reference release can open its data.
     ///
     /// # Panics
     /// If the member does not respond.
-    pub async fn lower_for_etcd_3_5(&self) {
-        self.set_level(EtcdVersion::V3_5, &[]).await;
+    pub async fn lower_for_reference_etcd(&self) {
+        self.set_level(EtcdVersion::reference(), &[]).await;
     }
 
     /// Sets the cluster version of a holdfast cluster to that of an etcd release, which can then open the data;

@@ -33,18 +33,28 @@ impl EtcdVersion {
         EtcdVersion::V3_8,
     ];
 
-    /// The releases that a test compares with: those named in `TEST_ETCD`, such as `3.6,3.7`, or else `defaults`.
-    /// Releases that are not installed are left out.
+    /// The release for a test that is not about a particular one: the first in `TEST_ETCD`, or else the newest.
+    ///
+    /// # Panics
+    /// If the variable has an unknown value.
+    pub fn reference() -> EtcdVersion {
+        EtcdVersion::requested()[0]
+    }
+
+    /// Like [`EtcdVersion::reference`], for a test that can repeat itself for each release in `TEST_ETCD`, such as
+    /// `3.6,3.7`. Releases that are not installed are left out.
     ///
     /// # Panics
     /// If the variable has an unknown value, or a selected release is not installed in CI.
-    pub fn selected(defaults: &[EtcdVersion]) -> Vec<EtcdVersion> {
-        let named = env::var("TEST_ETCD").ok();
-        let selected = match &named {
-            None => defaults.to_vec(),
-            Some(list) => list.split(',').map(EtcdVersion::named).collect(),
-        };
-        available(selected)
+    pub fn selected() -> Vec<EtcdVersion> {
+        available(EtcdVersion::requested())
+    }
+
+    fn requested() -> Vec<EtcdVersion> {
+        match env::var("TEST_ETCD") {
+            Ok(list) => list.split(',').map(EtcdVersion::named).collect(),
+            Err(_) => vec![EtcdVersion::V3_7],
+        }
     }
 
     fn named(name: &str) -> EtcdVersion {

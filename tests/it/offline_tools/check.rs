@@ -13,12 +13,16 @@ use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 
-use super::{ETCD_3_5, FIXTURE, path_str, size, write};
+use super::{FIXTURE, path_str, size, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_accepts_data_dirs_of_all_products() {
-    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
-    for product in [Product::subject(), ETCD_3_5, Product::Etcd(EtcdVersion::V3_4)] {
+    require!(EtcdVersion::V3_4, EtcdVersion::reference());
+    for product in [
+        Product::subject(),
+        Product::reference(),
+        Product::Etcd(EtcdVersion::V3_4),
+    ] {
         let flags = ["--snapshot-count", "100"];
         let member = FIXTURE.start_with(product, &flags).await;
         write(&member.client(), 13).await;

@@ -8,7 +8,7 @@ use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
 use prerequisites::available;
 
-use super::{ETCD_3_5, FIXTURE, path_str, size, write};
+use super::{FIXTURE, path_str, size, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defrag_shrinks_database_and_keeps_content() {
@@ -26,7 +26,7 @@ async fn defrag_shrinks_database_and_keeps_content() {
     let error = defrag().failure(3);
     assert_contains(&error, "in use by another process; stop the server");
 
-    member.lower_for_etcd_3_5().await;
+    member.lower_for_reference_etcd().await;
     let dir = member.stop();
     let database = dir.database();
     let old = size(&database);
@@ -49,7 +49,7 @@ async fn defrag_shrinks_database_and_keeps_content() {
         .map(|entry| entry.expect("an entry").file_name())
         .filter(|name| !name.to_string_lossy().ends_with(".snap"));
     assert_eq!(beside.count(), 1, "nothing is left beside the database");
-    for product in available([ETCD_3_5, Product::subject()]) {
+    for product in available([Product::reference(), Product::subject()]) {
         let served = FIXTURE.start_on(product, dir.copy(), &[]).await;
         assert_eq!(served.client().all_keys().await.kvs, before.kvs, "{product:?}");
     }

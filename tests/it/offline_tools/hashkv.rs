@@ -5,11 +5,11 @@ use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::run;
 use prerequisites::available;
 
-use super::{ETCD_3_5, FIXTURE, path_str, save, write};
+use super::{FIXTURE, path_str, save, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offline_hashkv_matches_online_hashkv() {
-    for product in available([Product::subject(), ETCD_3_5]) {
+    for product in available([Product::subject(), Product::reference()]) {
         let member = FIXTURE.start(product).await;
         let client = member.client();
         write(&client, 10).await;

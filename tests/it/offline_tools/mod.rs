@@ -18,7 +18,7 @@ use std::path::Path;
 
 use holdfast_tests::client::Client;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Member;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::ports::free_port;
@@ -29,11 +29,9 @@ use proto::etcdserverpb::{CompactionRequest, PutRequest};
 
 const FIXTURE: Fixture = PRODUCTION.single_member("the tools work on one member's files");
 
-const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
-
 /// Saves a backup next to the member's data directory.
 async fn save(member: &Member) -> String {
-    member.lower_for_etcd_3_5().await;
+    member.lower_for_reference_etcd().await;
     let target = member.dir().sibling_path(&format!("backup-{}", free_port()));
     let target = path_str(&target).to_owned();
     let command = ["snapshot", "save", &target, "--endpoints"].map(ToOwned::to_owned);
@@ -44,6 +42,12 @@ async fn save(member: &Member) -> String {
     assert!(output.starts_with(&format!("Snapshot saved at {target}\n")), "{output}");
     assert_eq!(mode(Path::new(&target)), 0o600);
     target
+}
+
+/// Runs `snapshot status`, and counts the keys as the reference release does.
+fn status_like_etcdutl(arguments: &[&str]) -> String {
+    let flag = (EtcdVersion::reference() >= EtcdVersion::V3_7).then_some(&"--current-keys");
+    run(arguments.iter().chain(flag)).success()
 }
 
 fn restore(backup: &str, flags: &[&str]) -> MemberDir {

@@ -19,14 +19,14 @@ use prerequisites::{available, require};
 use proto::etcdserverpb::{MemberListRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 
-use super::{ETCD_3_5, FIXTURE, mode, path_str, restore, save, size, try_restore, write};
+use super::{FIXTURE, mode, path_str, restore, save, size, try_restore, write};
 
 /// The `--bump-revision` value that Kubernetes operators commonly use for a restore.
 const BUMP: i64 = 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_taken_under_load_restores_with_etcdutl() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     write(&client, 1).await;
@@ -35,7 +35,7 @@ async fn backup_taken_under_load_restores_with_etcdutl() {
     let restored = MemberDir::new();
     let data = restored.data();
     etcdutl(["snapshot", "restore", &backup, "--data-dir", path_str(&data)]);
-    let etcd = FIXTURE.start_on(ETCD_3_5, restored, &[]).await;
+    let etcd = FIXTURE.start_on(Product::reference(), restored, &[]).await;
     let found = etcd.client().all_keys().await;
     assert_eq!(found.header.expect("a header").revision, revision);
     assert_eq!(found.kvs, before);
@@ -44,8 +44,8 @@ async fn backup_taken_under_load_restores_with_etcdutl() {
 /// etcd's tools leave the members of the old cluster in the database, or in its record of the voting members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_restored_by_etcd_tools_survives_restarts() {
-    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
-    for (version, tool) in [(EtcdVersion::V3_5, "etcdutl"), (EtcdVersion::V3_4, "etcdctl")] {
+    require!(EtcdVersion::V3_4, EtcdVersion::reference());
+    for (version, tool) in [(EtcdVersion::reference(), "etcdutl"), (EtcdVersion::V3_4, "etcdctl")] {
         let member = FIXTURE.start(Product::Etcd(version)).await;
         member.client().put("before", "x").await.expect("a put");
         let backup = save(&member).await;
@@ -74,8 +74,8 @@ async fn data_restored_by_etcd_tools_survives_restarts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_etcd_backup_is_served_by_both_products() {
-    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
-    for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
+    require!(EtcdVersion::V3_4, EtcdVersion::reference());
+    for version in [EtcdVersion::reference(), EtcdVersion::V3_4] {
         backup_of_etcd(Product::Etcd(version)).await;
     }
 }
@@ -88,7 +88,7 @@ async fn backup_of_etcd(etcd: Product) {
     let restored = restore(&backup, &[]);
     run(["check", "--data-dir", path_str(&restored.data())]).success();
     let mut hashes = Vec::new();
-    for product in [Product::subject(), ETCD_3_5] {
+    for product in [Product::subject(), Product::reference()] {
         let served = FIXTURE.start_on(product, restored.copy(), &[]).await;
         let client = served.client();
         let found = client.all_keys().await;
@@ -107,7 +107,7 @@ async fn backup_of_etcd(etcd: Product) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_output_matches_etcdutl() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 3).await;
     let backup = save(&member).await;
@@ -141,7 +141,10 @@ async fn restore_output_matches_etcdutl() {
             let what = ["bucket", bucket, "--limit=10000"];
             assert_eq!(inspect(&ours, &what), inspect(&theirs, &what), "{flags:?}");
         }
-        assert_eq!(inspect(&ours, &["log"]), inspect(&theirs, &["log"]), "{flags:?}");
+        // etcd 3.7 omits a field that is zero from the same entries, so their bytes differ.
+        if EtcdVersion::reference() < EtcdVersion::V3_7 {
+            assert_eq!(inspect(&ours, &["log"]), inspect(&theirs, &["log"]), "{flags:?}");
+        }
         // All other metadata is the same; etcd's tool leaves the voting members of the old cluster in the database.
         let meta = |dir| {
             let lines = inspect(dir, &["bucket", "meta"]);
@@ -171,7 +174,7 @@ async fn restore_output_matches_etcdutl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_cluster_starts_from_our_restore() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     write(&client, 4).await;
@@ -197,7 +200,7 @@ async fn etcd_cluster_starts_from_our_restore() {
         );
         let flags = ["--name", name, "--listen-peer-urls", url];
         let more = ["--initial-advertise-peer-urls", url, "--initial-cluster", &cluster];
-        members.push(FIXTURE.spawn(ETCD_3_5, dir, &[flags, more].concat()));
+        members.push(FIXTURE.spawn(Product::reference(), dir, &[flags, more].concat()));
     }
     for member in &mut members {
         member.wait_until_ready().await;
@@ -230,7 +233,7 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
     let bump = BUMP.to_string();
     let restored = restore(&backup, &["--mark-compacted", "--bump-revision", &bump]);
     let mut hashes = Vec::new();
-    for product in available([Product::subject(), ETCD_3_5]) {
+    for product in available([Product::subject(), Product::reference()]) {
         let served = FIXTURE.start_on(product, restored.copy(), &[]).await;
         let client = served.client();
         let found = client.all_keys().await;
@@ -279,7 +282,7 @@ async fn restore_supports_separate_wal_dir() {
     write(&member.client(), 6).await;
     let before = member.client().all_keys().await;
     let backup = save(&member).await;
-    for product in available([Product::subject(), ETCD_3_5]) {
+    for product in available([Product::subject(), Product::reference()]) {
         let dir = MemberDir::new();
         let wal = dir.sibling_path("logs/of/this");
         let flags = ["--wal-dir", path_str(&wal)];

@@ -12,12 +12,12 @@ use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 
-use super::{FIXTURE, mode, path_str, save, write};
+use super::{FIXTURE, mode, path_str, save, status_like_etcdutl, write};
 use crate::tls::Certificates;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_save_supports_tls_and_password() {
-    require!(EtcdVersion::V3_5, "openssl");
+    require!(EtcdVersion::reference(), "openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.issue("client", "ca", "somebody");
@@ -41,7 +41,7 @@ async fn snapshot_save_supports_tls_and_password() {
     let own = certificates.curl_tls_args("ca", Some("client"));
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
     let endpoint = url.trim_start_matches("https://");
-    let control = |arguments: &[&str]| etcdctl(EtcdVersion::V3_5, &url, own.iter().chain(arguments));
+    let control = |arguments: &[&str]| etcdctl(EtcdVersion::reference(), &url, own.iter().chain(arguments));
     control(&["--dial-timeout=20s", "--command-timeout=30s", "put", "k", "v"]);
     control(&["user", "add", "root:secret"]);
     control(&["user", "grant-role", "root", "root"]);
@@ -70,7 +70,7 @@ async fn snapshot_save_supports_tls_and_password() {
     save(&with(&["--user=root"])).failure(2);
     save(&with(&["--user", "root:secret"])).success();
     save(&with(&["--user=root", "--password=secret"])).success();
-    let output = run(["snapshot", "status", target]).success();
+    let output = status_like_etcdutl(&["snapshot", "status", target]);
     // From 3.6 on, etcd's tool also prints the cluster version.
     let theirs = etcdutl(["snapshot", "status", target]);
     assert!(output.starts_with(theirs.trim_end()), "{output}");
@@ -78,7 +78,7 @@ async fn snapshot_save_supports_tls_and_password() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offline_backup_matches_online_backup() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 7).await;
     let running = save(&member).await;

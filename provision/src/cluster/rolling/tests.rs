@@ -449,10 +449,10 @@ mod real {
     }
 
     impl Cluster {
-        /// Starts a cluster of two etcd 3.5 members and one holdfast member.
+        /// Starts a cluster of two etcd members and one holdfast member.
         fn start(flags: &[&str]) -> Cluster {
             let dir = tempfile::tempdir().expect("temporary directory");
-            let etcd = Product::Etcd(EtcdVersion::V3_5);
+            let etcd = Product::reference();
             let flags = [&["--election-timeout=3000"], flags].concat();
             let members = block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &flags)).members;
             let spec = spec_of(&members[0]);
@@ -523,7 +523,7 @@ mod real {
 
     #[test]
     fn rolling_defrag_runs_under_cluster_lock() {
-        prerequisites::require!(prerequisites::Need::Etcd("3.5"));
+        prerequisites::require!(EtcdVersion::reference());
         let cluster = Cluster::start(&[]);
         let ours = [0, 1, 2].map(|index| is_holdfast(&cluster.endpoint(index)));
         assert_eq!(ours, [false, false, true]);
@@ -594,7 +594,7 @@ mod real {
 
     #[test]
     fn lock_is_acquired_during_leader_change() {
-        prerequisites::require!(prerequisites::Need::Etcd("3.5"));
+        prerequisites::require!(EtcdVersion::reference());
         let cluster = Cluster::start(&["--election-timeout=1000"]);
         let view = cluster.inspect();
         let leader = view.leader().expect("a leader").name();
@@ -612,7 +612,7 @@ mod real {
 
     #[test]
     fn recover_space_clears_nospace_alarm() {
-        prerequisites::require!(prerequisites::Need::Etcd("3.5"));
+        prerequisites::require!(EtcdVersion::reference());
         let cluster = Cluster::start(&["--quota-backend-bytes=16777216"]);
         let mut client = cluster.client();
         let refused = (0..64).find_map(|_| client.put("large", vec![7; 1 << 20]).err());

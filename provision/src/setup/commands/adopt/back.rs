@@ -258,8 +258,8 @@ mod tests {
 
     #[test]
     fn search_for_holdfast_member_finds_it_among_etcd_and_fails_if_it_is_down() {
-        prerequisites::require!(prerequisites::Need::Etcd("3.5"));
-        let etcd = Product::Etcd(EtcdVersion::V3_5);
+        prerequisites::require!(EtcdVersion::reference());
+        let etcd = Product::reference();
         let mut members = block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &[])).members;
         let spec = spec_of(&members[0]);
         assert_eq!(holdfast_member(&spec), Ok(Some("n3".to_owned())));
