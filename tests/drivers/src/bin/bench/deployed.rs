@@ -72,10 +72,10 @@ const MEMORY_NAME: &str = "3 members: memory at an equal rate";
 const STEADY_INTERVAL: Duration = Duration::from_millis(5);
 const STEADY_INTERVALS: usize = 6_000;
 
-/// Three members with mutual TLS.
+/// Three members.
 pub(crate) struct Deployment {
     pub(crate) cluster: Cluster,
-    /// The TLS listener of each member.
+    /// The listener of each member to which the loads go.
     pub(crate) addresses: Vec<ServerAddress>,
 }
 
@@ -119,9 +119,7 @@ pub(crate) async fn run_pgo_training(seconds: u64) {
     for load in MAIN_LOADS.into_iter().chain(OTHER_LOADS) {
         deployment.measure(load, seconds, &mut Measurement::default()).await;
     }
-    for member in deployment.cluster.members {
-        member.stop();
-    }
+    deployment.stop();
 }
 
 /// Prints a table, and returns the ratio of CPU times for each load.
@@ -176,14 +174,16 @@ async fn compare_memory(both: &[Deployment]) {
 }
 
 impl Deployment {
+    const FLAGS: [&str; 3] = [
+        "--quota-backend-bytes=8589934592",
+        "--log-level=warn",
+        "--auth-token-ttl=86400",
+    ];
+
+    /// Starts the members with mutual TLS.
     pub(crate) async fn start(product: Product, certificates: &Certificates) -> Deployment {
         let peer_flags = certificates.flags("peer-");
-        let flags = [
-            "--quota-backend-bytes=8589934592",
-            "--log-level=warn",
-            "--auth-token-ttl=86400",
-        ];
-        let flags = [&flags[..], &peer_flags.each_ref().map(String::as_str)].concat();
+        let flags = [&Self::FLAGS[..], &peer_flags.each_ref().map(String::as_str)].concat();
         let options = ClusterOptions {
             https: true,
             ..ClusterOptions::default()
@@ -195,6 +195,23 @@ impl Deployment {
             member.wait_until_ready().await;
         }
         Deployment { cluster, addresses }
+    }
+
+    pub(crate) async fn start_without_tls(product: Product) -> Deployment {
+        let options = ClusterOptions::default();
+        let cluster = PLAINTEXT.cluster_in(&[product; 3], &Self::FLAGS, options).await;
+        let addresses = cluster.members.iter().map(Member::endpoint).map(ServerAddress::Plain);
+        Deployment {
+            addresses: addresses.collect(),
+            cluster,
+        }
+    }
+
+    /// Stops the members cleanly. An instrumented server writes its PGO profile only then.
+    pub(crate) fn stop(self) {
+        for member in self.cluster.members {
+            member.stop();
+        }
     }
 
     /// Also writes the keys that the loads read.

@@ -91,6 +91,15 @@ const LOADS: [Load; 21] = [
     Load::Prefixes("puts to 200 watched prefixes, 64", 64, WatchLayout::ONE_PREFIX_EACH),
 ];
 
+/// The two parts of PGO training. They take different paths: batches are large in one, and small in the other.
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Training {
+    /// Each kind of call, as fast as possible
+    Saturated,
+    /// The load of a Kubernetes cluster, at a fixed rate
+    Sustained,
+}
+
 /// Compare holdfast with real etcd on this host. Benchmarks that take a size run only if their option is set.
 #[derive(clap::Parser)]
 struct Options {
@@ -121,9 +130,9 @@ struct Options {
     /// Keys that the noisy neighbour lists and deletes
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     noisy_keys: u64,
-    /// Run the loads on holdfast alone and print nothing; `packaging/tools/build-server` uses this for PGO training
-    #[arg(long)]
-    rehearse: bool,
+    /// Run these loads on holdfast alone and print nothing; `packaging/tools/build-server` uses this for PGO training
+    #[arg(long, value_name = "LOADS", num_args = 0..=1, default_missing_value = "saturated")]
+    rehearse: Option<Training>,
     /// Measure compaction, space reclamation and backups of a database with this many MiB of history
     #[arg(long, value_name = "MIB", default_value_t = 0)]
     housekeeping: u64,
@@ -154,21 +163,27 @@ struct Options {
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
     let options = Options::parse();
-    if options.rehearse {
-        run_pgo_training(options.seconds).await;
-        deployed::run_pgo_training(options.seconds).await;
-        return;
+    match options.rehearse {
+        Some(Training::Saturated) => {
+            run_pgo_training(options.seconds).await;
+            deployed::run_pgo_training(options.seconds).await;
+        }
+        Some(Training::Sustained) => sustained::run_pgo_training(&options).await,
+        None => compare(&options).await,
     }
+}
+
+async fn compare(options: &Options) {
     measurement::print_command();
-    sustained::run(&options).await;
-    deployed::run(&options).await;
+    sustained::run(options).await;
+    deployed::run(options).await;
     if options.keys > 0 {
         startup::run(options.keys, options.value_bytes).await;
     }
-    compare_single_members(&options).await;
-    noisy_neighbour::run(&options).await;
-    slow_disks::run(&options).await;
-    join::run(&options).await;
+    compare_single_members(options).await;
+    noisy_neighbour::run(options).await;
+    slow_disks::run(options).await;
+    join::run(options).await;
     for mebibytes in &options.large {
         large::run(*mebibytes).await;
     }

@@ -37,10 +37,11 @@ impl CompactRevision {
 }
 
 pub(super) fn client(address: &ServerAddress) -> Client {
-    let ServerAddress::Encrypted(endpoint, tls) = address else {
-        panic!("a deployment has TLS");
+    let (url, tls) = match address {
+        ServerAddress::Plain(endpoint) => (format!("http://{endpoint}"), None),
+        ServerAddress::Encrypted(endpoint, tls) => (format!("https://{endpoint}"), Some(tls.clone())),
     };
-    Client::with_tls(&format!("https://{endpoint}"), CALL_TIMEOUT, Some(tls.clone()))
+    Client::with_tls(&url, CALL_TIMEOUT, tls)
 }
 
 pub(super) async fn revision(client: &Client) -> Result<i64, Status> {

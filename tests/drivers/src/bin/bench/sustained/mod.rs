@@ -62,7 +62,8 @@ pub(crate) async fn run(options: &Options) {
                 let which = (turn + round) % servers.len();
                 let ((server, product), (_, is_overloaded)) = (servers[which], &mut limits[which]);
                 if !*is_overloaded {
-                    let run = measure(product, &certificates, nodes, options).await;
+                    let deployment = Deployment::start(product, &certificates).await;
+                    let run = measure(&deployment, nodes, options).await;
                     run.print_windows(nodes, server);
                     *is_overloaded = run.failed_calls > 0;
                     runs[which].push(run);
@@ -82,6 +83,22 @@ pub(crate) async fn run(options: &Options) {
     }
 }
 
+/// Runs the load once for each size, with and without TLS, and reports nothing.
+pub(crate) async fn run_pgo_training(options: &Options) {
+    let certificates = Certificates::generate();
+    for &nodes in &options.nodes {
+        for has_tls in [true, false] {
+            let deployment = if has_tls {
+                Deployment::start(Product::subject(), &certificates).await
+            } else {
+                Deployment::start_without_tls(Product::subject()).await
+            };
+            measure(&deployment, nodes, options).await;
+            deployment.stop();
+        }
+    }
+}
+
 async fn measure_idle(product: Product, certificates: &Certificates, options: &Options) -> Window {
     let deployment = Deployment::start(product, certificates).await;
     let members = &deployment.cluster.members;
@@ -91,13 +108,12 @@ async fn measure_idle(product: Product, certificates: &Certificates, options: &O
     Window::new(&before, &Counters::read(members))
 }
 
-/// Runs the load once.
+/// Runs the load once, on a new cluster.
 ///
 /// # Panics
 /// If a compare fails, or a watcher misses an event.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-async fn measure(product: Product, certificates: &Certificates, nodes: u64, options: &Options) -> Run {
-    let deployment = Deployment::start(product, certificates).await;
+async fn measure(deployment: &Deployment, nodes: u64, options: &Options) -> Run {
     let (members, addresses) = (&deployment.cluster.members, &deployment.addresses);
     let mut updaters = Vec::new();
     for resource in [LEASES, PODS] {
