@@ -176,6 +176,17 @@ run_in_memory() {
     [ -n "${WORK_IN_MEMORY:-}" ] || WORK_IN_MEMORY=yes exec unshare --mount --propagation private "$0" "$@"
 }
 
+# make_packages PROVISION HOLDFAST DIR [FORMAT]: the files in RELEASE_DIR if that is set, or else new packages of these
+# binaries. These are not compressed, which saves time.
+make_packages() {
+    mkdir -p "$3"
+    if [ -n "${RELEASE_DIR:-}" ]; then
+        cp "$RELEASE_DIR"/* "$3"
+    else
+        DPKG_DEB_COMPRESSOR_TYPE=none GZIP=-1 "$1" package --format "${4:-deb}" --provision "$1" --holdfast "$2" --out "$3" >/dev/null
+    fi
+}
+
 # A temporary directory that is removed after the test.
 make_work_dir() {
     WORK=$(mktemp -d /var/tmp/provision-container.XXXXXX)
