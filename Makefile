@@ -7,16 +7,25 @@ MAKEFLAGS += --no-print-directory
 CARGO_TARGET_DIR ?= target
 # Tools that could not be installed as packages on this host (packaging/tools/unpack-programs).
 export PATH := $(CURDIR)/target/programs/bin:$(PATH)
-# The binaries for images, packages and host tests: BUILD=release is what ships, and BUILD=debug is the build of the
-# tests, which compiles fastest. BUILD=trial is another name for the latter.
+# The binaries for images, packages and host tests. BUILD=release is optimised. BUILD=debug, or trial, is the build of the
+# tests, which compiles fastest. BUILD=published compiles nothing, and uses the files that `make dist` has written.
 BUILD ?= release
 ifeq ($(BUILD),trial)
 override BUILD := debug
 endif
-$(if $(filter debug release,$(BUILD)),,$(error BUILD is release or debug, not '$(BUILD)'))
+$(if $(filter debug release published,$(BUILD)),,$(error BUILD is release, debug or published, not '$(BUILD)'))
 PROGRAMS := $(CARGO_TARGET_DIR)/$(BUILD)
+ifeq ($(BUILD),published)
+PROGRAMS := target/published/usr/bin
+# For the container tests, and for the drivers of the suites.
+export RELEASE_DIR := $(CURDIR)/target/dist
+export HOLDFAST_BIN := $(CURDIR)/$(PROGRAMS)/holdfast
+endif
+# PGO=yes builds the server with profile-guided optimisation.
+WITH_PGO := $(filter-out no,$(PGO))
+$(if $(and $(WITH_PGO),$(filter debug,$(BUILD))),$(error PGO=$(PGO) needs BUILD=release))
 # The default for the targets with which people try the product out.
-QUICK_BUILD := $(if $(filter file,$(origin BUILD)),debug,$(BUILD))
+QUICK_BUILD := $(if $(WITH_PGO)$(filter-out file,$(origin BUILD)),$(BUILD),debug)
 # Cargo derives features from the selected packages, and recompiles dependencies when they differ. So each profile
 # always gets the same selection. --examples builds three small programs, and adds the features that the tests need.
 CRATES := -p holdfast -p provision -p provision-image
@@ -28,20 +37,29 @@ WITH_HEARTBEAT := AROUND_CARGO="CARGO_TERM_PROGRESS_WHEN=never packaging/tools/w
 CARGO_BUILD_release := $(CARGO) build --release $(CRATES)
 CARGO_BUILD_debug := $(CARGO) build --workspace --examples
 PROVISION := $(PROGRAMS)/provision
-IMAGES := target/images$(if $(filter debug,$(BUILD)),-to-try)
+IMAGES := target/images$(if $(filter debug,$(BUILD)),-to-try)$(if $(filter published,$(BUILD)),-published)
 IMAGE := $(IMAGES)/holdfast-single.qcow2
 CLUSTER_IMAGE := $(IMAGES)/holdfast-cluster.qcow2
+# The etcd that the tests of hosts and images run.
+ETCD_RELEASE ?= 3.7
+ETCD_DIR := target/etcd/$(ETCD_RELEASE)
+IMAGE_TEST := $(PROVISION) image test --etcdctl $(ETCD_DIR)/etcdctl
 # Fails a test whose host or guest hangs. Container tests also have a timeout for each step.
 WITH_TIMEOUT := tests/tools/with-timeout
 # TESTS="watch:: lease::" selects tests by parts of their names. LIST=yes only prints the names.
 ARTIFACTS := $(CARGO_TARGET_DIR)/test-artifacts.json
 RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(filter yes,$(LIST)),--list)
+# MINUTES counts from here, so that it includes the compiler.
+STARTED := $(shell date --utc +%FT%TZ)
 # SIGN=KEY signs images with an OpenSSH key.
 # FORMATS=raw,vmdk,vhdx writes them in these formats too.
 BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
 # The size limit applies only to optimised binaries.
 PACKAGE := SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
     $(PROVISION) package --holdfast $(PROGRAMS)/holdfast $(if $(filter release,$(BUILD)),--container-limit 15000000)
+# $(call package,FORMAT,DIRECTORY) then removes the files of other commits, so that a pattern such as *.deb matches one.
+package = earlier=$$(mktemp); trap 'rm $$earlier' EXIT; $(PACKAGE) --format $(1) --out $(2); \
+    find $(2) -maxdepth 1 -type f -name 'holdfast[-_]*' -not -cnewer $$earlier -delete
 
 # In .ci/run, the build itself runs clippy and rustdoc.
 BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
@@ -50,21 +68,21 @@ BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
 
 .PHONY: run
 run: ## Start a development member with etcd's defaults
-	$(CARGO_BUILD_$(QUICK_BUILD)) --bin holdfast
+	$(if $(WITH_PGO),packaging/tools/build-server,$(CARGO_BUILD_$(QUICK_BUILD)) --bin holdfast)
 	$(CARGO_TARGET_DIR)/$(QUICK_BUILD)/holdfast
 
 .PHONY: release
 release: ## Build the release binaries: target/release
-	$(CARGO_BUILD_release) $(if $(PGO),--bin provision --bin provision-image)
-	$(if $(PGO),packaging/tools/build-server)
+	$(CARGO_BUILD_release) $(if $(WITH_PGO),--bin provision --bin provision-image)
+	$(if $(WITH_PGO),packaging/tools/build-server)
 
 .PHONY: deb
 deb: programs ## Build the Debian packages for hosts and for the image builder: target/deb
-	$(PACKAGE) --out target/deb
+	@$(call package,deb,target/deb)
 
 .PHONY: container
 container: programs ## Build the container image, an OCI archive: target/oci
-	$(PACKAGE) --format container --out target/oci
+	@$(call package,container,target/oci)
 
 .PHONY: image
 image: programs-and-base ## Bake the single-node image: target/images/holdfast-single.qcow2
@@ -106,12 +124,12 @@ test: binaries ## Run the quick tests; they need only Rust and a C compiler. TES
 	@$(RUNNER) quick $(TESTS)
 
 .PHONY: test-all
-test-all: $(if $(filter yes,$(LIST)),binaries,ready) ## Also run the long tests, comparisons with etcd, hosts in containers, an image and selected suites
+test-all: binaries ## Also run what CI runs: comparisons with etcd, an image, a host and a cluster in containers
 	@$(RUNNER) all $(TESTS)
 
 .PHONY: test-release
-test-release: $(if $(filter yes,$(LIST)),binaries,ready) ## Run all other tests and the commands of the README; takes hours, and resumes
-	@$(RUNNER) release $(TESTS)
+test-release: binaries ## Run all other tests, on the published build; takes hours, or MINUTES=45 runs a slice
+	@$(RUNNER) release $(if $(MINUTES),--minutes $(MINUTES) --since $(STARTED)) $(TESTS)
 
 .PHONY: lint
 lint: compiler fmt shellcheck $(if $(BUILD_HAS_LINTS),all-binaries,clippy doc) ## Check formatting, clippy, rustdoc and shellcheck; a warning is an error
@@ -124,11 +142,12 @@ bench: etcd-stable release ## Benchmark against etcd on this machine; prints the
 ##@ Images, hosts and packages
 
 .PHONY: dist
-dist: programs ## Build all files of a release: Debian packages, tarball, container image, SBOM and checksums: target/dist
-	$(PACKAGE) --format release --out target/dist
+dist: ## Build the files to publish, with PGO: Debian packages, tarball, container image, SBOM and checksums: target/dist
+	@$(MAKE) PGO=$(or $(PGO),$(if $(filter release,$(BUILD)),yes,no)) programs
+	@$(call package,release,target/dist)
 
 .PHONY: release-pgo
-release-pgo: ## Build binaries and packages for publication, the server with PGO; PGO=yes does this for other targets
+release-pgo: ## Build the binaries and the Debian packages with PGO; PGO=yes does this for other targets
 	@$(MAKE) PGO=yes deb
 
 .PHONY: appliance-remove
@@ -147,6 +166,10 @@ image-cluster: programs-and-base ## Bake the image for cluster hosts: target/ima
 image-raw: programs-and-base ## Bake the single-node image as both qcow2 and raw
 	@$(PROVISION) image build --image images/single $(BAKE) --raw
 
+.PHONY: image-formats
+image-formats:
+	@$(MAKE) image FORMATS=raw,vmdk,vhdx
+
 .PHONY: image-base
 image-base: builder ## Build only the base system of the image
 	@$(PROGRAMS)/provision-image base --out $(IMAGES)
@@ -156,13 +179,13 @@ image-inputs: programs-and-base ## Prepare everything that `packer build packer/
 	@$(PROVISION) image inputs --image images/single $(BAKE)
 
 .PHONY: test-image
-test-image: ## Boot the baked image and test it; reports are in target/image-test
-	@$(WITH_TIMEOUT) 45m $(PROVISION) image test $(IMAGE)
+test-image: etcd-release ## Boot the baked image and test it; reports are in target/image-test
+	@$(WITH_TIMEOUT) 45m $(IMAGE_TEST) $(IMAGE)
 
 .PHONY: test-image-own
-test-image-own: ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
+test-image-own: etcd-release ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
 	@$(WITH_TIMEOUT) 40m provision/tests/bake-own-image $(IMAGES)/bake target/image-own
-	@$(WITH_TIMEOUT) 60m $(PROVISION) image test target/image-own/out/company-etcd.qcow2 \
+	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) target/image-own/out/company-etcd.qcow2 \
 		--image "target/image-own/our image" --work target/image-own/test
 
 .PHONY: test-image-raw
@@ -170,13 +193,12 @@ test-image-raw: image-raw ## Check that the qcow2 and raw images have the same c
 	@qemu-img compare $(IMAGE) $(IMAGE:.qcow2=.raw)
 
 .PHONY: test-image-platforms
-test-image-platforms: deps ## Boot the image with every disk controller, network card, file format and kind of seed
-	@$(MAKE) image FORMATS=raw,vmdk,vhdx
+test-image-platforms: deps-platforms image-formats ## Boot the image with every disk controller, network card, file format and kind of seed
 	@$(WITH_TIMEOUT) 90m provision/tests/boot-on-platforms $(IMAGE) target/image-platforms
 
 .PHONY: test-image-cluster
-test-image-cluster: image-cluster ## Boot a cluster from the cluster image; run before each release (20 minutes without KVM)
-	@$(WITH_TIMEOUT) 60m $(PROVISION) image test $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
+test-image-cluster: image-cluster etcd-release ## Boot a cluster from the cluster image (20 minutes without KVM)
+	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
 
 .PHONY: test-reproducible
 test-reproducible: image ## Bake the single-node image and its base again, and check that the files are identical
@@ -186,37 +208,22 @@ test-reproducible: image ## Bake the single-node image and its base again, and c
 	@$(PROVISION) image diff $(IMAGES)/debian-12-base.qcow2 target/reproducible/debian-12-base.qcow2
 	@$(PROVISION) image diff $(IMAGE) target/reproducible/holdfast-single.qcow2
 
-.PHONY: test-hosts
-test-hosts: deps etcd-stable programs ## Test the single-node image, hosts and clusters in containers, and the packages
-	@$(MAKE) --jobs=3 test-baked test-clusters test-deploy test-adoption test-cuts test-other-host test-deb test-container
-
-.PHONY: test-hosts-and-build-suites
-test-hosts-and-build-suites: test-hosts suites robustness
-
-.PHONY: test-baked
-test-baked: image
-	@$(MAKE) test-image test-image-raw
-	@SCENARIO=bond_from_cloud_localds $(WITH_TIMEOUT) 20m provision/tests/boot-on-platforms $(IMAGE) target/image-platforms
-
 .PHONY: test-host
 test-host: programs ## Set up a host in a container with systemd: SUITE=bookworm, trixie, jammy or noble
 	$(WITH_TIMEOUT) 60m provision/tests/bootstrap-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
-
-.PHONY: test-bootstrap
-test-bootstrap: test-other-host test-clusters test-deploy test-adoption test-cuts ## Run all container tests except the package test
 
 .PHONY: test-other-host
 test-other-host: programs ## Like `make test-host`, on another release (default: trixie)
 	@SUITE=$${SUITE:-trixie} $(MAKE) test-host
 
 .PHONY: test-clusters
-test-clusters: programs etcd-stable ## Set up clusters in containers, and adopt an etcd cluster
-	@$(WITH_TIMEOUT) 60m provision/tests/cluster-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
+test-clusters: programs etcd-release ## Set up clusters in containers, and adopt an etcd cluster
+	@$(WITH_TIMEOUT) 60m provision/tests/cluster-in-containers $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
 
 .PHONY: test-deploy
-test-deploy: programs etcd-stable ## Deploy, change and repair a cluster over ssh, in containers
+test-deploy: programs etcd-release ## Deploy, change and repair a cluster over ssh, in containers
 	$(CARGO_BUILD_debug)
-	@S3_SERVER=$(CARGO_TARGET_DIR)/debug/examples/s3_server $(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
+	@S3_SERVER=$(CARGO_TARGET_DIR)/debug/examples/s3_server $(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
 
 .PHONY: test-adoption
 test-adoption: programs etcd-stable ## Adopt common etcd installations, and hand them back
@@ -231,8 +238,8 @@ test-deb: programs ## Install, upgrade, remove and purge the packages in a conta
 	@$(WITH_TIMEOUT) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-container
-test-container: programs etcd-stable kubeadm ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
-	@$(WITH_TIMEOUT) 30m provision/tests/image-in-podman $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcdctl
+test-container: programs etcd-release kubeadm ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
+	@$(WITH_TIMEOUT) 30m provision/tests/image-in-podman $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcdctl
 
 ##@ Code
 
@@ -248,8 +255,19 @@ programs-and-base:
 	@$(MAKE) $(WITH_HEARTBEAT) --jobs=2 --assume-old=builder programs image-base
 
 .PHONY: builder
-builder:
-	$(CARGO_BUILD_$(BUILD)) --bin provision-image
+builder: $(filter published,$(BUILD))
+	$(if $(filter published,$(BUILD)),@:,$(CARGO_BUILD_$(BUILD)) --bin provision-image)
+
+# The binaries of the published packages.
+.PHONY: published
+published: target/published/SHA256SUMS
+target/published/SHA256SUMS: target/dist/SHA256SUMS
+	cd target/dist && sha256sum --quiet --check SHA256SUMS
+	rm -rf $(@D)
+	for package in target/dist/*.deb; do dpkg-deb --extract "$$package" $(@D); done
+	cp $< $@
+target/dist/SHA256SUMS:
+	$(error BUILD=published needs the files of `make dist`)
 
 .PHONY: debug trial
 debug:
@@ -268,7 +286,7 @@ all-binaries: binaries
 	@$(CARGO) build --workspace --tests --bins
 
 .PHONY: drivers
-drivers:
+drivers: $(filter published,$(BUILD))
 	$(CARGO_BUILD_debug) --bin holdfast --bin suites --bin kubernetes
 
 .PHONY: fmt
@@ -288,24 +306,28 @@ shellcheck: ## Check all shell scripts
 	@command -v shellcheck >/dev/null || packaging/tools/install-packages lint
 	{ git grep --untracked -lE '^#!/(usr/)?bin/(env )?(ba)?sh' -- ':!*.*'; git ls-files '*.bash' '*.sh' .ci; } | xargs shellcheck -x
 
+.PHONY: deny
+deny: ## Check the licences and sources of the dependencies
+	@tests/tools/cargo-deny --locked check licenses sources bans
+
 .PHONY: durations
-durations: binaries ## Copy the times of the last test runs to tests/durations.tsv
-	@$(RUNNER) all --update-durations
+durations: binaries ## Copy the results of the last `make test` and `make test-all` to tests/results.tsv
+	@$(RUNNER) all --update-table
 
 .PHONY: manual
 manual: binaries ## Regenerate the generated pages in docs/reference
 	UPDATE_GOLDEN=1 cargo test --workspace --lib --test it -- generated_reference_pages_are_current
 
 .PHONY: test-code
-test-code: ready ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files
-	@$(RUNNER) release --rust-only $(TESTS)
+test-code: binaries ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files
+	@$(RUNNER) release --all-tiers --rust-only $(TESTS)
 
 SUITES ?= common,e2e,kubernetes
 comma := ,
 
 .PHONY: test-suites
-test-suites: etcd-stable drivers suites ## Run the etcd and Kubernetes suites against holdfast: SUITES=common,e2e,kubernetes TESTS=Lease
-	$(CARGO_TARGET_DIR)/debug/suites --suites $(SUITES) $(TESTS)
+test-suites: etcd-stable drivers suites ## Run the etcd and Kubernetes suites against holdfast: SUITES=common,e2e,kubernetes TESTS=Lease SHARD=1/3
+	$(CARGO_TARGET_DIR)/debug/suites --suites $(SUITES) $(if $(SHARD),--shard $(SHARD)) $(TESTS)
 
 .PHONY: test-selected-suites
 test-selected-suites: etcd-stable drivers suites ## Run only the tests listed in tests/suites/selection
@@ -329,13 +351,17 @@ test-selected-robustness: etcd-stable drivers robustness
 robustness:
 	@tests/tools/build-suites robustness
 
-# The two newest Kubernetes releases.
-KUBERNETES ?= 1.37.3,1.36.8
+NEWEST_KUBERNETES := 1.37.3
+PREVIOUS_KUBERNETES := 1.36.8
+KUBERNETES ?= $(NEWEST_KUBERNETES),$(PREVIOUS_KUBERNETES)
 
 .PHONY: test-kubernetes
-test-kubernetes: etcd-stable drivers ## Run kube-apiserver on one and three members under faults; its first build is slow
-	@for release in $(subst $(comma), ,$(KUBERNETES)); do tests/tools/build-kubernetes $$release; done
+test-kubernetes: etcd-stable drivers kube-apiserver ## Run kube-apiserver on one and three members under faults; its first build is slow
 	$(CARGO_TARGET_DIR)/debug/kubernetes --releases $(KUBERNETES)
+
+.PHONY: kube-apiserver
+kube-apiserver:
+	@for release in $(subst $(comma), ,$(KUBERNETES)); do tests/tools/build-kubernetes $$release; done
 
 .PHONY: bench-kubernetes
 bench-kubernetes: etcd-stable drivers release ## Compare CPU time with etcd's under the newest kube-apiserver
@@ -355,11 +381,10 @@ soak: etcd-stable ## Run the power loss, fault injection and random request test
 	    cargo test --release -p storage --lib -- --nocapture synced_records_survive_a_crash
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
 	    cargo test --release -p simulator -- --nocapture invariants_hold_under_random_faults
-	cargo test --workspace --no-run
 	TROUBLE_SECONDS=$${SOAK_SECONDS:-3600} TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test -p holdfast-tests --test it -- --nocapture _consistent_under_
+	    cargo test --workspace --test it -- --nocapture _consistent_under_
 	TEST_WORLDS=$$(($${SOAK_SECONDS:-3600} / 10 + 1)) TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test -p holdfast-tests --test it -- --nocapture random_requests_match_etcd
+	    cargo test --workspace --test it -- --nocapture random_requests_match_etcd
 
 .PHONY: bench-all
 bench-all: bench ## Also benchmark failovers, large histories and a cluster with 16 GiB; takes hours, and 55 GB of disk
@@ -368,30 +393,32 @@ bench-all: bench ## Also benchmark failovers, large histories and a cluster with
 
 ##@ Dependencies
 
-# Compile while the downloads leave the CPUs idle.
-.PHONY: ready ready-short
-ready: compiler
-	@$(MAKE) --jobs=2 all-binaries prepare-all
-ready-short: binaries
+.PHONY: ready
+ready: all-binaries ## Build and install all that `make test-all` needs
+	@$(RUNNER) all --setups-only
 
-.PHONY: compiler prepare-short prepare-all
-compiler prepare-all:
-	@tests/tools/prepare $(@:prepare-%=%)
-prepare-short: compiler
+.PHONY: compiler
+compiler:
+	@command -v "$${CC:-cc}" >/dev/null || packaging/tools/install-packages --no-prompt build || \
+	    { echo "the build needs a C compiler; install gcc or clang, then run this again" >&2; exit 1; }
 
 .PHONY: deps
 deps: ## Install the Debian packages that building, baking and testing need
 	@packaging/tools/install-packages test
 
-.PHONY: deps-bake
-deps-bake:
-	@packaging/tools/install-packages bake
+.PHONY: deps-bake deps-platforms
+deps-bake deps-platforms:
+	@packaging/tools/install-packages $(@:deps-%=%)
 
 .PHONY: etcd
 etcd: ## Fetch or build real etcd and etcdctl, 3.4 to 3.8, for tests and comparisons: target/etcd
 	@tests/tools/install-etcd
 
-# Without the pre-release, which only `make test-release` needs.
+.PHONY: etcd-release
+etcd-release:
+	@tests/tools/install-etcd $(ETCD_RELEASE)
+
+# Without the pre-release.
 .PHONY: etcd-stable
 etcd-stable:
 	@tests/tools/install-etcd 3.4 3.5 3.6 3.7
@@ -413,6 +440,8 @@ clients: ## Install the clients that tests run, from PyPI and npm: target/client
 .PHONY: grpc-clients
 grpc-clients: ## Build h2spec and the Go and Java gRPC clients for the long tests: target/grpc-clients
 	@tests/tools/install-grpc-clients
+
+include tests/aliases.mk
 
 ##@ Help
 

@@ -150,14 +150,14 @@ const CHECKED_PROGRAMS: [&str; 5] = ["holdfast", "provision", "etcdctl", "make",
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documented_commands_work() {
-    require!(EtcdVersion::V3_5, "curl");
+    require!(EtcdVersion::reference(), "curl");
     let pages = pages();
     let known: BTreeSet<String> = all_commands(&pages).into_iter().map(|(_, c)| c).collect();
     let work_dir = tempfile::tempdir().expect("a temporary directory");
     let programs = [
         ("holdfast", tools::holdfast()),
         ("provision", tools::provision()),
-        ("etcdctl", etcd_program(EtcdVersion::V3_5, "etcdctl")),
+        ("etcdctl", etcd_program(EtcdVersion::reference(), "etcdctl")),
     ];
     for (name, program) in programs {
         std::os::unix::fs::symlink(program, work_dir.path().join(name)).expect("a link");
@@ -206,7 +206,7 @@ fn shell(work_dir: &Path, url: &str, command: &str) -> Output {
     let path = format!("{}:{}", work_dir.display(), std::env::var("PATH").expect("a path"));
     let mut shell = Command::new("sh");
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ETCD") {
+        if name.to_string_lossy().starts_with("Product::reference()") {
             shell.env_remove(name);
         }
     }
@@ -221,7 +221,7 @@ fn shell(work_dir: &Path, url: &str, command: &str) -> Output {
 
 #[test]
 fn documented_programs_subcommands_and_flags_exist() {
-    require!(EtcdVersion::V3_5);
+    require!(EtcdVersion::reference());
     let help = HelpCache::default();
     let mut wrong = Vec::new();
     for (location, line) in all_commands(&pages()) {
@@ -306,7 +306,7 @@ impl HelpCache {
                 command
             }
             _ => {
-                let mut command = Command::new(etcd_program(EtcdVersion::V3_5, "etcdctl"));
+                let mut command = Command::new(etcd_program(EtcdVersion::reference(), "etcdctl"));
                 command.args(&called[1..]).env("ETCDCTL_API", "3");
                 command
             }
@@ -345,7 +345,8 @@ fn is_variable_char(letter: char) -> bool {
 }
 
 fn check_make(arguments: &[String]) -> Result<(), String> {
-    let makefile = fs::read_to_string(checkout().join("Makefile")).expect("a Makefile");
+    let read = |path| fs::read_to_string(checkout().join(path)).expect("a Makefile");
+    let makefile = ["Makefile", "tests/aliases.mk"].map(read).concat();
     for argument in arguments {
         let found = match argument.split_once('=') {
             Some((variable, _)) => has_word(&makefile, variable),

@@ -8,15 +8,18 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::Deserialize;
 
-use crate::durations::{self, Cost};
-use crate::{Result, rust_tests};
+use crate::Result;
+use crate::results::Cost;
+use crate::rust_tests::{self, RustTest};
+use crate::table::Table;
 
 const JOBS_FILE: &str = "tests/jobs.toml";
+/// Every job fits into a slice of 45 minutes.
+const TIMEOUT_MINUTES_MAX: f64 = 40.0;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Tier {
-    #[default]
     Quick,
     All,
     Release,
@@ -32,15 +35,23 @@ impl Tier {
     }
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    RustTest(Tier),
+    Command(Tier),
+    /// Installs or builds something for the jobs that need it. It runs only for them.
+    #[default]
+    Setup,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Job {
     pub(crate) name: String,
-    pub(crate) tier: Tier,
-    pub(crate) is_rust_test: bool,
+    pub(crate) kind: Kind,
     pub(crate) program: PathBuf,
     pub(crate) arguments: Vec<String>,
     pub(crate) directory: PathBuf,
-    /// The names of earlier jobs that must pass first.
+    /// The names of the setups that must pass first.
     pub(crate) needs: Vec<String>,
     /// No other job runs beside this one.
     pub(crate) is_exclusive: bool,
@@ -48,29 +59,54 @@ pub(crate) struct Job {
     pub(crate) estimate: Cost,
 }
 
+impl Job {
+    pub(crate) fn tier(&self) -> Option<Tier> {
+        match self.kind {
+            Kind::RustTest(tier) | Kind::Command(tier) => Some(tier),
+            Kind::Setup => None,
+        }
+    }
+
+    pub(crate) fn is_rust_test(&self) -> bool {
+        matches!(self.kind, Kind::RustTest(_))
+    }
+}
+
 /// The file's own comments describe the fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JobsFile {
-    rust: RustTiers,
+    rust: RustSettings,
+    #[serde(default)]
+    setup: Vec<ShellJob>,
     #[serde(default)]
     job: Vec<ShellJob>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RustTiers {
+struct RustSettings {
     timeout_minutes: f64,
-    quick_limit: Cost,
-    quick: Vec<String>,
-    release: Vec<String>,
+    #[serde(default)]
+    needs: Vec<String>,
+    #[serde(default)]
+    group: Vec<RustGroup>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RustGroup {
+    tier: Tier,
+    #[serde(default)]
+    needs: Vec<String>,
+    tests: Vec<String>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ShellJob {
     name: String,
-    tier: Tier,
+    tier: Option<Tier>,
     command: String,
     timeout_minutes: f64,
     #[serde(default)]
@@ -79,73 +115,173 @@ struct ShellJob {
     exclusive: bool,
 }
 
-impl RustTiers {
-    fn tier_of(&self, name: &String, cost: Cost) -> Tier {
-        let is_short = cost.wall <= self.quick_limit.wall && cost.cpu <= self.quick_limit.cpu;
-        if self.release.contains(name) {
-            Tier::Release
-        } else if is_short || self.quick.contains(name) {
-            Tier::Quick
-        } else {
-            Tier::All
+/// Returns the jobs, each after the setups that it needs. `tier` is that of the run.
+pub(crate) fn load(artifacts: &Path, table: &Table, tier: Tier) -> Result<Vec<Job>> {
+    let tests = rust_tests::list(artifacts)?;
+    let text = fs::read_to_string(JOBS_FILE).map_err(|error| format!("{JOBS_FILE}: {error}"))?;
+    let mut jobs = parse(&text, tests).map_err(|error| format!("{JOBS_FILE}: {error}"))?;
+    for job in &mut jobs {
+        if let Some(cost) = table.cost(&job.name) {
+            job.estimate = cost;
         }
+        // `make test` installs nothing: its tests leave out the parts that have prerequisites.
+        if tier == Tier::Quick && job.is_rust_test() {
+            job.needs.clear();
+        }
+    }
+    Ok(jobs)
+}
+
+fn parse(text: &str, tests: Vec<RustTest>) -> Result<Vec<Job>> {
+    let file: JobsFile = toml::from_str(text)?;
+    file.rust.check_groups(&tests)?;
+    let mut jobs = Vec::new();
+    for setup in file.setup {
+        if setup.tier.is_some() {
+            return Err(format!("the setup {} cannot have a tier", setup.name).into());
+        }
+        jobs.push(setup.into_job(Kind::Setup)?);
+    }
+    for job in file.job {
+        let tier = job.tier.ok_or_else(|| format!("{} has no tier", job.name))?;
+        jobs.push(job.into_job(Kind::Command(tier))?);
+    }
+    for test in tests {
+        jobs.push(file.rust.job_for(test)?);
+    }
+    check_names(&jobs)?;
+    Ok(jobs)
+}
+
+impl ShellJob {
+    fn into_job(self, kind: Kind) -> Result<Job> {
+        let timeout = timeout(&self.name, self.timeout_minutes)?;
+        Ok(Job {
+            name: self.name,
+            kind,
+            program: "bash".into(),
+            arguments: vec!["-euo".into(), "pipefail".into(), "-c".into(), self.command],
+            directory: ".".into(),
+            needs: self.needs,
+            is_exclusive: self.exclusive,
+            timeout,
+            // Until the command has passed once, its timeout is the only known bound.
+            estimate: Cost {
+                wall: timeout.as_secs_f64(),
+                cpu: timeout.as_secs_f64(),
+            },
+        })
     }
 }
 
-/// Returns the jobs, each after the jobs that it needs.
-pub(crate) fn load(artifacts: &Path) -> Result<Vec<Job>> {
-    let text = fs::read_to_string(JOBS_FILE).map_err(|error| format!("{JOBS_FILE}: {error}"))?;
-    let file: JobsFile = toml::from_str(&text).map_err(|error| format!("{JOBS_FILE}: {error}"))?;
-    let durations = durations::load()?;
-    let mut jobs = Vec::new();
-    for test in rust_tests::list(artifacts)? {
-        let estimate = *durations.get(&test.name).unwrap_or(&Cost::SHORT_TEST);
-        jobs.push(Job {
-            tier: file.rust.tier_of(&test.name, estimate),
+impl RustSettings {
+    /// Each entry of the groups, with its group.
+    fn entries(&self) -> impl Iterator<Item = (&String, &RustGroup)> {
+        self.group
+            .iter()
+            .flat_map(|group| group.tests.iter().map(move |entry| (entry, group)))
+    }
+
+    fn check_groups(&self, tests: &[RustTest]) -> Result<()> {
+        let mut seen = BTreeSet::new();
+        for (entry, _) in self.entries() {
+            if !tests.iter().any(|test| covers(entry, &test.name)) {
+                return Err(format!("there is no test {entry}").into());
+            }
+            if !seen.insert(entry) {
+                return Err(format!("{entry} is listed twice").into());
+            }
+        }
+        Ok(())
+    }
+
+    fn job_for(&self, test: RustTest) -> Result<Job> {
+        let entries = self.entries().filter(|(entry, _)| covers(entry, &test.name));
+        let (tier, needs) = match entries.max_by_key(|(entry, _)| entry.len()) {
+            Some((_, group)) => (group.tier, [&self.needs[..], &group.needs].concat()),
+            None => (Tier::Quick, self.needs.clone()),
+        };
+        Ok(Job {
+            timeout: timeout("a Rust test", self.timeout_minutes)?,
             name: test.name,
-            is_rust_test: true,
+            kind: Kind::RustTest(tier),
             program: test.executable,
             // Captured output would be lost at a timeout.
             arguments: vec!["--exact".into(), test.path, "--nocapture".into()],
             directory: test.directory,
-            needs: Vec::new(),
+            needs,
             is_exclusive: false,
-            timeout: Duration::try_from_secs_f64(file.rust.timeout_minutes * 60.0)?,
-            estimate,
-        });
+            estimate: Cost::SHORT_TEST,
+        })
     }
-    for job in file.job {
-        jobs.push(Job {
-            estimate: *durations.get(&job.name).unwrap_or(&Cost::NEW_COMMAND),
-            name: job.name,
-            tier: job.tier,
-            is_rust_test: false,
-            program: "bash".into(),
-            arguments: vec!["-euo".into(), "pipefail".into(), "-c".into(), job.command],
-            directory: ".".into(),
-            needs: job.needs,
-            is_exclusive: job.exclusive,
-            timeout: Duration::try_from_secs_f64(job.timeout_minutes * 60.0)?,
-        });
-    }
-    check_names(&jobs, &file.rust).map_err(|error| format!("{JOBS_FILE}: {error}"))?;
-    Ok(jobs)
 }
 
-fn check_names(jobs: &[Job], tiers: &RustTiers) -> Result<()> {
-    let mut names = BTreeSet::new();
-    for Job { name, needs, .. } in jobs {
-        if let Some(need) = needs.iter().find(|need| !names.contains(need)) {
-            return Err(format!("{name} needs {need}, which is not defined above it").into());
+/// An entry is the name of a test, or that of a module followed by `::`.
+fn covers(entry: &str, test: &str) -> bool {
+    entry == test || (entry.ends_with("::") && test.starts_with(entry))
+}
+
+fn timeout(name: &str, minutes: f64) -> Result<Duration> {
+    if minutes > TIMEOUT_MINUTES_MAX {
+        return Err(format!("{name} has a timeout of more than {TIMEOUT_MINUTES_MAX} minutes; split it").into());
+    }
+    Ok(Duration::try_from_secs_f64(minutes * 60.0)?)
+}
+
+fn check_names(jobs: &[Job]) -> Result<()> {
+    let (mut names, mut setups) = (BTreeSet::new(), BTreeSet::new());
+    for Job { name, needs, kind, .. } in jobs {
+        if let Some(need) = needs.iter().find(|need| !setups.contains(need)) {
+            return Err(format!("{name} needs {need}, which is no setup that is defined above it").into());
         }
         if !names.insert(name) {
             return Err(format!("two jobs have the name {name}").into());
         }
-    }
-    for name in tiers.quick.iter().chain(&tiers.release) {
-        if !names.contains(name) {
-            return Err(format!("there is no test {name}").into());
+        if *kind == Kind::Setup {
+            setups.insert(name);
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: &str = "[[setup]]\nname = 'etcd'\ncommand = ''\ntimeout_minutes = 1\n[rust]\ntimeout_minutes = 1\n";
+
+    fn parse_groups(groups: &str) -> Result<Vec<Job>> {
+        let tests = ["it::chaos::long", "it::chaos::short", "it::chaos_free"].map(|name| RustTest {
+            name: name.to_owned(),
+            path: String::new(),
+            executable: PathBuf::new(),
+            directory: PathBuf::new(),
+        });
+        parse(&format!("{START}{groups}"), tests.into())
+    }
+
+    #[test]
+    fn most_specific_entry_gives_the_tier_and_other_tests_are_quick() {
+        let jobs = parse_groups(
+            "group = [{ tier = 'release', tests = ['it::chaos::long'], needs = ['etcd'] }, \
+                      { tier = 'all', tests = ['it::chaos::'] }]",
+        );
+        let jobs = jobs.expect("valid");
+        let found: Vec<_> = jobs[1..].iter().map(|job| (job.tier(), job.needs.len())).collect();
+        assert_eq!(
+            found,
+            [(Some(Tier::Release), 1), (Some(Tier::All), 0), (Some(Tier::Quick), 0)]
+        );
+    }
+
+    #[test]
+    fn entry_must_name_a_test_once() {
+        for (tests, expected) in [
+            ("'it::chaos'", "there is no test it::chaos"),
+            ("'it::chaos::', 'it::chaos::'", "it::chaos:: is listed twice"),
+        ] {
+            let error = parse_groups(&format!("group = [{{ tier = 'all', tests = [{tests}] }}]"));
+            assert_eq!(error.expect_err("invalid").to_string(), expected);
+        }
+    }
 }

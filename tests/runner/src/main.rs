@@ -8,49 +8,58 @@
 
 mod catalog;
 mod concurrency;
-mod durations;
 mod process;
 mod queue;
 mod report;
 mod results;
+mod run;
 mod rust_tests;
+mod selection;
+mod sources;
+mod table;
 
-use std::collections::BTreeSet;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU16, NonZeroUsize};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
-use tokio::signal::unix::{SignalKind, signal};
+use jiff::Timestamp;
 
-use crate::catalog::{Job, Tier};
-use crate::concurrency::{ConcurrencyLimit, SAMPLE_INTERVAL};
-use crate::process::Process;
-use crate::queue::Queue;
-use crate::results::{Outcome, Record, Results};
+use crate::catalog::{Job, Kind, Tier};
+use crate::results::{Cost, Outcome, Results};
+use crate::run::Run;
+use crate::selection::Selection;
+use crate::sources::Sources;
+use crate::table::Table;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 #[derive(Parser)]
 struct Options {
-    tier: Tier,
-    /// Run only the jobs whose name contains one of these texts, even if they have passed before
-    filters: Vec<String>,
+    #[command(flatten)]
+    selection: Selection,
     /// The output of `cargo test --no-run --message-format=json`
     #[arg(long)]
     artifacts: PathBuf,
-    /// Run all Rust tests up to the tier, and no other jobs
-    #[arg(long)]
-    rust_only: bool,
     /// The number of CPUs to keep busy [default: all]
     #[arg(long, env = "TEST_CPUS")]
     cpus: Option<NonZeroUsize>,
-    /// Print the names of the jobs instead of running them
+    /// Start no job that is expected to end later than this
+    #[arg(long)]
+    minutes: Option<NonZeroU16>,
+    /// The time from which the minutes count, such as 2026-01-31T12:00:00Z [default: now]
+    #[arg(long, requires = "minutes")]
+    since: Option<Timestamp>,
+    /// Run only the setups that the selected jobs need
+    #[arg(long)]
+    setups_only: bool,
+    /// Print the names of the jobs in their order, instead of running them
     #[arg(long)]
     list: bool,
-    /// Copy the times of the last runs to tests/durations.tsv instead of running anything
+    /// Copy the results of the last `make test` and `make test-all` to the table, instead of running anything
     #[arg(long)]
-    update_durations: bool,
+    update_table: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -62,120 +71,84 @@ async fn main() -> ExitCode {
 }
 
 async fn run(options: &Options) -> Result<ExitCode> {
-    let catalog = catalog::load(&options.artifacts)?;
-    if options.update_durations {
-        durations::update(&catalog, &results::latest()?)?;
+    let tier = options.selection.tier;
+    let (table, sources) = (Table::load()?, Sources::read()?);
+    let mut catalog = catalog::load(&options.artifacts, &table, tier)?;
+    if options.update_table {
+        Table::update(&catalog, &results::of_ci_tiers()?)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut jobs = select(catalog, options)?;
+    shorten_repeated_setups(&mut catalog, tier, &sources)?;
+
+    let mut jobs = options.selection.jobs(&catalog)?;
+    if options.setups_only {
+        jobs = selection::setups_of(&catalog, &jobs);
+    }
+    if tier == Tier::Release {
+        selection::sort_by_latest_result(&mut jobs, &table);
+    } else if !options.list {
+        selection::sort_longest_first(&mut jobs, &catalog);
+    }
     if options.list {
         jobs.iter().for_each(|job| println!("{}", job.name));
         return Ok(ExitCode::SUCCESS);
     }
 
-    let mut results = Results::open(options.tier)?;
-    let mut reusable = results.reusable()?;
-    reusable.retain(|name, _| !options.rust_only && !options.matches_filter(name));
-    let reused: Vec<Record> = jobs.iter().filter_map(|job| reusable.get(&job.name).cloned()).collect();
-    jobs.retain(|job| !reusable.contains_key(&job.name));
-
-    let started = process::now();
-    let records = execute(&jobs, options, &mut results).await?;
-    report::summary(options.tier, &records, &reused, started.elapsed());
-    let has_failed = records.iter().any(|record| record.outcome.is_failure());
-    Ok(ExitCode::from(u8::from(has_failed)))
+    let results = Results::open(tier, &sources)?;
+    let requested = jobs.len();
+    if !options.selection.repeats_passed_jobs() && !options.setups_only {
+        remove_passed(&mut jobs, tier, &table, &sources)?;
+    }
+    let passed_earlier = requested - jobs.len();
+    let run = Run {
+        catalog: &catalog,
+        tier,
+        commit: &sources.commit,
+        cpus: options.cpus.map_or_else(std::thread::available_parallelism, Ok)?,
+        time_limit: options.time_limit(),
+    };
+    let summary = run.execute(jobs, results).await?;
+    report::summary(tier, &summary, passed_earlier);
+    if summary.tests.is_empty() && !summary.postponed.is_empty() && !summary.has_failed() {
+        return Err("no test fits into the time that is left; raise MINUTES".into());
+    }
+    Ok(ExitCode::from(u8::from(summary.has_failed())))
 }
 
 impl Options {
-    fn matches_filter(&self, name: &str) -> bool {
-        self.filters.iter().any(|filter| name.contains(filter))
-    }
-
-    fn is_in_tier(&self, job: &Job) -> bool {
-        match self.tier {
-            _ if self.rust_only => job.is_rust_test && job.tier <= self.tier,
-            Tier::Quick | Tier::All => job.tier <= self.tier,
-            Tier::Release => job.tier == Tier::Release,
-        }
+    /// The time that is left now.
+    fn time_limit(&self) -> Option<Duration> {
+        let limit = Duration::from_secs(60 * u64::from(self.minutes?.get()));
+        let used = self.since.map(|since| Timestamp::now().duration_since(since));
+        Some(limit.saturating_sub(used.and_then(|used| used.try_into().ok()).unwrap_or_default()))
     }
 }
 
-/// The requested jobs and the jobs that they need.
-fn select(mut catalog: Vec<Job>, options: &Options) -> Result<Vec<Job>> {
-    let mut selected = BTreeSet::new();
-    // A job comes after the jobs that it needs.
-    for job in catalog.iter().rev() {
-        let is_named = options.filters.is_empty() || options.matches_filter(&job.name);
-        if (is_named && options.is_in_tier(job)) || selected.contains(&job.name) {
-            selected.insert(job.name.clone());
-            selected.extend(job.needs.iter().cloned());
+/// A setup that has passed on these sources still runs, because someone may have removed its files, but it is quick.
+fn shorten_repeated_setups(catalog: &mut [Job], tier: Tier, sources: &Sources) -> Result<()> {
+    let passed = results::passed(tier, sources)?;
+    for job in catalog {
+        if job.kind == Kind::Setup && passed.contains(&job.name) && job.estimate.wall > Cost::REPEATED_SETUP.wall {
+            job.estimate = Cost::REPEATED_SETUP;
         }
     }
-    for filter in &options.filters {
-        if !selected.iter().any(|name| name.contains(filter)) {
-            let target = options.tier.make_target();
-            let hint = match catalog.iter().find(|job| job.name.contains(filter)) {
-                Some(job) => format!("try `make {}`", job.tier.make_target()),
-                None => "LIST=yes prints the names".to_owned(),
-            };
-            return Err(format!("no test of `make {target}` matches {filter:?}; {hint}").into());
-        }
-    }
-    if selected.is_empty() {
-        return Err("there are no tests to run".into());
-    }
-    catalog.retain(|job| selected.contains(&job.name));
-    Ok(catalog)
+    Ok(())
 }
 
-/// Returns a record for every job. After SIGINT, SIGTERM or SIGHUP, it ends the running jobs and starts no others.
-async fn execute(jobs: &[Job], options: &Options, results: &mut Results) -> Result<Vec<Record>> {
-    let cpus = match options.cpus {
-        Some(cpus) => cpus,
-        None => std::thread::available_parallelism()?,
-    };
-    println!("Running {} tests on {cpus} CPUs", jobs.len());
-    let mut child_exit = signal(SignalKind::child())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hangup = signal(SignalKind::hangup())?;
-    let mut queue = Queue::new(jobs, cpus.get());
-    let mut concurrency = ConcurrencyLimit::new(cpus.get())?;
-    let mut running: Vec<Process> = Vec::new();
-    let mut records = Vec::new();
-    let mut is_interrupted = false;
-    loop {
-        let limit = concurrency.update(running.len())?;
-        while !is_interrupted
-            && running.len() < limit
-            && let Some(job) = queue.start_next()
-        {
-            running.push(Process::spawn(job, options.tier)?);
-            report::started(job);
+/// `make test-all` continues `make test` on the same files, and `make test-release` continues itself on the same commit.
+fn remove_passed(jobs: &mut Vec<&Job>, tier: Tier, table: &Table, sources: &Sources) -> Result<()> {
+    match tier {
+        Tier::Quick => {}
+        Tier::All => {
+            let passed = results::passed(Tier::Quick, sources)?;
+            jobs.retain(|job| !passed.contains(&job.name));
         }
-        if running.is_empty() {
-            records.extend(queue.waiting().map(Record::not_run));
-            return Ok(records);
-        }
-        tokio::select! {
-            _ = child_exit.recv() => {}
-            () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
-            _ = interrupt.recv() => is_interrupted = true,
-            _ = terminate.recv() => is_interrupted = true,
-            _ = hangup.recv() => is_interrupted = true,
-        }
-        for mut process in std::mem::take(&mut running) {
-            if is_interrupted {
-                process.stop(Outcome::NotRun);
-            }
-            let Some(record) = process.poll()? else {
-                running.push(process);
-                continue;
+        Tier::Release => {
+            let is_current = |run: &table::LatestRun| {
+                run.outcome == Outcome::Passed && sources.is_committed && run.commit == sources.commit
             };
-            queue.finish(&record.name, record.outcome);
-            results.append(&record)?;
-            report::finished(&record, records.len() + 1, jobs.len());
-            records.push(record);
+            jobs.retain(|job| !table.latest(&job.name).is_some_and(is_current));
         }
     }
+    Ok(())
 }

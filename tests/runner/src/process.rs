@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::time::TimeValLike;
@@ -14,14 +15,13 @@ use nix::unistd::Pid;
 
 use crate::Result;
 use crate::catalog::{Job, Tier};
-use crate::durations::Cost;
-use crate::results::{Outcome, Record, log_path};
+use crate::results::{Cost, Outcome, Record, log_path};
 
 /// The time between SIGTERM and SIGKILL, in which a script shuts its containers down.
 const GRACE_PERIOD: Duration = Duration::from_secs(120);
 
 pub(crate) struct Process<'a> {
-    job: &'a Job,
+    pub(crate) job: &'a Job,
     child: Child,
     started: Instant,
     /// The file to which the job appends its missing prerequisites.
@@ -39,7 +39,7 @@ impl<'a> Process<'a> {
         // A session is a process group to end, and the kernel's unit for sharing CPU time (autogroup). Without one for
         // each job, the services of a container or the threads of a load test would starve the other jobs.
         let mut command = Command::new("setsid");
-        if job.is_rust_test && tier != Tier::Quick && can_unshare_mounts() {
+        if job.is_rust_test() && tier != Tier::Quick && can_unshare_mounts() {
             // A container that another job starts would inherit this test's mounts, and keep them busy.
             command.args(["unshare", "--mount"]);
         }
@@ -52,6 +52,9 @@ impl<'a> Process<'a> {
             // The variables of the outer `make`, such as TESTS, are not meant for a job's own.
             .env_remove("MAKEFLAGS")
             .env_remove("TESTS")
+            .env_remove("MINUTES")
+            .env_remove("BUILD")
+            .env_remove("PGO")
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -78,7 +81,7 @@ impl<'a> Process<'a> {
     }
 
     /// Enforces the timeout, and returns the result once the job has ended.
-    pub(crate) fn poll(&mut self) -> Result<Option<Record>> {
+    pub(crate) fn poll(&mut self, commit: &str) -> Result<Option<Record>> {
         // The kernel adds a child's CPU time to this total when the child is waited for.
         let cpu_before = children_cpu_seconds()?;
         let Some(status) = self.child.try_wait()? else {
@@ -100,6 +103,8 @@ impl<'a> Process<'a> {
         Ok(Some(Record {
             name: self.job.name.clone(),
             outcome,
+            commit: commit.to_owned(),
+            finished: Timestamp::now().as_second(),
             cost: Cost {
                 wall: self.started.elapsed().as_secs_f64(),
                 cpu: children_cpu_seconds()? - cpu_before,
@@ -122,7 +127,7 @@ impl Drop for Process<'_> {
     /// Ends the processes that the job has left behind. A Rust test's servers may be paused, or ignore SIGTERM; a
     /// script may still be removing its containers.
     fn drop(&mut self) {
-        if self.job.is_rust_test {
+        if self.job.is_rust_test() {
             self.signal(Signal::SIGKILL);
         } else if self.stopped.is_none() {
             self.signal(Signal::SIGTERM);

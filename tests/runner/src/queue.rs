@@ -1,9 +1,9 @@
-//! Decides which job starts next, without I/O: the one at the head of the longest remaining chain, while the running
-//! jobs leave CPU time unused.
+//! Decides which job starts next, without I/O: the first one that fits into the remaining time, while the running jobs
+//! leave CPU time unused. A setup starts only on behalf of such a job.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use crate::catalog::Job;
+use crate::catalog::{Job, Kind};
 use crate::results::Outcome;
 
 /// The least share of a CPU that a job counts for. Even a test that mostly sleeps needs the CPU in bursts.
@@ -12,129 +12,232 @@ const LOAD_MIN: f64 = 0.25;
 const LOAD_PER_CPU_MAX: f64 = 1.5;
 
 pub(crate) struct Queue<'a> {
-    /// The most urgent job comes first.
+    /// The requested jobs that have not started. The most urgent comes first.
     waiting: Vec<&'a Job>,
     running: Vec<&'a Job>,
-    /// The jobs that are waiting, are running or have failed.
-    not_passed: BTreeSet<&'a str>,
+    setups: BTreeMap<&'a str, (&'a Job, State)>,
     load_max: f64,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Waiting,
+    Running,
+    Passed,
+    Failed,
+}
+
+/// A requested job that has not started.
+pub(crate) struct Unstarted<'a> {
+    pub(crate) job: &'a Job,
+    /// The estimate for the job and its remaining setups, unless one of them has failed.
+    pub(crate) seconds: Option<f64>,
+}
+
 impl<'a> Queue<'a> {
-    /// Each job must come after the jobs that it needs. A needed job that is not in `jobs` counts as passed.
-    pub(crate) fn new(jobs: &'a [Job], cpus: usize) -> Queue<'a> {
-        let mut chain_seconds: BTreeMap<&String, f64> = BTreeMap::new();
-        for job in jobs.iter().rev() {
-            let own = job.estimate.wall + chain_seconds.get(&job.name).unwrap_or(&0.0);
-            chain_seconds.insert(&job.name, own);
-            for need in &job.needs {
-                let after_need = chain_seconds.entry(need).or_default();
-                *after_need = after_need.max(own);
-            }
-        }
-        let mut waiting: Vec<&Job> = jobs.iter().collect();
-        waiting.sort_by(|left, right| chain_seconds[&right.name].total_cmp(&chain_seconds[&left.name]));
+    pub(crate) fn new(catalog: &'a [Job], requested: Vec<&'a Job>, cpus: usize) -> Queue<'a> {
+        let setups = catalog.iter().filter(|job| job.kind == Kind::Setup);
         Queue {
-            waiting,
+            waiting: requested,
             running: Vec::new(),
-            not_passed: jobs.iter().map(|job| job.name.as_str()).collect(),
+            setups: setups.map(|job| (job.name.as_str(), (job, State::Waiting))).collect(),
             load_max: cpus as f64 * LOAD_PER_CPU_MAX,
         }
     }
 
-    pub(crate) fn start_next(&mut self) -> Option<&'a Job> {
+    pub(crate) fn start_next(&mut self, seconds_left: f64) -> Option<&'a Job> {
         let load: f64 = self.running.iter().map(|job| self.load_of(job)).sum();
         if load >= self.load_max {
             return None;
         }
-        let position = self.waiting.iter().position(|job| self.can_start(job))?;
-        let job = self.waiting.remove(position);
+        let job = self.choose(seconds_left)?;
+        self.waiting.retain(|other| other.name != job.name);
         self.running.push(job);
+        self.set_state(&job.name, State::Running);
         Some(job)
     }
 
     pub(crate) fn finish(&mut self, name: &str, outcome: Outcome) {
         self.running.retain(|job| job.name != name);
-        if !outcome.is_failure() {
-            self.not_passed.remove(name);
+        self.set_state(
+            name,
+            if outcome.is_failure() {
+                State::Failed
+            } else {
+                State::Passed
+            },
+        );
+    }
+
+    pub(crate) fn unstarted(&self) -> impl Iterator<Item = Unstarted<'a>> {
+        self.waiting.iter().map(|job| Unstarted {
+            job,
+            seconds: self.remaining_steps(job).map(|steps| seconds(&steps)),
+        })
+    }
+
+    fn choose(&self, seconds_left: f64) -> Option<&'a Job> {
+        for job in &self.waiting {
+            let Some(steps) = self.remaining_steps(job).filter(|steps| seconds(steps) <= seconds_left) else {
+                continue;
+            };
+            let mut ready = steps.iter().copied().filter(|step| self.is_ready(step));
+            if let Some(step) = ready.find(|step| !step.is_exclusive || self.running.is_empty()) {
+                return Some(step);
+            }
+            // Later jobs would keep the machine busy until this one no longer fits.
+            if steps.iter().any(|step| step.is_exclusive) {
+                return None;
+            }
         }
+        None
     }
 
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = &'a Job> {
-        self.waiting.iter().copied()
+    /// The job's setups that have not passed yet, and the job itself; `None` if a setup has failed.
+    fn remaining_steps(&self, job: &'a Job) -> Option<Vec<&'a Job>> {
+        let mut steps: Vec<&Job> = Vec::new();
+        for need in &job.needs {
+            match self.setups[need.as_str()] {
+                (_, State::Passed) => {}
+                (_, State::Failed) => return None,
+                (setup, State::Waiting | State::Running) => {
+                    for step in self.remaining_steps(setup)? {
+                        if !steps.iter().any(|other| other.name == step.name) {
+                            steps.push(step);
+                        }
+                    }
+                }
+            }
+        }
+        steps.push(job);
+        Some(steps)
     }
 
-    fn can_start(&self, job: &Job) -> bool {
-        let has_passed = |need: &String| !self.not_passed.contains(need.as_str());
-        job.needs.iter().all(has_passed) && (!job.is_exclusive || self.running.is_empty())
+    fn is_ready(&self, job: &Job) -> bool {
+        let state = |name: &str| self.setups.get(name).map_or(State::Waiting, |(_, state)| *state);
+        state(&job.name) == State::Waiting && job.needs.iter().all(|need| state(need) == State::Passed)
+    }
+
+    fn set_state(&mut self, name: &str, new: State) {
+        if let Some((_, state)) = self.setups.get_mut(name) {
+            *state = new;
+        }
     }
 
     fn load_of(&self, job: &Job) -> f64 {
         if job.is_exclusive {
             self.load_max
         } else {
-            (job.estimate.cpu / job.estimate.wall).max(LOAD_MIN)
+            (job.estimate.cpu / job.estimate.wall.max(1.0)).max(LOAD_MIN)
         }
     }
+}
+
+fn seconds(steps: &[&Job]) -> f64 {
+    steps.iter().map(|step| step.estimate.wall).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::durations::Cost;
+    use crate::catalog::Tier;
+    use crate::results::Cost;
+    use crate::selection::sort_longest_first;
 
-    fn job(name: &str, wall: f64, cpu: f64) -> Job {
+    /// A setup that keeps one CPU busy.
+    fn setup(name: &str, wall: f64, needs: &[&str]) -> Job {
         Job {
             name: name.to_owned(),
-            estimate: Cost { wall, cpu },
+            estimate: Cost { wall, cpu: wall },
+            needs: needs.iter().map(|need| (*need).to_owned()).collect(),
             ..Job::default()
         }
     }
 
-    /// Checks the jobs that start together on one CPU, if each group ends before the next begins.
+    fn test(name: &str, wall: f64, needs: &[&str]) -> Job {
+        Job {
+            kind: Kind::Command(Tier::All),
+            ..setup(name, wall, needs)
+        }
+    }
+
+    fn sleeping(mut job: Job) -> Job {
+        job.estimate.cpu /= 2.0;
+        job
+    }
+
+    fn exclusive(job: Job) -> Job {
+        Job {
+            is_exclusive: true,
+            ..job
+        }
+    }
+
+    fn tests(catalog: &[Job]) -> Vec<&Job> {
+        catalog.iter().filter(|job| job.kind != Kind::Setup).collect()
+    }
+
+    /// Checks the jobs that start together on one CPU, if each takes its estimate and each group ends before the next
+    /// begins. Returns the jobs that are left.
     #[track_caller]
-    fn check(jobs: &[Job], expected: &[&[&str]]) {
-        let mut queue = Queue::new(jobs, 1);
+    fn check(catalog: &[Job], order: Vec<&Job>, mut seconds_left: f64, expected: &[&[&str]]) -> Vec<String> {
+        let mut queue = Queue::new(catalog, order, 1);
         for group in expected {
-            let started: Vec<&str> = std::iter::from_fn(|| queue.start_next())
-                .map(|job| job.name.as_str())
-                .collect();
-            assert_eq!(started, *group);
-            for name in started {
-                queue.finish(name, Outcome::Passed);
+            let started: Vec<&Job> = std::iter::from_fn(|| queue.start_next(seconds_left)).collect();
+            assert_eq!(Vec::from_iter(started.iter().map(|job| &job.name)), *group);
+            seconds_left -= started.iter().map(|job| job.estimate.wall).fold(0.0, f64::max);
+            for job in started {
+                queue.finish(&job.name, Outcome::Passed);
             }
         }
-        assert_eq!(queue.waiting().count(), 0);
+        assert!(queue.start_next(seconds_left).is_none());
+        queue.unstarted().map(|left| left.job.name.clone()).collect()
     }
 
     #[test]
     fn longest_chain_starts_first() {
-        let boot = Job {
-            needs: vec!["bake".to_owned()],
-            ..job("boot", 9.0, 9.0)
-        };
         let jobs = [
-            job("short", 3.0, 3.0),
-            job("long", 5.0, 5.0),
-            job("bake", 1.0, 1.0),
-            boot,
+            setup("bake", 4.0, &[]),
+            test("short", 3.0, &[]),
+            test("long", 5.0, &[]),
+            test("boot", 2.0, &["bake"]),
         ];
-        check(&jobs, &[&["bake", "long"], &["boot", "short"]]);
+        let mut order = tests(&jobs);
+        sort_longest_first(&mut order, &jobs);
+        check(&jobs, order, f64::INFINITY, &[&["bake", "long"], &["boot", "short"]]);
     }
 
     #[test]
     fn sleeping_jobs_share_a_cpu() {
-        let jobs = ["a", "b", "c", "d", "e"].map(|name| job(name, 10.0, 5.0));
-        check(&jobs, &[&["a", "b", "c"], &["d", "e"]]);
+        let jobs = ["a", "b", "c", "d", "e"].map(|name| sleeping(test(name, 10.0, &[])));
+        check(&jobs, tests(&jobs), f64::INFINITY, &[&["a", "b", "c"], &["d", "e"]]);
     }
 
     #[test]
-    fn exclusive_job_runs_alone() {
-        let exclusive = |name, wall| Job {
-            is_exclusive: true,
-            ..job(name, wall, 0.0)
-        };
-        let jobs = [exclusive("a", 9.0), job("b", 5.0, 0.0), exclusive("c", 1.0)];
-        check(&jobs, &[&["a"], &["b"], &["c"]]);
+    fn exclusive_job_runs_alone_and_is_not_overtaken() {
+        let jobs = [
+            setup("build", 1.0, &[]),
+            exclusive(test("a", 9.0, &["build"])),
+            test("b", 5.0, &[]),
+            exclusive(test("c", 1.0, &[])),
+            test("d", 5.0, &[]),
+        ];
+        let expected: [&[&str]; 5] = [&["build"], &["a"], &["b"], &["c"], &["d"]];
+        check(&jobs, tests(&jobs), f64::INFINITY, &expected);
+    }
+
+    #[test]
+    fn job_starts_only_if_it_fits_with_its_setups() {
+        let jobs = [
+            setup("build", 10.0, &[]),
+            setup("bake", 10.0, &["build"]),
+            setup("package", 5.0, &["build"]),
+            test("boot", 11.0, &["bake"]),
+            test("host", 15.0, &["build", "package"]),
+            test("fuzz", 31.0, &[]),
+            test("cluster", 16.0, &["package"]),
+        ];
+        let left = check(&jobs, tests(&jobs), 30.0, &[&["build"], &["package"], &["host"]]);
+        assert_eq!(left, ["boot", "fuzz", "cluster"]);
     }
 }

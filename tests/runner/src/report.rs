@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use crate::catalog::{Job, Tier};
 use crate::results::{DIRECTORY, Outcome, Record, log_path};
+use crate::run::Summary;
+use crate::table;
 
 /// A job that passes in less time gets no progress line.
 const REPORTED_SECONDS_MIN: f64 = 1.0;
@@ -17,15 +19,22 @@ const EXCERPT_LINES: usize = 8;
 const FAILURE_MARKERS: [&str; 2] = ["FAIL: ", " panicked at "];
 const SLOWEST_COUNT: usize = 10;
 
+pub(crate) fn run_started(tests: usize, cpus: usize, time_limit: Option<Duration>) {
+    match time_limit {
+        Some(limit) => println!("Running up to {tests} tests on {cpus} CPUs, for {}", minutes(limit)),
+        None => println!("Running {tests} tests on {cpus} CPUs"),
+    }
+}
+
 pub(crate) fn started(job: &Job) {
-    if !job.is_rust_test {
+    if !job.is_rust_test() {
         println!("Started {}: {}", job.name, log_path(&job.name).display());
     }
 }
 
-pub(crate) fn finished(record: &Record, number: usize, total: usize) {
+pub(crate) fn finished(record: &Record, progress: &str) {
     if record.outcome.is_failure() || record.cost.wall >= REPORTED_SECONDS_MIN {
-        println!("{number:4}/{total} {}", row(record));
+        println!("{progress:>9} {}", row(record));
     }
     if matches!(record.outcome, Outcome::Failed | Outcome::TimedOut) {
         let log = read_log(record);
@@ -37,44 +46,62 @@ pub(crate) fn finished(record: &Record, number: usize, total: usize) {
     }
 }
 
-pub(crate) fn summary(tier: Tier, records: &[Record], reused: &[Record], elapsed: Duration) {
+pub(crate) fn summary(tier: Tier, summary: &Summary, passed_earlier: usize) {
     let with_outcome = |wanted: &[Outcome]| -> Vec<&Record> {
-        records
-            .iter()
-            .filter(|record| wanted.contains(&record.outcome))
-            .collect()
+        let records = summary.records();
+        records.filter(|record| wanted.contains(&record.outcome)).collect()
     };
-    let passed = with_outcome(&[Outcome::Passed]);
+    let passed = summary.tests.iter().filter(|record| record.outcome == Outcome::Passed);
     let skipped = with_outcome(&[Outcome::Skipped]);
     let failed = with_outcome(&[Outcome::Failed, Outcome::TimedOut]);
-    let not_run = with_outcome(&[Outcome::NotRun]);
+    let not_run = with_outcome(&[Outcome::NotRun]).len() + summary.blocked.len();
 
-    let mut slowest: Vec<&Record> = records.iter().collect();
+    print_rows("Setups", &Vec::from_iter(&summary.setups));
+    let mut slowest = Vec::from_iter(&summary.tests);
     slowest.sort_by(|left, right| right.cost.wall.total_cmp(&left.cost.wall));
     if tier == Tier::Release {
-        print_rows("Passed earlier", &Vec::from_iter(reused));
-        print_rows("This run", &slowest);
+        print_rows("Tests", &slowest);
     } else {
         slowest.truncate(SLOWEST_COUNT);
         print_rows("Slowest", &slowest);
     }
+    print_postponed(&summary.postponed);
     print_missing(&skipped);
     print_failures(&failed);
 
     println!(
-        "\n{} passed, {} skipped, {} failed, {} not run in {} min {} s, with {:.0} CPU seconds",
-        passed.len(),
+        "\n{} passed, {} skipped, {} failed, {not_run} not run in {}, with {:.0} CPU seconds",
+        passed.count(),
         skipped.len(),
         failed.len(),
-        not_run.len(),
-        elapsed.as_secs() / 60,
-        elapsed.as_secs() % 60,
-        records.iter().fold(0.0, |sum, record| sum + record.cost.cpu),
+        minutes(summary.elapsed),
+        summary.records().fold(0.0, |sum, record| sum + record.cost.cpu),
     );
-    if !reused.is_empty() {
-        println!("{} more passed earlier on the same sources", reused.len());
+    if passed_earlier > 0 {
+        println!("{passed_earlier} more passed earlier on the same sources");
+    }
+    if !summary.postponed.is_empty() {
+        println!("{} are left for the next slice", summary.postponed.len());
     }
     println!("Times and logs are in {DIRECTORY}");
+    if tier == Tier::Release && summary.records().next().is_some() {
+        println!("Commit {}, so that the next run continues from it", table::FILE);
+    }
+}
+
+fn minutes(time: Duration) -> String {
+    format!("{} min {} s", time.as_secs() / 60, time.as_secs() % 60)
+}
+
+/// Names the commands. A Rust test is too short to be postponed again and again.
+fn print_postponed(postponed: &[(&Job, f64)]) {
+    let commands = Vec::from_iter(postponed.iter().filter(|(job, _)| !job.is_rust_test()));
+    if !commands.is_empty() {
+        println!("\nDid not fit, with the setups that they still need:");
+    }
+    for (job, seconds) in commands {
+        println!("  {:3} min  {}", (seconds / 60.0).ceil(), job.name);
+    }
 }
 
 fn print_rows(title: &str, records: &[&Record]) {
@@ -126,13 +153,7 @@ fn print_missing(skipped: &[&Record]) {
 }
 
 fn row(record: &Record) -> String {
-    let outcome = match record.outcome {
-        Outcome::Passed => "passed",
-        Outcome::Skipped => "skipped",
-        Outcome::Failed => "FAILED",
-        Outcome::TimedOut => "TIMEOUT",
-        Outcome::NotRun => "NOT RUN",
-    };
+    let outcome = record.outcome.name();
     let Record { name, cost, .. } = record;
     format!("{outcome:7} {:6.1} s {:6.1} CPU s  {name}", cost.wall, cost.cpu)
 }

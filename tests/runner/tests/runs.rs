@@ -3,25 +3,36 @@
 use std::fs;
 use std::process::Command;
 
+use jiff::{Timestamp, ToSpan};
 use tempfile::TempDir;
 
-const RUST_TIERS: &str = "[rust]\ntimeout_minutes = 5\nquick_limit = { wall = 9, cpu = 9 }\nquick = []\nrelease = []\n";
+const TABLE: &str = "tests/results.tsv";
 
 struct Checkout(TempDir);
 
-/// A job that appends its name to `target/ran`, and then runs the command. It is exclusive, which fixes the order.
-fn job(name: &str, tier: &str, command: &str) -> String {
+/// A setup that appends its name to `target/ran`, and then runs the command. It is exclusive, which fixes the order.
+fn setup(name: &str, command: &str) -> String {
     format!(
-        "[[job]]\nname = '{name}'\ntier = '{tier}'\nexclusive = true\ntimeout_minutes = 5\n\
+        "[[setup]]\nname = '{name}'\nexclusive = true\ntimeout_minutes = 5\n\
          command = 'echo {name} >>target/ran; {command}'\n"
     )
+}
+
+/// Like [`setup`], for a test.
+fn job(name: &str, tier: &str, command: &str) -> String {
+    setup(name, command).replace("[[setup]]", &format!("[[job]]\ntier = '{tier}'"))
+}
+
+/// A row of the table, from a day in January.
+fn row(name: &str, result: &str, day: u8, seconds: u32) -> String {
+    format!("{name}\t{result}\t0123abcd\t2020-01-{day:02}T00:00:00Z\t{seconds}.0\t1.0\n")
 }
 
 impl Checkout {
     fn new(jobs: &[String]) -> Checkout {
         let checkout = Checkout(tempfile::tempdir().unwrap());
-        checkout.write("tests/jobs.toml", &(RUST_TIERS.to_owned() + &jobs.concat()));
-        checkout.write("tests/durations.tsv", "");
+        checkout.write("tests/jobs.toml", &(jobs.concat() + "[rust]\ntimeout_minutes = 5\n"));
+        checkout.write(TABLE, "");
         checkout
     }
 
@@ -35,39 +46,137 @@ impl Checkout {
         fs::read_to_string(self.0.path().join(path)).unwrap()
     }
 
+    /// The job's result, commit, time, wall seconds and CPU seconds.
+    fn row(&self, job: &str) -> Vec<String> {
+        let table = self.read(TABLE);
+        let row = table.lines().find_map(|line| line.strip_prefix(&format!("{job}\t")));
+        row.expect("a row").split('\t').map(str::to_owned).collect()
+    }
+
+    /// Without the variables of the run that this test is a part of.
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        command.current_dir(&self.0);
+        command
+    }
+
+    /// Commits the directory `tests`, and returns the commit.
+    fn commit(&self) -> String {
+        let script = "git init -q && git add tests && git -c user.name=test -c user.email=test@example.org commit -qm test \
+                      && git rev-parse HEAD";
+        let output = self.command("sh").args(["-c", script]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout[..8]).into_owned()
+    }
+
     /// Checks the exit code and the jobs that ran, and returns the output.
     #[track_caller]
     fn check(&self, arguments: &[&str], code: i32, ran: &[&str]) -> String {
         self.write("target/ran", "");
-        let output = Command::new(env!("CARGO_BIN_EXE_test-runner"))
-            .args(["--artifacts=/dev/null", "--cpus=1"])
-            .args(arguments)
-            .current_dir(&self.0)
-            .output()
-            .unwrap();
+        let mut runner = self.command(env!("CARGO_BIN_EXE_test-runner"));
+        runner.args(["--artifacts=/dev/null", "--cpus=1"]).args(arguments);
+        let output = runner.output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{text}");
-        assert_eq!(Vec::from_iter(self.read("target/ran").lines()), ran);
+        assert_eq!(Vec::from_iter(self.read("target/ran").lines()), ran, "{text}");
         text
     }
 }
 
 #[test]
-fn release_resumes_after_a_failure_until_a_source_changes() {
+fn slice_runs_failed_then_new_then_oldest_jobs_if_they_fit() {
+    let names = ["recent", "old", "too-long", "new", "failed"];
+    let checkout = Checkout::new(&names.map(|name| job(name, "release", "true")));
+    let rows = [
+        row("recent", "passed", 9, 60),
+        row("old", "passed", 2, 60),
+        row("too-long", "passed", 1, 601),
+        row("failed", "FAILED", 20, 60),
+    ];
+    checkout.write(TABLE, &rows.concat());
+    let output = checkout.check(&["release", "--minutes=10"], 0, &["failed", "new", "old", "recent"]);
+    assert!(output.contains("11 min  too-long"), "{output}");
+    assert_eq!(checkout.row("failed")[0], "passed");
+    assert!(checkout.read(TABLE).contains(&rows[2]));
+}
+
+#[test]
+fn interrupted_slice_is_continued_after_an_edit_and_without_the_build_directory() {
     let checkout = Checkout::new(&[
-        job("bake", "all", "cat target/base"),
-        job("boot", "release", "true") + "needs = ['bake']\n",
-        job("fuzz", "release", "true"),
+        setup("build", "touch target/built"),
+        job("first", "release", "rm target/built") + "needs = ['build']\n",
+        job("second", "release", "[ -e edited ] || { kill $PPID; exec sleep 600; }"),
+        job("third", "release", "rm target/built") + "needs = ['build']\n",
     ]);
+    checkout.check(&["release"], 1, &["build", "first", "second"]);
+    checkout.write("edited", "");
+    fs::remove_dir_all(checkout.0.path().join("target")).unwrap();
+    let output = checkout.check(&["release", "--list"], 0, &[]);
+    assert_eq!(output, "second\nthird\nfirst\n");
+    checkout.check(&["release", "second", "third"], 0, &["second", "build", "third"]);
+}
+
+#[test]
+fn release_job_passes_once_for_each_commit() {
+    prerequisites::require!("git");
+    let checkout = Checkout::new(&[job("fuzz", "release", "true")]);
+    checkout.write("tests/code", "");
+    let commit = checkout.commit();
+    checkout.check(&["release"], 0, &["fuzz"]);
+    assert_eq!(checkout.row("fuzz")[..2], ["passed", &commit]);
+    checkout.check(&["release"], 0, &[]);
+    // A commit of the table alone changes nothing that is tested.
+    checkout.commit();
+    checkout.check(&["release"], 0, &[]);
+    checkout.check(&["release", "fuzz"], 0, &["fuzz"]);
+    checkout.write("tests/code", "edited");
+    for _ in 0..2 {
+        checkout.check(&["release"], 0, &["fuzz"]);
+    }
+    assert_eq!(checkout.row("fuzz")[1], format!("{commit}-dirty"));
+}
+
+#[test]
+fn slice_without_a_test_fails() {
+    let checkout = Checkout::new(&[job("new", "release", "true")]);
+    let output = checkout.check(&["release", "--minutes=4"], 2, &[]);
+    assert!(output.contains("raise MINUTES"), "{output}");
+    let since = format!("--since={}", Timestamp::now() - 56.minutes());
+    checkout.check(&["release", "--minutes=60", &since], 2, &[]);
+}
+
+#[test]
+fn setup_counts_with_its_longest_time_until_it_has_run_on_these_sources() {
+    let checkout = Checkout::new(&[
+        setup("build", "true"),
+        job("host", "release", "true") + "needs = ['build']\n",
+    ]);
+    checkout.write(TABLE, &(row("build", "passed", 1, 900) + &row("host", "passed", 1, 60)));
+    checkout.check(&["release", "--minutes=10"], 2, &[]);
+    checkout.check(&["release", "build"], 0, &["build"]);
+    checkout.check(&["release", "--minutes=10"], 0, &["build", "host"]);
+    assert_eq!(checkout.row("build")[3], "900.0");
+    checkout.write("src/main.rs", "");
+    checkout.check(&["release", "--minutes=10"], 2, &[]);
+}
+
+#[test]
+fn failure_keeps_the_estimate_and_blocks_only_dependent_jobs() {
+    let checkout = Checkout::new(&[
+        setup("bake", "cat target/base"),
+        setup("unused", "true"),
+        job("boot", "release", "true") + "needs = ['bake']\n",
+        job("fuzz", "release", "false"),
+    ]);
+    checkout.write(TABLE, &row("fuzz", "passed", 1, 600));
     let output = checkout.check(&["release"], 1, &["bake", "fuzz"]);
     assert!(output.contains("cat: target/base"), "{output}");
-    assert!(output.contains("1 failed, 1 not run"), "{output}");
+    assert!(output.contains("2 failed, 1 not run"), "{output}");
+    let fuzz = checkout.row("fuzz");
+    assert_eq!([&fuzz[0], &fuzz[3]], ["FAILED", "600.0"]);
     checkout.write("target/base", "");
-    checkout.check(&["release"], 0, &["bake", "boot"]);
-    checkout.check(&["release"], 0, &[]);
-    checkout.check(&["release", "boot"], 0, &["boot"]);
-    checkout.write("src/main.rs", "");
-    checkout.check(&["release"], 0, &["bake", "boot", "fuzz"]);
+    checkout.check(&["release"], 1, &["fuzz", "bake", "boot"]);
 }
 
 #[test]
@@ -84,6 +193,7 @@ fn second_tier_repeats_only_what_the_first_did_not_complete() {
     assert!(output.contains("1 without etcd"), "{output}");
     checkout.check(&["quick"], 0, &["unit", "compare"]);
     checkout.check(&["all"], 0, &["compare", "host"]);
+    checkout.check(&["release", "--all-tiers", "unit", "fuzz"], 0, &["unit", "fuzz"]);
 }
 
 #[test]
@@ -105,25 +215,28 @@ fn interrupted_run_fails_and_starts_no_more_jobs() {
 }
 
 #[test]
-fn unknown_names_are_errors() {
+fn unknown_names_and_long_timeouts_are_errors() {
     let unit = job("unit", "quick", "true");
     let checkout = Checkout::new(std::slice::from_ref(&unit));
     let output = checkout.check(&["quick", "unit", "typo"], 2, &[]);
     assert!(output.contains("matches \"typo\""), "{output}");
     let output = checkout.check(&["release", "unit"], 2, &[]);
     assert!(output.contains("try `make test`"), "{output}");
-    let output = Checkout::new(&[unit + "needs = ['typo']"]).check(&["quick"], 2, &[]);
+    let output = Checkout::new(&[unit.replace("= 5", "= 41")]).check(&["quick"], 2, &[]);
+    assert!(output.contains("more than 40 minutes"), "{output}");
+    let output = Checkout::new(&[unit + "needs = ['typo']\n"]).check(&["quick"], 2, &[]);
     assert!(output.contains("unit needs typo"), "{output}");
 }
 
 #[test]
-fn update_replaces_only_the_times_of_passed_jobs() {
+fn ci_tiers_change_the_table_only_on_request() {
     let checkout = Checkout::new(&[job("good", "quick", "true"), job("bad", "quick", "false")]);
-    let table = "900\t900\tgood\n800\t800\tbad\n700\t700\tremoved\n";
-    checkout.write("tests/durations.tsv", table);
+    let table = [("good", 900), ("bad", 800), ("removed", 700)].map(|(name, seconds)| row(name, "passed", 1, seconds));
+    checkout.write(TABLE, &table.concat());
     checkout.check(&["quick"], 1, &["good", "bad"]);
-    checkout.check(&["quick", "--update-durations"], 0, &[]);
-    let table = checkout.read("tests/durations.tsv");
-    assert!(table.ends_with("\tgood\n800.0\t800.0\tbad\n"), "{table}");
-    assert!(!table.contains("900"), "{table}");
+    assert_eq!(checkout.read(TABLE), table.concat());
+    checkout.check(&["quick", "--update-table"], 0, &[]);
+    assert_ne!(checkout.row("good")[3], "900.0");
+    assert_eq!(checkout.row("bad")[0], "FAILED");
+    assert!(!checkout.read(TABLE).contains("removed"));
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::str::FromStr;
 
 use clap::ValueEnum as _;
 
@@ -67,6 +68,34 @@ impl Test {
 impl fmt::Display for Test {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.package, self.name)
+    }
+}
+
+/// One of several parts into which the tests are dealt in turn, so that slow tests with similar names are spread out.
+#[derive(Clone, Copy)]
+pub(crate) struct Shard {
+    /// From 1 to `count`.
+    number: usize,
+    count: usize,
+}
+
+impl FromStr for Shard {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Shard, Self::Err> {
+        match text
+            .split_once('/')
+            .map(|(number, count)| (number.parse(), count.parse()))
+        {
+            Some((Ok(number), Ok(count))) if (1..=count).contains(&number) => Ok(Shard { number, count }),
+            _ => Err("expected a fraction such as 2/3"),
+        }
+    }
+}
+
+impl Shard {
+    pub(crate) fn select(self, tests: Vec<Test>) -> Vec<Test> {
+        tests.into_iter().skip(self.number - 1).step_by(self.count).collect()
     }
 }
 

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use clap::Parser as _;
 use holdfast_tests::tools::{checkout, holdfast};
 
-use crate::catalog::{Suite, Test};
+use crate::catalog::{Shard, Suite, Test};
 use crate::expected::ExpectedFailures;
 use crate::isolated::{Outcome, TestEnvironment, TestResult};
 
@@ -43,6 +43,9 @@ struct Options {
     /// Run only the tests that this file selects, and etcd's tests on fewer kinds of clusters
     #[arg(long, value_name = "FILE")]
     selection: Option<PathBuf>,
+    /// Run only a part of the tests: 2/3 is the second of every three
+    #[arg(long, value_name = "I/N", default_value = "1/1")]
+    shard: Shard,
     /// Tests in parallel; most of them are idle most of the time
     #[arg(long, value_name = "N", default_value_t = 4)]
     jobs: usize,
@@ -85,6 +88,7 @@ fn run(options: &Options) -> Result<bool, String> {
         tests.retain(|test| selection.has(test));
     }
     tests.retain(|test| test.name.contains(&options.pattern));
+    let tests = options.shard.select(tests);
     if tests.is_empty() {
         return Err(format!("no test of these suites has {:?} in its name", options.pattern));
     }

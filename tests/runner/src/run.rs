@@ -1,0 +1,121 @@
+//! Starts the jobs that the queue chooses, waits for them, and records their results.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::catalog::{Job, Kind, Tier};
+use crate::concurrency::{ConcurrencyLimit, SAMPLE_INTERVAL};
+use crate::process::{self, Process};
+use crate::queue::{Queue, Unstarted};
+use crate::results::{Outcome, Record, Results};
+use crate::table::Table;
+use crate::{Result, report};
+
+pub(crate) struct Run<'a> {
+    pub(crate) catalog: &'a [Job],
+    pub(crate) tier: Tier,
+    pub(crate) commit: &'a str,
+    pub(crate) cpus: NonZeroUsize,
+    /// It only keeps jobs from starting. A job that takes longer than its estimate still finishes.
+    pub(crate) time_limit: Option<Duration>,
+}
+
+#[derive(Default)]
+pub(crate) struct Summary<'a> {
+    pub(crate) setups: Vec<Record>,
+    pub(crate) tests: Vec<Record>,
+    /// The jobs that did not start because of an interruption or a failed setup.
+    pub(crate) blocked: Vec<&'a Job>,
+    /// The jobs that did not fit into the time limit, each with the seconds that it still needs.
+    pub(crate) postponed: Vec<(&'a Job, f64)>,
+    pub(crate) elapsed: Duration,
+}
+
+impl Summary<'_> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.setups.iter().chain(&self.tests)
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        !self.blocked.is_empty() || self.records().any(|record| record.outcome.is_failure())
+    }
+}
+
+impl<'a> Run<'a> {
+    /// After SIGINT, SIGTERM or SIGHUP, it ends the running jobs and starts no others.
+    pub(crate) async fn execute(&self, jobs: Vec<&'a Job>, mut results: Results) -> Result<Summary<'a>> {
+        let test_count = jobs.iter().filter(|job| job.kind != Kind::Setup).count();
+        report::run_started(test_count, self.cpus.get(), self.time_limit);
+        let mut child_exit = signal(SignalKind::child())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut hangup = signal(SignalKind::hangup())?;
+        let mut queue = Queue::new(self.catalog, jobs, self.cpus.get());
+        let mut concurrency = ConcurrencyLimit::new(self.cpus.get())?;
+        let mut running: Vec<Process> = Vec::new();
+        let mut summary = Summary::default();
+        let mut is_interrupted = false;
+        let started = process::now();
+        loop {
+            let limit = concurrency.update(running.len())?;
+            let seconds_left = self.time_limit.map_or(f64::INFINITY, |limit| {
+                limit.as_secs_f64() - started.elapsed().as_secs_f64()
+            });
+            while !is_interrupted
+                && running.len() < limit
+                && let Some(job) = queue.start_next(seconds_left)
+            {
+                running.push(Process::spawn(job, self.tier)?);
+                report::started(job);
+            }
+            if running.is_empty() {
+                break;
+            }
+            tokio::select! {
+                _ = child_exit.recv() => {}
+                () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
+                _ = interrupt.recv() => is_interrupted = true,
+                _ = terminate.recv() => is_interrupted = true,
+                _ = hangup.recv() => is_interrupted = true,
+            }
+            for mut process in std::mem::take(&mut running) {
+                if is_interrupted {
+                    process.stop(Outcome::NotRun);
+                }
+                let Some(record) = process.poll(self.commit)? else {
+                    running.push(process);
+                    continue;
+                };
+                queue.finish(&record.name, record.outcome);
+                self.save(process.job, &record, &mut results)?;
+                if process.job.kind == Kind::Setup {
+                    report::finished(&record, "setup");
+                    summary.setups.push(record);
+                } else {
+                    report::finished(&record, &format!("{}/{test_count}", summary.tests.len() + 1));
+                    summary.tests.push(record);
+                }
+            }
+        }
+        for Unstarted { job, seconds } in queue.unstarted() {
+            match seconds {
+                Some(seconds) if !is_interrupted => summary.postponed.push((job, seconds)),
+                _ => summary.blocked.push(job),
+            }
+        }
+        summary.elapsed = started.elapsed();
+        Ok(summary)
+    }
+
+    /// The release tier writes the table after each job, so that a run that is killed loses nothing. The other tiers
+    /// run too often to change a committed file.
+    fn save(&self, job: &Job, record: &Record, results: &mut Results) -> Result<()> {
+        results.append(record)?;
+        if self.tier == Tier::Release && job.tier().is_none_or(|tier| tier == Tier::Release) {
+            Table::update(self.catalog, std::slice::from_ref(record))?;
+        }
+        Ok(())
+    }
+}
