@@ -1,5 +1,6 @@
 //! Makes, prints and executes the plan for a prepared target.
 
+use provision_base::text::pluralize;
 use serde_json::json;
 
 use crate::client::{MemberAddress, peer_address};
@@ -108,15 +109,15 @@ pub(crate) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
     if plan.resumes {
         output.line("An earlier run was interrupted; these steps complete it.");
     }
-    let steps = plan.steps.len();
+    let steps = pluralize(plan.steps.len(), "step");
     match plan.conflicts.is_empty() {
-        true => output.line(&format!("{steps} steps pending. Next: {next}")),
+        true => output.line(&format!("{steps} pending. Next: {next}")),
         false if plan.conflicts.iter().all(Conflict::can_be_overwritten) => output.line(&format!(
-            "{steps} steps pending, {} conflicting files. Next: move the changes into the configuration, or: {next} --overwrite-drift",
+            "{steps} pending, {} conflicting files. Next: move the changes into the configuration, or: {next} --overwrite-drift",
             plan.conflicts.len()
         )),
         false => output.line(&format!(
-            "{steps} steps pending, blocked by the conflicts above. Resolve them, then: {next}"
+            "{steps} pending, blocked by the conflicts above. Resolve them, then: {next}"
         )),
     }
     Exit::ChangesPending

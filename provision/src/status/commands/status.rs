@@ -250,7 +250,7 @@ fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {
     let plan = planning::make(prepared, Goal::Configured, false);
     let detail = match (plan.steps.len(), plan.conflicts.len()) {
         (0, 0) => "in sync with the configuration".to_owned(),
-        (steps, 0) => format!("{steps} steps pending; see: provision plan"),
+        (steps, 0) => format!("{} pending; see: provision plan", pluralize(steps, "step")),
         (_, conflicts) if plan.conflicts.iter().all(Conflict::can_be_overwritten) => {
             format!("{conflicts} files edited by hand; see: provision plan")
         }

@@ -1,6 +1,6 @@
 //! `provision status --cluster` on one screen: a verdict, a row for each member, and what needs attention.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -38,7 +38,9 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
     let mut table = vec![["NAME", "STATE", "ROLE", "VERSION", "REVISION", "DATABASE"].map(str::to_owned)];
     let mut failures = Vec::new();
     let mut warnings: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    let mut serving = 0;
+    let (mut serving, mut unknown) = (0, 0);
+    // Those of the serving members. The provision of release 0.1.0 reports none.
+    let mut versions = BTreeSet::new();
     for (name, reply) in replies {
         let lines = reply.iter().flat_map(|reply| reply.stdout.lines());
         let rows: Vec<StepEvent<Facts>> = lines.flat_map(serde_json::from_str).collect();
@@ -50,18 +52,27 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
         }
         let facts = |phase: &str| rows.iter().find(|row| row.phase == phase).map(|row| &row.facts);
         let member = facts("member");
+        let version = facts("version").and_then(|it| it.server_version.clone());
         let state = match (reply, member.and_then(|it| it.healthy)) {
             (Err(error), _) => {
                 failures.push(error.to_string());
                 "unreachable"
             }
             (Ok(reply), None) => {
-                failures.push(format!("{name}: {}{}", reply.stdout.trim(), reply.stderr.trim()));
+                // Standard output has the same error as JSON.
+                let texts = [reply.stderr.trim(), reply.stdout.trim()];
+                let text = texts.into_iter().find(|text| !text.is_empty());
+                failures.push(format!(
+                    "{name}: {}",
+                    text.unwrap_or("provision status printed nothing")
+                ));
+                unknown += 1;
                 "unknown"
             }
             (Ok(_), Some(false)) => "unhealthy",
             (Ok(_), Some(true)) => {
                 serving += 1;
+                versions.insert(version.clone());
                 "healthy"
             }
         };
@@ -69,7 +80,7 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
             Some(name.clone()),
             Some(state.to_owned()),
             member.and_then(|it| it.role.clone()),
-            facts("version").and_then(|it| it.server_version.clone()),
+            version,
             member.and_then(|it| it.revision).map(|it| it.to_string()),
             facts("database")
                 .and_then(|it| it.size)
@@ -77,8 +88,11 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
         ];
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
     }
+    if versions.len() > 1 {
+        failures.push("The members run different versions. To finish an upgrade, run: provision deploy".to_owned());
+    }
     let verdict = match exit {
-        Exit::Done if warnings.is_empty() => "Healthy",
+        Exit::Done if warnings.is_empty() && failures.is_empty() => "Healthy",
         Exit::Done | Exit::ChangesPending => "Healthy, with warnings",
         _ => "Needs attention",
     };
@@ -87,8 +101,13 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
             .iter()
             .map(|(text, hosts)| format!("{}: {text}", hosts.join(", "))),
     );
+    let unknown = if unknown > 0 {
+        format!(", {unknown} unknown")
+    } else {
+        String::new()
+    };
     let text = format!(
-        "{verdict}: {serving} of {} serving.\n\n{}\n\n{}",
+        "{verdict}: {serving} of {} serving{unknown}.\n\n{}\n\n{}",
         pluralize(replies.len(), "member"),
         align_columns(&table),
         failures.join("\n")
@@ -102,6 +121,46 @@ mod tests {
 
     use super::*;
     use crate::deploy::{DeployError, Reply};
+
+    fn reply(name: &str, stdout: &str, stderr: &str) -> HostReply {
+        let reply = Reply {
+            stdout: stdout.to_owned(),
+            stderr: stderr.to_owned(),
+            ..Reply::default()
+        };
+        (name.to_owned(), Ok(reply))
+    }
+
+    #[test]
+    fn unfinished_upgrade_is_a_warning() {
+        let member = json!({ "phase": "member", "status": StepStatus::Ok, "detail": "", "healthy": true });
+        let version = json!({ "phase": "version", "status": StepStatus::Ok, "detail": "", "server_version": "0.2.0" });
+        let (old, new) = (member.to_string(), format!("{member}\n{version}"));
+        let mixed = screen(&[reply("a", &new, ""), reply("b", &old, "")], Exit::Done);
+        assert!(mixed.starts_with("Healthy, with warnings: 2 of 2"), "{mixed}");
+        assert!(mixed.contains("The members run different versions"), "{mixed}");
+        for rows in [old, new] {
+            let same = screen(&[reply("a", &rows, ""), reply("b", &rows, "")], Exit::Done);
+            assert!(same.starts_with("Healthy: 2 of 2"), "{same}");
+        }
+    }
+
+    #[test]
+    fn host_with_a_broken_configuration_is_unknown_with_one_message() {
+        let broken = reply(
+            "a",
+            r#"{"error":"line 45: unclosed array"}"#,
+            "error: line 45: unclosed array\n",
+        );
+        let expected = "\
+Needs attention: 0 of 1 member serving, 1 unknown.
+
+NAME  STATE    ROLE  VERSION  REVISION  DATABASE
+a     unknown  -     -        -         -
+
+a: error: line 45: unclosed array";
+        assert_eq!(screen(&[broken], Exit::BadConfiguration), expected);
+    }
 
     #[test]
     fn warning_of_several_hosts_is_shown_once() {
