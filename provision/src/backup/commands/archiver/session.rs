@@ -33,8 +33,9 @@ const BACKUP_RETRY: Duration = Duration::from_secs(1800);
 /// A margin, in seconds, for the delay between timestamping an entry and committing it.
 const COMMIT_MARGIN_SECONDS: u64 = 2;
 /// The number of consecutive checks that must find another host's segments before a conflict is reported. After a
-/// leader change, the previous archiver stops within two checks.
-const CONTESTED_CHECKS: u32 = 3;
+/// leader change, the previous archiver stops within two checks. A follower's archiver writes a segment when it stops,
+/// which up to two checks find, and an upgrade stops those of up to six followers in a row.
+const CONTESTED_CHECKS: u32 = 2 * 6 + 1;
 /// The incarnation value for messages from a member that does not report its incarnation.
 const NO_INCARNATION: u64 = 0;
 
