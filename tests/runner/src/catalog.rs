@@ -165,11 +165,7 @@ impl ShellJob {
             needs: self.needs,
             is_exclusive: self.exclusive,
             timeout,
-            // Until the command has passed once, its timeout is the only known bound.
-            estimate: Cost {
-                wall: timeout.as_secs_f64(),
-                cpu: timeout.as_secs_f64(),
-            },
+            estimate: Cost::unknown(timeout),
         })
     }
 }
@@ -201,8 +197,9 @@ impl RustSettings {
             Some((_, group)) => (group.tier, [&self.needs[..], &group.needs].concat()),
             None => (Tier::Quick, self.needs.clone()),
         };
+        let timeout = timeout("a Rust test", self.timeout_minutes)?;
         Ok(Job {
-            timeout: timeout("a Rust test", self.timeout_minutes)?,
+            timeout,
             name: test.name,
             kind: Kind::RustTest(tier),
             program: test.executable,
@@ -211,7 +208,10 @@ impl RustSettings {
             directory: test.directory,
             needs,
             is_exclusive: false,
-            estimate: Cost::SHORT_TEST,
+            estimate: match tier {
+                Tier::Quick | Tier::All => Cost::SHORT_TEST,
+                Tier::Release => Cost::unknown(timeout),
+            },
         })
     }
 }
@@ -272,6 +272,8 @@ mod tests {
             found,
             [(Some(Tier::Release), 1), (Some(Tier::All), 0), (Some(Tier::Quick), 0)]
         );
+        // A slice must not take a new release test for a short one.
+        assert_eq!(Duration::from_secs_f64(jobs[1].estimate.wall), jobs[1].timeout);
     }
 
     #[test]

@@ -93,13 +93,11 @@ fn minutes(time: Duration) -> String {
     format!("{} min {} s", time.as_secs() / 60, time.as_secs() % 60)
 }
 
-/// Names the commands. A Rust test is too short to be postponed again and again.
 fn print_postponed(postponed: &[(&Job, f64)]) {
-    let commands = Vec::from_iter(postponed.iter().filter(|(job, _)| !job.is_rust_test()));
-    if !commands.is_empty() {
+    if !postponed.is_empty() {
         println!("\nDid not fit, with the setups that they still need:");
     }
-    for (job, seconds) in commands {
+    for (job, seconds) in postponed {
         println!("  {:3} min  {}", (seconds / 60.0).ceil(), job.name);
     }
 }

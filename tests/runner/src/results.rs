@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -55,10 +56,18 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// The estimate for a Rust test that is not in the table.
+    /// The estimate for a Rust test of CI that is not in the table.
     pub(crate) const SHORT_TEST: Cost = Cost { wall: 1.0, cpu: 0.5 };
     /// The estimate for a setup that only has to find its work done.
     pub(crate) const REPEATED_SETUP: Cost = Cost { wall: 10.0, cpu: 10.0 };
+
+    /// The estimate for any other job until it has passed once: its timeout is the only known bound.
+    pub(crate) fn unknown(timeout: Duration) -> Cost {
+        Cost {
+            wall: timeout.as_secs_f64(),
+            cpu: timeout.as_secs_f64(),
+        }
+    }
 }
 
 #[derive(Clone, Deserialize, Serialize)]
