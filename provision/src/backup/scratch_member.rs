@@ -1,7 +1,7 @@
 //! A temporary server on loopback, which a provision command runs beside the host's own.
 
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child as Process, Command, Stdio};
@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use provision_base::subprocess::hide_variables;
+use tokio::net::TcpSocket;
 
 use crate::clock;
 use crate::config::HttpUrl;
@@ -44,6 +45,7 @@ pub(crate) struct ScratchMember {
     process: Process,
     client: HttpUrl,
     log: std::path::PathBuf,
+    _ports: [ReservedPort; 2],
 }
 
 impl ScratchMember {
@@ -56,11 +58,10 @@ impl ScratchMember {
         let shown = program.display();
         let log = File::create(options.log).map_err(file_error("create", options.log.display()))?;
         let errors = log.try_clone().map_err(file_error("reopen", options.log.display()))?;
-        let client = HttpUrl::on_loopback(free_port()?);
-        let peer = match options.peer_port {
-            Some(port) => HttpUrl::on_loopback(port),
-            None => HttpUrl::on_loopback(free_port()?),
-        };
+        let reserve = || ReservedPort::new().map_err(file_error("reserve a port on", "127.0.0.1"));
+        let (client_port, peer_port) = (reserve()?, reserve()?);
+        let client = HttpUrl::on_loopback(client_port.number);
+        let peer = HttpUrl::on_loopback(options.peer_port.unwrap_or(peer_port.number));
         let (client_url, peer_url) = (client.to_string(), peer.to_string());
         let data_dir = options.data_dir.display().to_string();
         let wal_dir = options.wal_dir.map(|dir| dir.display().to_string());
@@ -110,6 +111,7 @@ impl ScratchMember {
             process,
             client,
             log: options.log.to_owned(),
+            _ports: [client_port, peer_port],
         })
     }
 
@@ -160,8 +162,36 @@ impl Drop for ScratchMember {
     }
 }
 
-/// A free port on loopback. If another process takes it before the server does, the server exits with an error.
-fn free_port() -> Result<u16, HostError> {
-    let bound = TcpListener::bind(("127.0.0.1", 0)).and_then(|listener| listener.local_addr());
-    Ok(bound.map_err(file_error("listen on", "127.0.0.1"))?.port())
+/// A port on loopback that is bound, but not listened on. Linux does not choose such a port for other sockets, but lets
+/// the server listen on it, because both set `SO_REUSEADDR`.
+#[derive(Debug)]
+struct ReservedPort {
+    number: u16,
+    _socket: TcpSocket,
+}
+
+impl ReservedPort {
+    fn new() -> std::io::Result<ReservedPort> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        Ok(ReservedPort {
+            number: socket.local_addr()?.port(),
+            _socket: socket,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_port_is_taken_for_others_but_free_for_the_server() {
+        let port = ReservedPort::new().expect("a port");
+        let address = (Ipv4Addr::LOCALHOST, port.number);
+        let other = TcpSocket::new_v4().expect("a socket");
+        assert!(other.bind(address.into()).is_err());
+        std::net::TcpListener::bind(address).expect("a listener with SO_REUSEADDR");
+    }
 }
