@@ -97,7 +97,7 @@ impl Repository {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"GIT_")) {
             git.env_remove(name);
         }
-        // Git accepts an explicitly named repository whoever owns it. The build runs this checkout's code in any case.
+        // With --git-dir, Git does not check the owner. The build runs the code of this checkout in any case.
         let output = git.arg("--git-dir").arg(&self.git_dir).args(arguments).output().ok()?;
         let text = String::from_utf8(output.stdout).ok()?;
         output.status.success().then(|| text.trim_end().to_owned())
