@@ -238,7 +238,7 @@ async fn log_messages_have_etcd_fields() {
             "elected leader",
             "serving peer traffic",
             "ready to serve client requests",
-            "serving client traffic insecurely; this is strongly discouraged!",
+            "serving client traffic",
             "saved snapshot",
             "added member",
             "added remote peer",
@@ -261,6 +261,20 @@ async fn log_messages_have_etcd_fields() {
         let absent = missing.iter().all(|name| ABSENT_FIELDS.contains(&name.as_str()));
         assert!(absent, "{message}: no {missing:?}");
     }
+}
+
+#[tokio::test]
+async fn log_starts_with_the_version_and_discourages_only_remote_plaintext() {
+    const DISCOURAGED: &str = "strongly discouraged";
+    let member = FIXTURE.start(Product::Holdfast).await;
+    line(&member, "ready to serve client requests").await;
+    let log = member.log();
+    assert_contains(log.lines().next().expect("a line"), "\"starting Holdfast 0.");
+    assert!(!log.contains(DISCOURAGED), "{log}");
+
+    let everywhere = format!("--listen-client-http-urls=http://0.0.0.0:{}", free_port());
+    let member = FIXTURE.spawn(Product::Holdfast, MemberDir::new(), &[&everywhere]);
+    line(&member, DISCOURAGED).await;
 }
 
 /// Fields of etcd's log lines that have no equivalent in Holdfast: fields about Go, about discovery, and about settings

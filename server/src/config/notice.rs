@@ -112,7 +112,8 @@ impl Notice {
     /// Logs the notice. If etcd logs an equivalent message, etcd's wording is used.
     pub fn log(&self) {
         match self {
-            Notice::VariableUsed { name, value } => tracing::info!(
+            // A unit sets two dozen variables, and the line with the settings has their values.
+            Notice::VariableUsed { name, value } => tracing::debug!(
                 "variable-name" = name,
                 "variable-value" = value,
                 "recognized and used environment variable"

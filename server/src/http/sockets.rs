@@ -12,6 +12,8 @@ pub(crate) struct Socket {
     pub(crate) listening: ListenerConfig,
     /// The URLs that the socket serves, for log messages.
     pub(crate) urls: String,
+    /// Whether only processes of this host can connect.
+    pub(crate) is_local: bool,
 }
 
 /// The common settings of all sockets of a list.
@@ -44,7 +46,15 @@ pub(crate) async fn open(urls: &[&Address], options: &SocketOptions) -> Result<V
             limits: options.limits,
             workers: options.workers.clone(),
         };
-        sockets.push(Socket { listening, urls: names });
+        let is_local = match bind_address {
+            BindAddress::Port(address) => address.ip().is_loopback(),
+            BindAddress::File(_) => true,
+        };
+        sockets.push(Socket {
+            listening,
+            urls: names,
+            is_local,
+        });
     }
     Ok(sockets)
 }

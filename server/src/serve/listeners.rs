@@ -91,7 +91,7 @@ pub(super) async fn listen_to_peers(
         },
         workers: Some(member.transport().connection_workers()),
     };
-    for Socket { listening, urls } in open_sockets(&config.listen_peer_urls, &options, notify).await? {
+    for Socket { listening, urls, .. } in open_sockets(&config.listen_peer_urls, &options, notify).await? {
         let shutdown_signal = listeners.shutdown_signal();
         let transport = member.transport().clone();
         let served = peer::serve(listening, transport, shutdown_signal);
@@ -141,7 +141,7 @@ pub(super) async fn listen_and_publish(
     };
     let mut metrics_sockets = open_sockets(&config.listen_metrics_urls, &options, notify).await?;
     metrics_sockets.extend(open_health_socket(&options).await);
-    for Socket { listening, urls } in metrics_sockets {
+    for Socket { listening, urls, .. } in metrics_sockets {
         let shutdown_signal = listeners.shutdown_signal();
         let served = http::serve_metrics(listening, separate_pages.clone(), shutdown_signal);
         listeners.tasks.spawn(served);
@@ -161,7 +161,7 @@ pub(super) async fn listen_and_publish(
         let compared = corruption::check_at_start(member).await;
         compared.map_err(ServeError::Corrupt)?;
     }
-    for (Socket { listening, urls }, protocols) in client_listeners {
+    for (socket, protocols) in client_listeners {
         let api = {
             let _entered = runtimes.calls.enter();
             Api::new(member.clone())
@@ -175,7 +175,7 @@ pub(super) async fn listen_and_publish(
         };
         let shutdown_signal = listeners.shutdown_signal();
         let served = http::serve(
-            listening,
+            socket.listening,
             api.clone(),
             Some(api.unary()),
             match protocols {
@@ -186,22 +186,27 @@ pub(super) async fn listen_and_publish(
             shutdown_signal,
         );
         listeners.tasks.spawn_on(served, &runtimes.listeners);
-        let traffic = protocols.name();
-        if urls.contains("https://") || urls.contains("unixs://") {
-            tracing::info!(traffic, address = urls, "serving client traffic securely");
-        }
-        if urls.contains("http://") || urls.contains("unix://") {
-            tracing::info!(
-                traffic,
-                address = urls,
-                "serving client traffic insecurely; this is strongly discouraged!"
-            );
-        }
+        log_client_socket(&socket.urls, socket.is_local, protocols);
     }
     let addresses: Vec<&str> = config.listen_client_urls.iter().map(|url| url.as_str()).collect();
     notify.ready(&format!("serving clients on {}", addresses.join(", ")));
     tracing::info!("ready to serve client requests");
     Ok(())
+}
+
+fn log_client_socket(address: &str, is_local: bool, protocols: Protocols) {
+    let traffic = protocols.name();
+    if address.contains("https://") || address.contains("unixs://") {
+        tracing::info!(traffic, address, "serving client traffic securely");
+    }
+    if address.contains("http://") || address.contains("unix://") {
+        if is_local {
+            tracing::info!(traffic, address, "serving client traffic to this host, without TLS");
+        } else {
+            let message = "serving client traffic insecurely; this is strongly discouraged!";
+            tracing::info!(traffic, address, "{message}");
+        }
+    }
 }
 
 /// Opens the socket for `holdfast health --socket`, if one is wanted. The member also runs without it.

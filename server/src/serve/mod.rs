@@ -106,6 +106,7 @@ pub fn run(mut config: Config, signals: &Signals) -> ExitCode {
             return ExitCode::from(crate::config::ConfigError::EXIT_CODE);
         }
     };
+    tracing::info!("starting Holdfast {}", crate::config::holdfast_version());
     for note in &config.notes {
         note.log();
     }
@@ -114,7 +115,7 @@ pub fn run(mut config: Config, signals: &Signals) -> ExitCode {
             tracing::info!(%host, "detected default host for advertise");
         }
         Some(_) => {}
-        None => tracing::info!("failed to detect default host"),
+        None => tracing::debug!("failed to detect default host"),
     }
     match serve_on_runtimes(config, signals) {
         Ok(()) => ExitCode::SUCCESS,
