@@ -20,8 +20,8 @@ pub(crate) struct Percentiles {
     pub(crate) p99_us: u64,
 }
 
-/// Reads the baseline report. Returns `None` if there is no baseline yet or the file is damaged. The next check that
-/// runs as root then writes a new baseline.
+/// Reads the baseline report. Returns `None` if there is no baseline yet, or the file is damaged or has no latencies.
+/// The next check that runs as root then writes a new baseline.
 pub(crate) fn baseline(file: &Path) -> Option<Baseline> {
     let bytes = std::fs::read(file).ok()?;
     let report: SavedReport = serde_json::from_slice(&bytes).ok()?;
@@ -33,9 +33,10 @@ pub(crate) fn baseline(file: &Path) -> Option<Baseline> {
             p99_us: number("p99_us")?,
         })
     };
-    Some(Baseline {
+    let (sync, commit) = (percentiles("disk.fsync_p99"), percentiles("disk.commit_p99"));
+    sync.or(commit).map(|_| Baseline {
         unix_seconds: report.unix_seconds,
-        sync: percentiles("disk.fsync_p99"),
-        commit: percentiles("disk.commit_p99"),
+        sync,
+        commit,
     })
 }

@@ -12,8 +12,11 @@ pub(crate) enum ClockSync {
     Unknown,
 }
 
-/// Queries the kernel through systemd, then the time services themselves.
+/// Queries chrony if it runs, and otherwise the kernel through systemd, which has to start a service for that.
 pub(crate) fn clock_sync() -> ClockSync {
+    if let Some(output) = chrony_tracking() {
+        return from_chrony(&output);
+    }
     let query = Subprocess::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]);
     match query.run().map(|result| result.text()).as_deref() {
         Ok("yes") => return ClockSync::Synchronised,
@@ -23,7 +26,7 @@ pub(crate) fn clock_sync() -> ClockSync {
     if Path::new("/run/systemd/timesync/synchronized").exists() {
         return ClockSync::Synchronised;
     }
-    chrony_tracking().map_or(ClockSync::Unknown, |output| from_chrony(&output))
+    ClockSync::Unknown
 }
 
 /// How far the clock is ahead of its source in seconds; unknown without chrony.

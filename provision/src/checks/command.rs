@@ -81,6 +81,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
         others,
         new_baseline: arguments.new_baseline,
         fix,
+        without_disk_probes: false,
     };
     let (findings, fixes) = findings_and_fixes(&spec, &options, output)?;
     let failed = has_failed(&findings);

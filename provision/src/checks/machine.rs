@@ -102,6 +102,13 @@ fn virtualization() -> Option<Virtualization> {
 }
 
 fn time_service() -> Option<TimeService> {
+    // The query below has to start a service.
+    if Path::new("/run/chrony/chronyd.pid").exists() {
+        return Some(TimeService {
+            is_installed: true,
+            is_enabled: true,
+        });
+    }
     let query = Subprocess::new("timedatectl").args(["show", "--property=CanNTP,NTP"]);
     parse_time_service(&query.run().ok()?.stdout_text())
 }

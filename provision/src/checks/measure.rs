@@ -16,13 +16,14 @@ use super::load::{MemberLoad, load};
 use super::machine::{Machine, Virtualization, machine};
 use super::peers::{PeerLink, peers};
 use super::ports::{Port, PortUse, ports};
+use super::preflight::CheckOptions;
 use super::report::baseline_file;
 use super::updates::{SecurityUpdates, security_updates};
 use crate::client::peer_address;
 use crate::client::srv::{SrvTarget, srv_targets};
 use crate::clock;
 use crate::config::{AbsolutePath, ByteSize, HttpUrl, Spec};
-use crate::host::os_update::reboot_reason;
+use crate::host::os_update::{kernel_fallback, reboot_reason};
 
 /// All measurements. An `Err` says why a value could not be measured.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +57,8 @@ pub(crate) struct Measurements {
     pub(crate) updates: Result<SecurityUpdates, String>,
     /// Why the host needs a reboot, if it does.
     pub(crate) reboot_reason: Option<String>,
+    /// Why the host runs its previous kernel, if it does.
+    pub(crate) kernel_problem: Option<String>,
 }
 
 impl Measurements {
@@ -86,13 +89,17 @@ pub(crate) struct DiskSpace {
 
 /// Measures this host for `spec`. The disk probes take up to ten seconds and leave no file. `progress` is called before
 /// each slow step.
-pub(crate) fn measure(spec: &Spec, others: &OtherMembers, mut progress: impl FnMut(&str)) -> Measurements {
-    let proc = Path::new("/proc");
-    let log = spec.wal_path().as_path();
-    progress("measuring synced writes to the log's disk");
-    let fsync_rounds = probe(log).map_err(|error| error.to_string());
-    progress("measuring commits to the database's disk");
-    let commits = probe_commits(spec.data_dir.as_path()).map_err(|error| error.to_string());
+pub(crate) fn measure(spec: &Spec, options: &CheckOptions, mut progress: impl FnMut(&str)) -> Measurements {
+    let (proc, others) = (Path::new("/proc"), &options.others);
+    let (fsync_rounds, commits) = if options.without_disk_probes {
+        (not_measured(), not_measured())
+    } else {
+        progress("measuring synced writes to the log's disk");
+        let fsync_rounds = probe(spec.wal_path().as_path()).map_err(|error| error.to_string());
+        progress("measuring commits to the database's disk");
+        let commits = probe_commits(spec.data_dir.as_path()).map_err(|error| error.to_string());
+        (fsync_rounds, commits)
+    };
     if !others.peers.is_empty() {
         progress("measuring the network to the other members");
     }
@@ -122,7 +129,6 @@ pub(crate) fn measure(spec: &Spec, others: &OtherMembers, mut progress: impl FnM
 
 /// Reads only the sizes and kernel settings of the machine and its disks, which needs no probe and no network.
 pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
-    let not_measured = || Err("not measured".to_owned());
     Measurements {
         unix_seconds: clock::unix_seconds(),
         wal_storage: storage_of(spec.wal_path()),
@@ -143,9 +149,14 @@ pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
         host_name: None,
         certificates: None,
         srv: None,
-        updates: Err("not measured".to_owned()),
+        updates: not_measured(),
         reboot_reason: None,
+        kernel_problem: kernel_fallback::problem(),
     }
+}
+
+fn not_measured<T>() -> Result<T, String> {
+    Err("not measured".to_owned())
 }
 
 /// Describes a port of the server that another process uses, if there is one.

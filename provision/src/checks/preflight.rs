@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::checks::{self, BaselineChoice, Finding, Fix, OtherMembers, Verdict};
 use crate::client::listed_by_dns;
 use crate::command::CommandError;
-use crate::config::{Cluster, Spec};
+use crate::config::{CheckId, Cluster, Spec};
 use crate::host::HostError;
 use crate::output::{Output, StepLine, StepStatus};
 
@@ -17,6 +17,7 @@ pub(crate) struct CheckOptions {
     pub(crate) others: OtherMembers,
     pub(crate) new_baseline: bool,
     pub(crate) fix: FixMode,
+    pub(crate) without_disk_probes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,9 +57,22 @@ pub(crate) fn other_members(spec: &Spec) -> OtherMembers {
 pub(crate) fn findings(spec: &Spec, output: &Output) -> Result<Vec<Finding>, CommandError> {
     let options = CheckOptions {
         others: other_members(spec),
+        without_disk_probes: are_disk_probes_overridden(spec),
         ..CheckOptions::default()
     };
     Ok(findings_and_fixes(spec, &options, output)?.0)
+}
+
+/// Whether no result of the disk probes could keep the server from starting.
+fn are_disk_probes_overridden(spec: &Spec) -> bool {
+    let is_skipped = |id| {
+        spec.skipped_checks
+            .iter()
+            .any(|skip| skip.id == id && skip.until.is_none())
+    };
+    [CheckId::DiskFsyncP99, CheckId::DiskFsyncIops, CheckId::DiskCommitP99]
+        .into_iter()
+        .all(is_skipped)
 }
 
 /// Runs the checks before a server's first start, and prints the error if one fails.
@@ -80,7 +94,7 @@ pub(crate) fn findings_and_fixes(
     output: &Output,
 ) -> Result<(Vec<Finding>, Vec<Fix>), CommandError> {
     let bar = output.bar("check");
-    let mut measured = checks::measure(spec, &options.others, |what| bar.message(what));
+    let mut measured = checks::measure(spec, options, |what| bar.message(what));
     bar.clear();
     let mut findings = checks::evaluate(spec, &measured);
     let fixes = checks::fixes(spec, &measured, &findings);

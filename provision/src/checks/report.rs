@@ -129,6 +129,10 @@ pub(crate) struct SavedFinding {
     pub(crate) check: String,
     pub(crate) status: String,
     #[serde(default)]
+    pub(crate) value: String,
+    #[serde(default)]
+    pub(crate) fix: String,
+    #[serde(default)]
     pub(crate) numbers: Value,
 }
 

@@ -88,13 +88,13 @@ enum Command {
     /// Write for each host of a cluster file the seed with which an image forms the cluster at its first boot
     Seeds(seeds::SeedsArguments),
     /// Determine this host's identity and make it a member; run by a unit of the image
-    FirstBoot,
+    FirstBoot(first_boot::FirstBootArguments),
     /// Extend the partition and file system of the data to the size of the disk; run by a unit
     GrowData,
     /// Show configuration, units, member, backups and maintenance at a glance
     Status(status::StatusArguments),
     /// Print the member's state and the most useful commands; run at login on a host from an image
-    Greet,
+    Greet(greet::GreetArguments),
     /// Write status, checks, settings, logs and more into one file, to read or send when something is wrong
     Report(report::ReportArguments),
     /// Return free space of the database to the disk, if it is worth it
@@ -211,10 +211,10 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Adopt(arguments) => adopt::run(global, arguments, &output),
         Command::Members(arguments) => members::run(global, &arguments.local, &output),
         Command::Seeds(arguments) => seeds::run(arguments, &output),
-        Command::FirstBoot => first_boot::run(global, &output),
+        Command::FirstBoot(arguments) => first_boot::run(global, arguments, &output),
         Command::GrowData => grow_data::run(global, &output),
         Command::Status(arguments) => status::run(global, arguments, &output),
-        Command::Greet => greet::run(global, &output),
+        Command::Greet(arguments) => greet::run(global, arguments, &output),
         Command::Report(arguments) => report::run(global, arguments, &output),
         Command::Defrag(arguments) => defrag::run(global, &arguments.local, &output),
         Command::Restart(arguments) => restart::run(global, &arguments.local, &output),

@@ -45,6 +45,9 @@ pub(crate) struct HostState {
     /// The common names with which clients have lately connected to the member.
     #[serde(default)]
     pub(crate) connecting: Vec<String>,
+    /// Why the host runs its previous kernel, if it does.
+    #[serde(default)]
+    pub(crate) kernel_problem: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::Subprocess;
 
 use super::partition::grow_partition;
-use super::{HostError, Ownership, file_error, replace_file};
+use super::{HostError, Ownership, data_move, file_error, replace_file, systemd};
 use crate::config::{DataDisk, Spec};
 use crate::host::render::{RenderError, data_mount};
 use crate::paths;
@@ -24,34 +24,52 @@ const GROW_FILE_SYSTEM: &str = "/usr/lib/systemd/systemd-growfs";
 /// Mounts the configured data disk, if there is one.
 ///
 /// # Errors
-/// When the disk is missing and formatting is not allowed. The server must not start without the disk.
+/// When the disk is missing and formatting is not allowed, or it would hide data. The server must not start without the
+/// disk.
 pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
     let Some(disk) = &spec.data_disk else {
         return Ok(());
     };
-    let refused = |error: RenderError| HostError::NoDataDisk(error.to_string());
-    let (name, text) = data_mount(spec, disk).map_err(refused)?;
-    let is_mounted = Subprocess::new("systemctl")
-        .args(["--quiet", "is-active", &name])
-        .run_unchecked()?;
-    if is_mounted.status.success() {
-        return Ok(());
-    }
-    let member = spec.data_dir.as_path().join("member");
-    if member.exists() {
-        return Err(HostError::NoDataDisk(format!(
-            "mounting the disk {} would hide the existing data in {}. To keep the data: systemctl stop holdfast.service, mount the disk elsewhere, move the directory onto it, and run this command again",
-            disk.label,
-            member.display()
+    let (label, dir) = (&disk.label, &spec.data_dir);
+    if data_move::pending(spec).is_some() {
+        return Err(HostError::DataDiskRefused(format!(
+            "the data in {dir} is not on the disk {label} yet. To move it there: provision apply"
         )));
     }
-    if !by_label(disk).exists() {
-        format_blank_disk(disk)?;
+    if !is_mount_point(dir.as_path()) {
+        ensure_file_system(disk)?;
+        return mount(spec, disk);
     }
+    // After the next boot, the configured disk would take the place of the mounted one.
+    let is_other_disk = !by_label(disk).exists() || is_data_disk_unmounted(spec);
+    if is_other_disk && dir.as_path().join("member").exists() {
+        return Err(HostError::DataDiskRefused(format!(
+            "the data in {dir} is on a mounted disk that is not {label}. To keep that disk, give it this label with e2label. To change disks, stop the server, copy the data to {label}, and unmount {dir}"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn is_mount_point(dir: &Path) -> bool {
+    let findmnt = Subprocess::new("findmnt").arg("--mountpoint").arg(dir);
+    findmnt.run().is_ok()
+}
+
+/// Formats the disk, unless a file system has its label.
+pub(super) fn ensure_file_system(disk: &DataDisk) -> Result<(), HostError> {
+    if by_label(disk).exists() {
+        return Ok(());
+    }
+    format_blank_disk(disk)
+}
+
+/// Installs and starts the mount unit. From then on the server's unit requires it.
+pub(super) fn mount(spec: &Spec, disk: &DataDisk) -> Result<(), HostError> {
+    let refused = |error: RenderError| HostError::NoDataDisk(error.to_string());
+    let (name, text) = data_mount(spec, disk).map_err(refused)?;
     let unit = Path::new(paths::UNIT_DIR).join(&name);
-    let ownership = Ownership::current_user(0o644);
-    replace_file(&unit, text.as_bytes(), ownership)?;
-    Subprocess::new("systemctl").arg("daemon-reload").run()?;
+    replace_file(&unit, text.as_bytes(), Ownership::current_user(0o644))?;
+    systemd::reload()?;
     Subprocess::new("systemctl").args(["start", &name]).run()?;
     Ok(())
 }
@@ -80,7 +98,7 @@ pub(crate) fn grow_data_disk(spec: &Spec, disk: &DataDisk) -> Result<String, Hos
     Ok(format!("{partition}{}", grown.message()))
 }
 
-fn by_label(disk: &DataDisk) -> PathBuf {
+pub(super) fn by_label(disk: &DataDisk) -> PathBuf {
     Path::new("/dev/disk/by-label").join(disk.label.as_str())
 }
 

@@ -52,11 +52,19 @@ impl Facts {
         for path in paths {
             entries.insert(path.to_owned(), host.entry(path)?);
         }
-        let mut units = BTreeMap::new();
         let recorded_units = state.files.keys().filter_map(|path| unit_name(path));
-        for name in desired.units.iter().map(|unit| unit.name).chain(recorded_units) {
-            units.insert(name.to_owned(), host.unit(name)?);
-        }
+        let names: BTreeSet<&str> = desired
+            .units
+            .iter()
+            .map(|unit| unit.name)
+            .chain(recorded_units)
+            .collect();
+        let names = Vec::from_iter(names);
+        let units = names
+            .iter()
+            .map(|name| (*name).to_owned())
+            .zip(host.units(&names)?)
+            .collect();
         // A host that joins as a new member is meant to start without its old data, so that data does not count as
         // abandoned.
         let record = state.cluster.as_ref();

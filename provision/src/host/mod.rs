@@ -8,6 +8,7 @@ mod account;
 pub(crate) mod arguments;
 mod binaries;
 mod data_disk;
+pub(crate) mod data_move;
 mod drop_ins;
 pub(crate) mod facts;
 #[cfg(test)]
@@ -168,6 +169,10 @@ pub(crate) trait Host {
     fn service_ids(&self) -> Result<Option<ServiceIds>, HostError>;
     /// The state of a unit. In a tree no unit is ever active.
     fn unit(&self, name: &str) -> Result<UnitFacts, HostError>;
+    /// The states of several units, in their order.
+    fn units(&self, names: &[&str]) -> Result<Vec<UnitFacts>, HostError> {
+        names.iter().map(|name| self.unit(name)).collect()
+    }
     /// Whether this process can set the owners of files. An unprivileged user cannot set them in a directory tree.
     fn can_set_owners(&self) -> bool;
 
@@ -247,6 +252,9 @@ pub(crate) enum HostError {
     /// The data disk is missing or unusable.
     #[error("{0}")]
     NoDataDisk(String),
+    /// Using the data disk would hide or replace data.
+    #[error("{0}")]
+    DataDiskRefused(String),
     /// A live host that was not booted with systemd.
     #[error(
         "systemd is not running on this host; to write only the files (for an image, a container, a chroot) use --root DIR, or --root / for this tree"
@@ -271,7 +279,7 @@ impl Failure for HostError {
     fn exit(&self) -> Exit {
         match self {
             HostError::NotServing(_) | HostError::ServerFailed(_) => Exit::Unhealthy,
-            HostError::NotBaked(_) => Exit::RefusedForSafety,
+            HostError::NotBaked(_) | HostError::DataDiskRefused(_) => Exit::RefusedForSafety,
             _ => Exit::Failed,
         }
     }

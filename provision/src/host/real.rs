@@ -201,6 +201,10 @@ impl Host for RealHost {
         systemd::unit(&self.target, name)
     }
 
+    fn units(&self, names: &[&str]) -> Result<Vec<UnitFacts>, HostError> {
+        systemd::units(&self.target, names)
+    }
+
     fn can_set_owners(&self) -> bool {
         // A live machine always returns true: if the user is unprivileged, the first privileged operation fails with a
         // clear error.
@@ -287,7 +291,10 @@ impl Host for RealHost {
             {
                 return Ok(());
             }
+            let query_time = clock::now();
             let state = systemd::server_state(SERVER_UNIT)?;
+            // On a slow machine, the queries must leave the CPU to the server.
+            let pause = SERVING_POLL.max(query_time.elapsed() * 2);
             if start.has_failed(&state) {
                 return Err(HostError::ServerFailed(why_failed(&state)));
             }
@@ -302,7 +309,7 @@ impl Host for RealHost {
             if start_time.elapsed() >= QUIET_START {
                 self.show_waiting(&state, &mut shown);
             }
-            std::thread::sleep(SERVING_POLL);
+            std::thread::sleep(pause);
         }
     }
 }

@@ -11,6 +11,8 @@ const RUNNING_MARKER: &str = "/run/systemd/system";
 /// The program that applies kernel settings. It is not in any PATH, so the full path is needed.
 const SYSCTL_PROGRAM: &str = "/usr/lib/systemd/systemd-sysctl";
 
+const UNIT_PROPERTIES: &str = "--property=ActiveState,UnitFileState,NeedDaemonReload,MainPID";
+
 pub(super) fn is_running() -> bool {
     Path::new(RUNNING_MARKER).is_dir()
 }
@@ -41,11 +43,18 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
                 ..UnitFacts::default()
             })
         }
-        Target::Live => {
-            let properties = "--property=ActiveState,UnitFileState,NeedDaemonReload,MainPID";
-            Ok(parse_unit(&show(name, properties)?))
-        }
+        Target::Live => Ok(parse_unit(&show(name, UNIT_PROPERTIES)?)),
     }
+}
+
+/// Like [`unit()`], with a single request to a running systemd.
+pub(super) fn units(target: &Target, names: &[&str]) -> Result<Vec<UnitFacts>, HostError> {
+    if *target != Target::Live || names.is_empty() {
+        return names.iter().map(|name| unit(target, name)).collect();
+    }
+    let shown = systemctl(target).args(["show", UNIT_PROPERTIES]).args(names).run()?;
+    // An empty line separates two units.
+    Ok(shown.stdout_text().split("\n\n").map(parse_unit).collect())
 }
 
 fn show(name: &str, properties: &str) -> Result<String, HostError> {
@@ -71,7 +80,7 @@ fn parse_unit(output: &str) -> UnitFacts {
 }
 
 /// Whether the executable of a process was replaced or removed. Only root can tell for another user's process.
-fn has_replaced_executable(process: u32) -> bool {
+pub(crate) fn has_replaced_executable(process: u32) -> bool {
     let executable = std::fs::read_link(format!("/proc/{process}/exe"));
     executable.is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }

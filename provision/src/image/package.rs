@@ -37,7 +37,12 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
     for file in desired.files {
         if let Some(name) = crate::host::facts::unit_name(&file.path) {
             units.push(name.to_owned());
-            add(format!("{VENDOR_UNIT_DIR}/{name}"), file.content, false);
+            let content = if name == paths::SERVER_UNIT {
+                render::packaged_server_unit()?
+            } else {
+                file.content
+            };
+            add(format!("{VENDOR_UNIT_DIR}/{name}"), content, false);
         } else if render::PACKAGED.contains(&file.path.as_str()) {
             add(file.path, file.content, false);
         }

@@ -18,9 +18,11 @@ const UNITS_TO_STOP: [&str; 2] = ["chrony.service", "systemd-random-seed.service
 const UNIT_DIR: &str = "/usr/lib/systemd/system";
 /// Cloud base images include cloud-init, which fetches keys and a hostname at first boot.
 const CLOUD_INIT: &str = "/usr/bin/cloud-init";
+/// Exists if cloud-init has run.
+const CLOUD_INIT_INSTANCES: &str = "/var/lib/cloud/instances";
 
 /// Files and directories to remove.
-const PATHS_TO_REMOVE: [&str; 10] = [
+const PATHS_TO_REMOVE: [&str; 12] = [
     "/root/.ssh",
     "/root/.bash_history",
     "/root/.cache",
@@ -31,6 +33,9 @@ const PATHS_TO_REMOVE: [&str; 10] = [
     "/var/lib/systemd/timers",
     "/var/lib/chrony/drift",
     "/etc/.pwd.lock",
+    // This cache has the inode numbers and times of this build.
+    "/var/cache/ldconfig/aux-cache",
+    "/var/lib/wtmpdb/wtmp.db",
 ];
 
 /// Directories whose files are removed. Subdirectories stay, because packages set their owners and modes.
@@ -59,7 +64,7 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
         .args(["--no-pager", "stop"])
         .args(stopped.filter(|unit| Path::new(UNIT_DIR).join(unit).exists()))
         .run()?;
-    if Path::new(CLOUD_INIT).exists() {
+    if Path::new(CLOUD_INIT_INSTANCES).exists() {
         Subprocess::new(CLOUD_INIT).args(["clean", "--logs"]).run()?;
     }
     // The host's identity must be set before its server starts.

@@ -333,7 +333,8 @@ fn handle_failure(
         was_serving,
     } = failure;
     let has_broken_server = was_serving && matches!(cause, HostError::ServerFailed(_));
-    if step.phase() < Phase::Start || has_broken_server {
+    let has_started = plan.steps[..=index].iter().any(|step| step.phase() >= Phase::Start);
+    if !has_started || has_broken_server {
         let mut failed = undo_all(host, undos);
         if has_broken_server && !restart_server(host) {
             failed.push("the stop of the server, which does not serve with its previous settings either".to_owned());

@@ -20,10 +20,8 @@ pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
 
 /// Removes the first boot's message from the console and the login.
 pub(crate) fn clear_announcement() {
-    for path in [paths::ISSUE_FILE, paths::MOTD_FILE] {
-        // These files usually do not exist, so an error is ignored.
-        let _ = std::fs::remove_file(path);
-    }
+    // The file usually does not exist, so an error is ignored.
+    let _ = std::fs::remove_file(paths::MOTD_FILE);
 }
 
 pub(crate) fn write(path: &str, text: &str, mode: u32) -> Result<(), HostError> {

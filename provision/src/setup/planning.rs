@@ -6,9 +6,9 @@ use serde_json::json;
 use crate::client::{MemberAddress, peer_address};
 use crate::clock;
 use crate::exit_code::Exit;
-use crate::host::Host;
-use crate::host::ServerBinary;
 use crate::host::prepare::PreparedTarget;
+use crate::host::render::PENDING_UNIT;
+use crate::host::{Host, ServerBinary, UnitAction, data_move};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
@@ -33,6 +33,15 @@ pub(crate) fn show_pending_upgrade(output: &Output) -> bool {
     let facts = json!({ "installed_version": installed.version });
     output.log(StepStatus::Warning, "upgrade", &text, facts);
     true
+}
+
+/// Names the move of the data to its disk, if that is pending.
+pub(crate) fn show_pending_move(prepared: &PreparedTarget, output: &Output) {
+    let spec = &prepared.configuration.spec;
+    if let Some(disk) = data_move::pending(spec).filter(|_| prepared.facts.is_live()) {
+        let text = format!("stop the server, and copy {} to the disk {}", spec.data_dir, disk.label);
+        output.log(StepStatus::Pending, "data", &text, json!({ "action": "move_data" }));
+    }
 }
 
 /// Whether this host's server is running. Also true if the server is not meant to run.
@@ -200,5 +209,10 @@ pub(crate) fn execute_plan(prepared: &mut PreparedTarget, plan: &Plan, output: &
             facts: executed.step.to_json(),
         });
     };
-    execute(&mut prepared.host, &prepared.desired, plan, &mut report)
+    let result = execute(&mut prepared.host, &prepared.desired, plan, &mut report);
+    if prepared.facts.is_live() && !plan.steps.is_empty() {
+        // Only the text of `systemctl status` depends on this unit, and a rollback may have removed it.
+        let _ = prepared.host.act_on_unit(PENDING_UNIT, UnitAction::Restart);
+    }
+    result
 }

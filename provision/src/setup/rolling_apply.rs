@@ -3,17 +3,18 @@
 
 use std::time::Duration;
 
+use serde_json::json;
+
 use crate::client::{ClusterLock, MemberAddress, MemberClient};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::CommandError;
-use crate::config::{Cluster, HttpUrl};
+use crate::config::{Cluster, HttpUrl, Spec};
 use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::prepare::{PreparedTarget, lock_host};
-use crate::host::{Entry, lock};
-use crate::output::Output;
+use crate::host::{Entry, HostError, attach_data_disk, data_move, lock};
+use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
-use crate::setup::execute::ApplyError;
 use crate::setup::plan::Plan;
 use crate::setup::planning;
 
@@ -76,10 +77,11 @@ pub(crate) fn prepare_plan(
 /// The address of the member that the plan would restart, if other members depend on it.
 fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Option<MemberAddress> {
     // A member that never served, or that fails to start, is already down, so its restart need not wait for a turn.
-    if !plan.conflicts.is_empty() || !plan.restarts_server() || !prepared.facts.unit(SERVER_UNIT).ready {
+    let spec = &prepared.configuration.spec;
+    let stops_server = plan.restarts_server() || data_move::pending(spec).is_some();
+    if !plan.conflicts.is_empty() || !stops_server || !prepared.facts.unit(SERVER_UNIT).ready {
         return None;
     }
-    let spec = &prepared.configuration.spec;
     let alone = spec.cluster == Cluster::Single && prepared.facts.state.cluster.is_none();
     let endpoint = running_endpoint(prepared);
     let members = MemberClient::connect(&endpoint).and_then(|mut own| own.members());
@@ -121,17 +123,44 @@ fn suggest_now_flag(error: CommandError) -> CommandError {
     }
 }
 
+/// Mounts the data disk, unless the data has to move there: that stops the server, so it waits for the host's turn.
+pub(crate) fn attach_unless_moving(spec: &Spec) -> Result<(), HostError> {
+    if data_move::pending(spec).is_some() {
+        return Ok(());
+    }
+    attach_data_disk(spec)
+}
+
+fn move_data_and_execute(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<(), CommandError> {
+    let spec = &prepared.configuration.spec;
+    if let Some(disk) = data_move::pending(spec).filter(|_| prepared.facts.is_live()) {
+        output.progress(&format!("Moving the data to the disk {}", disk.label));
+        let old = data_move::run(spec, disk)?;
+        let kept = old
+            .as_ref()
+            .map(|old| format!("; the old copy is in {}", old.display()));
+        let text = format!("moved the data to the disk {}{}", disk.label, kept.unwrap_or_default());
+        output.log(
+            StepStatus::Changed,
+            "data",
+            &text,
+            json!({ "action": "move_data", "old_copy": old }),
+        );
+    }
+    Ok(planning::execute_plan(prepared, plan, output)?)
+}
+
 /// The operation that applies the plan, while the other members keep serving without this host's member.
 struct ApplyWork<'a> {
     prepared: &'a mut PreparedTarget,
     plan: &'a Plan,
     output: &'a Output,
-    failed: Option<ApplyError>,
+    failed: Option<CommandError>,
 }
 
 impl LocalOperation for ApplyWork<'_> {
     fn execute(&mut self) -> Result<(), RollingError> {
-        planning::execute_plan(self.prepared, self.plan, self.output).map_err(|error| {
+        move_data_and_execute(self.prepared, self.plan, self.output).map_err(|error| {
             let why = vec![error.to_string()];
             self.failed = Some(error);
             RollingError::Deferred(why)
@@ -146,7 +175,7 @@ impl ReadyPlan {
     /// When a step fails, or another member is unhealthy.
     pub(crate) fn execute(&mut self, output: &Output) -> Result<(), CommandError> {
         let Some((endpoint, lock)) = &self.turn else {
-            return Ok(planning::execute_plan(&mut self.prepared, &self.plan, output)?);
+            return move_data_and_execute(&mut self.prepared, &self.plan, output);
         };
         let _maintenance = lock_maintenance_or_fail(paths::MAINTENANCE_DIR.as_ref())?;
         let spec = self.prepared.configuration.spec.clone();
@@ -166,7 +195,7 @@ impl ReadyPlan {
         };
         let result = rolling::restart(&mut cluster, spec.rolling_pause.as_duration());
         if let Some(error) = work.failed {
-            return Err(error.into());
+            return Err(error);
         }
         if let Some(name) = result?.new_leader {
             output.progress(&format!("Leadership moved to {name} before the restart"));

@@ -68,8 +68,7 @@ pub struct DiffArguments {
 /// Arguments of `image base`.
 #[derive(Debug, Args)]
 pub struct BaseArguments {
-    /// Directory with the system description [default: images/debian-12, or images/debian-13 if this build of Holdfast
-    /// needs a newer glibc]
+    /// debian-13, debian-12, or a directory with a system.toml [default: debian-13]
     #[arg(long, value_name = "DIR")]
     pub system: Option<PathBuf>,
     /// Output and cache directories.
@@ -91,7 +90,7 @@ pub struct OutputDirs {
 /// Arguments of `image build` and `image inputs`.
 #[derive(Debug, Args)]
 pub struct BuildArguments {
-    /// Directory with the image description
+    /// single, cluster, or a directory with an image.toml
     #[arg(long, value_name = "DIR", default_value = DEFAULT_IMAGE)]
     pub image: PathBuf,
     /// Output and cache directories.
@@ -109,9 +108,8 @@ pub struct BuildArguments {
     /// QEMU accelerator for the guest
     #[arg(long, value_enum, default_value = "auto")]
     pub accelerator: AcceleratorChoice,
-    /// Source directory of both binaries, used to list their crates [default: the current directory, if it has
-    /// Holdfast's Cargo.lock, else this release's built-in list]
-    #[arg(long, value_name = "DIR")]
+    /// Has no effect: the SBOM lists the crates of this release
+    #[arg(long, value_name = "DIR", hide = true)]
     pub workspace: Option<PathBuf>,
     /// Rebuild even if the inputs are unchanged
     #[arg(long)]
@@ -166,7 +164,7 @@ pub struct TestArguments {
     /// The image file
     #[arg(value_name = "IMAGE")]
     pub image_file: PathBuf,
-    /// Directory with the image description, including its checks and budget
+    /// single, cluster, or a directory with an image.toml, including its checks and budget
     #[arg(long, value_name = "DIR", default_value = DEFAULT_IMAGE)]
     pub image: PathBuf,
     /// Directory for logs, transcript.txt (every command run in the guests), report.json and report.junit.xml

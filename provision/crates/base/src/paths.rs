@@ -14,9 +14,7 @@ pub const FIRST_BOOT_DONE: &str = "/var/lib/provision/first-boot.done";
 pub const SEED_FILE: &str = "/var/lib/provision/seed.json";
 /// The unit that makes a host that was started from an image a member. The unit retries until it succeeds.
 pub const FIRST_BOOT_UNIT: &str = "/etc/systemd/system/provision-first-boot.service";
-/// The message that is shown on the console above the login prompt.
-pub const ISSUE_FILE: &str = "/run/issue.d/50-holdfast.issue";
-/// The message that is shown after login.
+/// The message of the first boot, which is shown on the screen and after login.
 pub const MOTD_FILE: &str = "/run/motd.d/50-holdfast";
 /// Directory of the configuration; 0750 root:holdfast.
 pub const CONFIG_DIR: &str = "/etc/holdfast";

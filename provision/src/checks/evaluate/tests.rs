@@ -66,6 +66,7 @@ pub(in crate::checks) fn healthy_host() -> Measurements {
             lists_date: 1_800_000_000,
         }),
         reboot_reason: None,
+        kernel_problem: None,
     }
 }
 

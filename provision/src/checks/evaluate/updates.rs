@@ -38,6 +38,9 @@ pub(super) fn pending(measured: &Measurements) -> Finding {
 pub(super) fn reboot(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "none";
     let id = CheckId::SystemReboot;
+    if let Some(problem) = &measured.kernel_problem {
+        return Finding::new(id, Verdict::Warn, "the previous kernel runs", THRESHOLD).advice(problem);
+    }
     match &measured.reboot_reason {
         None => Finding::new(id, Verdict::Ok, "no reboot pending", THRESHOLD),
         Some(reason) => Finding::new(id, Verdict::Warn, reason, THRESHOLD)
@@ -74,6 +77,9 @@ mod tests {
     fn pending_reboot_warns() {
         check(CheckId::SystemReboot, Verdict::Warn, |measured| {
             measured.reboot_reason = Some("a new kernel".to_owned());
+        });
+        check(CheckId::SystemReboot, Verdict::Warn, |measured| {
+            measured.kernel_problem = Some("the newest kernel did not boot".to_owned());
         });
     }
 }

@@ -17,7 +17,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ClusterCall, GlobalArguments, reject_root_flag};
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::os_update::apt::{self, Update};
-use crate::host::os_update::{OsUpdateError, reboot_reason, window};
+use crate::host::os_update::{OsUpdateError, kernel_fallback, reboot_reason, window};
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::host::{file_error, ignore_hangup};
 use crate::output::{Output, StepStatus};
@@ -129,6 +129,9 @@ impl UpdateRun<'_> {
             });
         }
         self.check_window("installation")?;
+        if let Some(problem) = kernel_fallback::problem() {
+            self.log(StepStatus::Warning, &problem);
+        }
         if !self.arguments.plan {
             ignore_hangup().map_err(file_error("handle", "signals"))?;
         }

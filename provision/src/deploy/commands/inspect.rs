@@ -15,6 +15,7 @@ use crate::deploy::{ClusterMember, ConfigFile, HostState, MemberState};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
+use crate::host::os_update::kernel_fallback;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, render};
 use crate::output::Output;
@@ -59,6 +60,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         running_version: running.map(|running| running.version),
         pki: PkiInventory::read(&wanted, &pki::host_name(), clock::unix_seconds())?,
         rejection: rejection(&wanted)?,
+        kernel_problem: kernel_fallback::problem(),
         ..HostState::default()
     };
     if state.running_version.is_some() {

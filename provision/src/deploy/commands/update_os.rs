@@ -42,7 +42,7 @@ pub(crate) fn run(
 
     let arguments: Vec<&str> = call.arguments.iter().map(String::as_str).collect();
     let (mut results, mut exit, mut has_changed) = (BTreeMap::new(), Exit::Done, false);
-    for (host, _) in hosts {
+    for (host, before) in hosts {
         let name = host.entry.name.as_str();
         let stop = |has_changed: bool, mut error: DeployError| {
             if has_changed {
@@ -72,8 +72,12 @@ pub(crate) fn run(
             .map_err(|error| stop(has_changed, error))?;
         if result.rebooting && !is_plan {
             let (start_time, row) = (clock::now(), table.row(name));
-            wait_for_reboot(host, &|text| row.show(text)).map_err(|error| stop(true, error))?;
+            let after = wait_for_reboot(host, &|text| row.show(text)).map_err(|error| stop(true, error))?;
             drop(row);
+            // A host that has fallen back earlier must not block all later updates.
+            if let Some(problem) = after.kernel_problem.filter(|_| before.kernel_problem.is_none()) {
+                return Err(stop(true, host.error(Exit::Unhealthy, &problem)).into());
+            }
             let text = "rebooted, and all members are healthy";
             show(output, StepStatus::Ok, name, PHASE, text, Some(start_time.elapsed()));
         }
@@ -94,7 +98,7 @@ fn unhealthy(state: &HostState) -> Option<String> {
 }
 
 /// Waits until the host has another boot id, and all members are healthy.
-fn wait_for_reboot(host: &mut Remote<'_>, progress: Progress<'_>) -> Result<(), DeployError> {
+fn wait_for_reboot(host: &mut Remote<'_>, progress: Progress<'_>) -> Result<HostState, DeployError> {
     let (old_boot, deadline) = (host.boot.clone(), Deadline::within(REBOOT_TIMEOUT));
     progress("waiting for the reboot");
     loop {
@@ -105,9 +109,9 @@ fn wait_for_reboot(host: &mut Remote<'_>, progress: Progress<'_>) -> Result<(), 
             Ok(()) if host.boot == old_boot => "it is still running".to_owned(),
             Ok(()) => {
                 progress("waiting for the members");
-                match host.inspect(progress).map(|state| unhealthy(&state)) {
-                    Ok(None) => return Ok(()),
-                    Ok(Some(why)) => why,
+                match host.inspect(progress).map(|state| (unhealthy(&state), state)) {
+                    Ok((None, state)) => return Ok(state),
+                    Ok((Some(why), _)) => why,
                     Err(error) => error.to_string(),
                 }
             }

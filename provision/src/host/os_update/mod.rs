@@ -2,6 +2,7 @@
 //! maintenance window.
 
 pub(crate) mod apt;
+pub(crate) mod kernel_fallback;
 pub(crate) mod reboot_reason;
 pub(crate) mod window;
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use provision_base::subprocess::Subprocess;
 
+use super::kernel_fallback;
 use crate::host::{HostError, file_error, main_pid};
 use crate::paths::SERVER_UNIT;
 
@@ -14,7 +15,9 @@ const REBOOT_REQUIRED: &str = "/run/reboot-required";
 /// Why the host needs a reboot; `None` if it does not. Only root outside a sandbox can see replaced libraries.
 pub(crate) fn find() -> Option<String> {
     let server = || main_pid(SERVER_UNIT).ok().flatten();
+    // The boot loader does not try a kernel again that has failed.
     newer_kernel()
+        .filter(|_| kernel_fallback::problem().is_none())
         .or_else(|| uses_replaced_library("the server", server()?))
         .or_else(|| uses_replaced_library("systemd", 1))
         .or_else(|| {

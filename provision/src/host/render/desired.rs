@@ -1,6 +1,6 @@
 //! The complete desired state of a host or directory tree.
 
-use super::{backup, monitoring, os_update, repair, templates};
+use super::{backup, monitoring, os_update, pending, repair, templates};
 use crate::command::Failure;
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::exit_code::Exit;
@@ -145,6 +145,9 @@ pub(crate) const OS_UPDATE_TIMER: &str = "holdfast-os-update.timer";
 /// The service that rebuilds a damaged member, and the timer that retries it.
 pub(crate) const REPAIR_UNIT: &str = "holdfast-repair.service";
 pub(crate) const REPAIR_TIMER: &str = "holdfast-repair.timer";
+/// The service that shows pending changes in the status of the server's unit, and the path unit that starts it.
+pub(crate) const PENDING_UNIT: &str = "holdfast-pending.service";
+pub(crate) const PENDING_PATH: &str = "holdfast-pending.path";
 /// The host metrics timer.
 pub(crate) const METRICS_TIMER: &str = "holdfast-metrics.timer";
 
@@ -274,6 +277,8 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         unit(METRICS_TIMER, monitoring::metrics_timer()?),
         unit(REPAIR_UNIT, repair::service()?),
         unit(REPAIR_TIMER, repair::timer()?),
+        unit(PENDING_UNIT, pending::service()?),
+        unit(PENDING_PATH, pending::path()?),
     ];
     if spec.backup.archive.enabled {
         files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));
@@ -323,6 +328,7 @@ fn units(spec: &Spec) -> Vec<DesiredUnit> {
         unit(CHECK_TIMER, spec.checks.enabled),
         unit(METRICS_TIMER, spec.alerts.textfile_dir.is_some()),
         unit(REPAIR_TIMER, spec.auto_repair),
+        unit(PENDING_PATH, true),
     ];
     if spec.backup.archive.enabled {
         units.push(unit(ARCHIVE_UNIT, true));

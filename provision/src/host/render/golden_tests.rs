@@ -238,7 +238,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
     let data_disk = if ["tls", "full", "fleet"].contains(&case) { 2 } else { 0 };
     let archive = usize::from(case == "full");
     let os_update = 2 * usize::from(case == "full");
-    let expected = 13 + renewal + data_disk + archive + os_update;
+    let expected = 15 + renewal + data_disk + archive + os_update;
     assert_eq!(paths.len(), expected, "server, services, timers");
     (dir, paths)
 }

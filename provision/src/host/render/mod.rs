@@ -11,6 +11,7 @@ mod hostile_tests;
 mod monitoring;
 mod os_update;
 mod packaged;
+mod pending;
 pub(crate) mod quote;
 #[cfg(test)]
 mod quoting_tests;
@@ -21,10 +22,10 @@ mod templates;
 pub(crate) use desired::desired_for;
 pub(crate) use desired::{
     ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, DesiredFile,
-    DesiredState, DesiredUnit, FileRole, METRICS_TIMER, OS_UPDATE_TIMER, PKI_UNIT, REPAIR_TIMER, REPAIR_UNIT,
-    RenderError, desired,
+    DesiredState, DesiredUnit, FileRole, METRICS_TIMER, OS_UPDATE_TIMER, PENDING_UNIT, PKI_UNIT, REPAIR_TIMER,
+    REPAIR_UNIT, RenderError, desired,
 };
 pub(crate) use os_update::reboot_unlock_service;
 pub(crate) use packaged::{PACKAGED, is_packaged_content};
 pub(crate) use templates::SCHEDULED_LOCK_WAIT;
-pub(crate) use templates::{PEER_COMMON_NAME, commented_out_config, data_mount, init_config};
+pub(crate) use templates::{PEER_COMMON_NAME, commented_out_config, data_mount, init_config, packaged_server_unit};

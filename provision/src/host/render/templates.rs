@@ -43,6 +43,18 @@ struct ServerUnit<'a> {
     data_disk: bool,
     /// Whether the host renews the certificates automatically.
     renews_certificates: bool,
+    start: ServerStart,
+}
+
+/// What `systemctl start` does. A unit that cannot start a member names the next command, and exits with a code that
+/// prevents restarts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ServerStart {
+    Direct,
+    /// The package's unit, which is in effect until `provision` has written its own.
+    IfConfigured,
+    /// The unit of a host whose cluster is unset.
+    Never,
 }
 
 #[derive(Template)]
@@ -190,7 +202,21 @@ struct InitConfig<'a> {
 }
 
 pub(super) fn server_unit(spec: &Spec) -> Result<String, RenderError> {
+    if spec.cluster == crate::config::Cluster::Unset {
+        render_server_unit(spec, ServerStart::Never)
+    } else {
+        render_server_unit(spec, ServerStart::Direct)
+    }
+}
+
+/// The server's unit in the package.
+pub(crate) fn packaged_server_unit() -> Result<String, RenderError> {
+    render_server_unit(&Spec::defaults(Profile::Prod), ServerStart::IfConfigured)
+}
+
+fn render_server_unit(spec: &Spec, start: ServerStart) -> Result<String, RenderError> {
     let template = ServerUnit {
+        start,
         data_dir: spec.data_dir.as_str(),
         wal_dir: spec.wal_dir.as_ref().map(|dir| dir.as_str()),
         host_named: host_named(spec),

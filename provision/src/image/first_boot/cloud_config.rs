@@ -29,7 +29,7 @@ pub(crate) struct UserData {
     /// The contents of `write_files`, by path; `None` unless it is plain text that replaces the file.
     pub(crate) files: BTreeMap<String, Option<String>>,
     /// The top-level keys, except those that are switched off.
-    keys: Vec<String>,
+    pub(super) keys: Vec<String>,
 }
 
 impl UserData {

@@ -2,30 +2,41 @@
 
 use serde_json::json;
 
-use super::identity::Identity;
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::output::{Output, sanitize};
-use crate::paths;
 use crate::setup::first_boot_state::write;
+use crate::{checks, paths};
 
-const SEED_ISSUE_FILE: &str = "/run/issue.d/51-holdfast-seed.issue";
 const SEED_MOTD_FILE: &str = "/run/motd.d/51-holdfast-seed";
 
 /// Shows a failure on the console and after login.
-pub(super) fn announce_failure(identity: &Identity, error: &CommandError) -> Result<(), HostError> {
+pub(super) fn announce_failure(source: &str, error: &CommandError) -> Result<(), HostError> {
     // The unit's RestartPreventExitStatus lists the same exit codes, so systemd does not retry after them.
     let next = match error.exit() {
-        Exit::BadConfiguration | Exit::ChangesPending | Exit::RefusedForSafety => {
-            "Then: systemctl restart provision-first-boot"
+        Exit::BadConfiguration => {
+            "Correct the seed, and boot a new copy of the image. Or log in with SSH, correct the file, and run: systemctl restart provision-first-boot"
         }
+        Exit::ChangesPending | Exit::RefusedForSafety => "Then: systemctl restart provision-first-boot",
         _ => "It retries by itself.",
     };
     announce(&format!(
-        "This host is not a member yet (configured by {}): {error}\n{next}",
-        identity.source
+        "This host is not a member yet (configured by {source}): {error}\n{next}"
     ))
+}
+
+/// Shows the checks that have just failed, each with its remedy.
+pub(super) fn announce_failed_checks() -> Result<(), HostError> {
+    let report = checks::newest_report(paths::PREFLIGHT_DIR.as_ref()).ok().flatten();
+    let mut lines = vec!["The server does not start, because this host has failed a check.".to_owned()];
+    for finding in report.iter().flat_map(|report| &report.findings) {
+        if finding.status == "fail" {
+            lines.push(format!("{}: {}; {}", finding.check, finding.value, finding.fix));
+        }
+    }
+    lines.push("The checks are repeated every 30 seconds. For details, run: provision check".to_owned());
+    announce(&lines.join("\n"))
 }
 
 /// Handles a host without a configuration. The host stays up and shows what it needs, and the next boot checks again.
@@ -57,18 +68,15 @@ pub(super) fn announce_seed_problems(problems: &[String], output: &Output) -> Re
         output.progress(&format!("Not applied from the seed: {problem}"));
     }
     let text = format!("Not applied from the seed:\n  {}", problems.join("\n  "));
-    show(&text, SEED_ISSUE_FILE, SEED_MOTD_FILE)
+    show(&text, SEED_MOTD_FILE)
 }
 
 /// Shows `text` on the console above the login prompt, and after login.
 pub(super) fn announce(text: &str) -> Result<(), HostError> {
-    show(text, paths::ISSUE_FILE, paths::MOTD_FILE)
+    show(text, paths::MOTD_FILE)
 }
 
-fn show(text: &str, issue_file: &str, motd_file: &str) -> Result<(), HostError> {
-    let text = sanitize(text);
-    // agetty interprets backslashes as escapes, so replace them.
-    let issue = text.replace('\\', "/");
-    write(issue_file, &format!("{issue}\n\n"), 0o644)?;
-    write(motd_file, &format!("{text}\n"), 0o644)
+/// `provision greet --console` copies these files to the screen.
+fn show(text: &str, motd_file: &str) -> Result<(), HostError> {
+    write(motd_file, &format!("{}\n", sanitize(text)), 0o644)
 }

@@ -21,6 +21,7 @@ mod cloud_config;
 mod cloud_init;
 mod cluster_seed;
 mod console;
+mod early;
 mod enrollment;
 pub(crate) mod google;
 pub(crate) mod hostname;
@@ -31,6 +32,8 @@ mod seed;
 pub(crate) mod seed_disk;
 mod static_address;
 mod tuning;
+
+use clap::Args;
 
 use crate::checks::preflight;
 use crate::command::CommandError;
@@ -50,9 +53,9 @@ use crate::setup::first_boot_state::{clear_announcement, mark_done, write};
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 use certificates::get_certificates;
-use console::{announce, announce_failure, unconfigured};
+use console::{announce, announce_failed_checks, announce_failure, unconfigured};
 use enrollment::{Enrolled, confirm, enroll};
-use identity::{LOCAL_FILES, identify};
+use identity::{Identity, LOCAL_FILES, identify};
 use inputs::{BootInputs, read_boot_inputs};
 use seed::apply_seed;
 use tuning::{forget_quota, tune};
@@ -60,14 +63,29 @@ use tuning::{forget_quota, tune};
 /// How long the initial members of a cluster wait for each other: hosts may be created one after the other.
 const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
 
-pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
-    let mut inputs = read_boot_inputs()?;
-    let cluster_seed = cluster_seed::unpack(&mut inputs)?;
-    apply_seed(&mut inputs, cluster_seed.as_ref(), output)?;
-    let identity = identify(&inputs).map_err(CommandError::Usage)?;
-    for (name, text) in &identity.layers {
-        write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
+#[derive(Debug, Args)]
+pub(crate) struct FirstBootArguments {
+    /// Only find out whether the seed needs cloud-init; used by a unit that runs before it
+    #[arg(long, hide = true)]
+    early: bool,
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &FirstBootArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if arguments.early {
+        early::run(output)?;
+        return Ok(Exit::Done);
     }
+    let (inputs, cluster_seed, identity) = match apply_inputs(output) {
+        Ok(applied) => applied,
+        Err(error) => {
+            announce_failure("its seed or credentials", &error)?;
+            return Err(error);
+        }
+    };
     let (mut spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
         Ok(configuration) => (configuration.spec, configuration.drop_ins.is_empty()),
         // No boot source provided any settings, so the error means that the host has no configuration yet.
@@ -75,7 +93,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             return unconfigured(&error.to_string(), output);
         }
         Err(error) => {
-            announce_failure(&identity, &error)?;
+            announce_failure(identity.source, &error)?;
             return Err(error);
         }
     };
@@ -103,10 +121,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         }
         // Another command has taken the host over.
         Ok(Exit::Deferred) if cluster_seed.is_some() => return Ok(Exit::Done),
-        Ok(Exit::CheckFailed) => announce(
-            "The server does not start, because this host has failed a check. To see which, and what to do: provision check\n\
-             The check is repeated every 30 seconds.",
-        )?,
+        Ok(Exit::CheckFailed) => announce_failed_checks()?,
         // The command has already logged what failed, so the message only refers to the journal.
         Ok(_) => announce(
             "This host is not a member yet. The reason: journalctl -u provision-first-boot\n\
@@ -118,9 +133,23 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
                 cluster_seed::DEPLOY_HINT
             ))?;
         }
-        Err(error) => announce_failure(&identity, error)?,
+        Err(error) => announce_failure(identity.source, error)?,
     }
     result
+}
+
+/// Reads the seed and the credentials, and writes the configuration that they contain.
+fn apply_inputs(output: &Output) -> Result<(BootInputs, Option<SeedDocument>, Identity), CommandError> {
+    let mut inputs = read_boot_inputs()?;
+    let cluster_seed = cluster_seed::unpack(&mut inputs);
+    // Also with an invalid seed, so that its SSH keys work.
+    apply_seed(&mut inputs, cluster_seed.as_ref().ok().and_then(Option::as_ref), output)?;
+    let cluster_seed = cluster_seed?;
+    let identity = identify(&inputs).map_err(CommandError::Usage)?;
+    for (name, text) in &identity.layers {
+        write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
+    }
+    Ok((inputs, cluster_seed, identity))
 }
 
 fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {

@@ -24,10 +24,19 @@ pub(crate) fn read_seed<const COUNT: usize>(
     let _ = Subprocess::new("udevadm")
         .args(["settle", "--timeout=30"])
         .run_unchecked();
+    find_device().map(|device| read_files(&device, names)).transpose()
+}
+
+/// The seed disk, if udev has found one so far.
+pub(super) fn find_device() -> Option<PathBuf> {
     let by_label = LABELS.map(|label| PathBuf::from("/dev/disk/by-label").join(label));
-    let Some(device) = by_label.iter().find(|device| device.exists()) else {
-        return Ok(None);
-    };
+    by_label.into_iter().find(|device| device.exists())
+}
+
+pub(super) fn read_files<const COUNT: usize>(
+    device: &Path,
+    names: [&str; COUNT],
+) -> Result<[Option<String>; COUNT], HostError> {
     let dir = Path::new(MOUNT_POINT);
     std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     Subprocess::new("mount")
@@ -40,7 +49,7 @@ pub(crate) fn read_seed<const COUNT: usize>(
     for (slot, text) in found.iter_mut().zip(texts) {
         *slot = text?;
     }
-    Ok(Some(found))
+    Ok(found)
 }
 
 fn read(path: &Path) -> Result<Option<String>, HostError> {

@@ -10,7 +10,6 @@ use crate::command::CommandError;
 use crate::config::{CheckId, Stage, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
-use crate::host::attach_data_disk;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
 use crate::output::Output;
 use crate::setup::plan::Goal;
@@ -45,10 +44,11 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
         drop_ins::show_ineffective(&prepared, output);
         hidden_files::warn(&prepared, output);
+        planning::show_pending_move(&prepared, output);
         return Ok(planning::show(&plan, output, "provision apply"));
     }
     if global.root.is_none() {
-        attach_data_disk(&configuration(global, when_missing)?.spec)?;
+        rolling_apply::attach_unless_moving(&configuration(global, when_missing)?.spec)?;
     }
     let make = || {
         let prepared = prepare(global, when_missing)?;

@@ -11,7 +11,7 @@ use crate::config::{self, TimeSpan, TlsMode};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
-use crate::host::{Entry, Host, HostError, UnitAction, attach_data_disk};
+use crate::host::{Entry, Host, HostError, UnitAction};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::pki::commands::token;
@@ -50,11 +50,12 @@ pub(crate) fn run(
         let plan = planning::make(&prepared, Goal::Serving, arguments.overwrite_drift);
         show_notes(&prepared, output);
         show_check(&prepared, &plan, output);
+        planning::show_pending_move(&prepared, output);
         return Ok(planning::show(&plan, output, "provision bootstrap"));
     }
     let make = || {
         // Mount the data disk before any step looks for data.
-        attach_data_disk(&configuration(global, WhenMissing::Defaults)?.spec)?;
+        rolling_apply::attach_unless_moving(&configuration(global, WhenMissing::Defaults)?.spec)?;
         let prepared = prepare(global, WhenMissing::Defaults)?;
         let plan = planning::make(&prepared, Goal::Serving, arguments.overwrite_drift);
         Ok((prepared, plan))

@@ -25,6 +25,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &
     if prepared.facts.is_live() {
         planning::show_pending_upgrade(output);
     }
+    planning::show_pending_move(&prepared, output);
     let exit = planning::show(&plan, output, "provision apply");
     if plan.conflicts.is_empty() && !planning::is_server_running_if_enabled(&prepared) {
         output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");

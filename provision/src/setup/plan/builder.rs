@@ -104,8 +104,10 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
     builder.files(desired);
     builder.drop_ins(desired);
     builder.certificates();
-    builder.unit_files(desired);
+    let reload = builder.unit_files(desired);
+    builder.reload_if(reload == Reload::BeforeStart);
     builder.start_server(desired);
+    builder.reload_if(reload == Reload::AfterStart);
     builder.timers(desired);
     builder.verification();
     Plan {
@@ -115,6 +117,15 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
         server_inputs: server_inputs(desired),
         resumes: facts.state.unfinished.is_some(),
     }
+}
+
+/// When systemd has to reload its units.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reload {
+    Never,
+    BeforeStart,
+    /// Only the next boot depends on which units are enabled, so the server need not wait.
+    AfterStart,
 }
 
 struct PlanBuilder<'a> {
@@ -231,7 +242,7 @@ impl PlanBuilder<'_> {
         }
     }
 
-    fn unit_files(&mut self, desired: &DesiredState) {
+    fn unit_files(&mut self, desired: &DesiredState) -> Reload {
         let mut removed = self.removals(desired);
         let is_unit = |role| matches!(role, FileRole::Unit { .. });
         for file in desired.files.iter().filter(|file| is_unit(file.role)) {
@@ -241,14 +252,23 @@ impl PlanBuilder<'_> {
         for unit in &desired.units {
             self.enablement(unit);
         }
-        let changed = self.writes(is_unit)
-            || self.steps.iter().any(|step| match step {
-                Step::RemoveFile { .. } => true,
-                Step::UnitCommand { action, .. } => action.is_enablement(),
-                _ => false,
-            });
+        let removes = self.steps.iter().any(|step| matches!(step, Step::RemoveFile { .. }));
         let stale = self.facts.units.values().any(|unit| unit.needs_reload);
-        if self.facts.is_live() && (changed || stale) {
+        let is_enablement = |step: &Step| matches!(step, Step::UnitCommand { action, .. } if action.is_enablement());
+        let enables = self.steps.iter().any(is_enablement);
+        // An interrupted run may have written a unit that systemd does not know yet.
+        let resumes = self.facts.state.unfinished.is_some();
+        if self.writes(is_unit) || removes || stale || (enables && resumes) {
+            Reload::BeforeStart
+        } else if enables {
+            Reload::AfterStart
+        } else {
+            Reload::Never
+        }
+    }
+
+    fn reload_if(&mut self, is_due: bool) {
+        if is_due && self.facts.is_live() {
             self.steps.push(Step::ReloadManager);
         }
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
 use crate::host::facts::Facts;
 use crate::host::fake::FakeHost;
+use crate::host::render::desired::PENDING_PATH;
 use crate::host::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for,
 };
@@ -67,13 +68,14 @@ fn edit(host: &mut FakeHost, path: &str, text: &str) {
 }
 
 /// The active units of a host with the default configuration.
-const UNITS: [&str; 6] = [
+const UNITS: [&str; 7] = [
     SERVER_UNIT,
     DEFRAG_TIMER,
     BACKUP_TIMER,
     DRILL_TIMER,
     CHECK_TIMER,
     REPAIR_TIMER,
+    PENDING_PATH,
 ];
 
 fn set(names: &[&str]) -> BTreeSet<String> {
@@ -285,11 +287,11 @@ fn disabled_timer_is_stopped() {
     apply(&mut host, "[backup]\nenabled = false\n", Goal::Configured).expect("apply");
     assert_eq!(
         host.enabled,
-        set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER, REPAIR_TIMER])
+        set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER, REPAIR_TIMER, PENDING_PATH])
     );
     assert_eq!(
         host.active,
-        set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER, REPAIR_TIMER])
+        set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER, REPAIR_TIMER, PENDING_PATH])
     );
 }
 

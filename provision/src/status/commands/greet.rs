@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use clap::Args;
 use serde_json::json;
 
 use super::status::role;
@@ -50,24 +51,28 @@ const BECOME_ROOT: Hint = ("sudo -i", "log in as root");
 #[derive(Debug, PartialEq)]
 struct Greeting {
     state: String,
+    /// The revision and the size of a healthy member's database.
+    usage: Option<String>,
     hints: &'static [Hint],
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct GreetArguments {
+    /// Keep the text above the login prompt current; used by a unit of the image
+    #[arg(long, hide = true)]
+    console: bool,
+}
+
 /// Succeeds in every state of the member; `provision status` has exit codes for scripts.
-pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, arguments: &GreetArguments, output: &Output) -> Result<Exit, CommandError> {
     reject_root_flag(global, "greet")?;
-    let is_first_boot = Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists();
-    let Greeting { state, hints } = match configuration(global, WhenMissing::Refuse) {
-        Ok(configuration) if configuration.spec.cluster == Cluster::Unset => unconfigured(is_first_boot),
-        Ok(_) if !is_first_boot && !Path::new(paths::UNIT_DIR).join(SERVER_UNIT).exists() => {
-            greeting("this host is not a member yet.", &[BOOTSTRAP])
-        }
-        Ok(configuration) => {
-            let spec = &configuration.spec;
-            query(spec, QUERY_TIMEOUT)
-                .unwrap_or_else(|error| without_response(&error, unit_state(SERVER_UNIT).as_deref(), is_first_boot))
-        }
-        Err(error) => without_configuration(&error, is_first_boot),
+    if arguments.console {
+        return super::console::run(global);
+    }
+    let Greeting { state, usage, hints } = find(global);
+    let state = match usage {
+        Some(usage) => format!("{state}, {usage}."),
+        None => state,
     };
     let commands: Vec<&str> = hints.iter().map(|(command, _)| *command).collect();
     output.result(json!({ "state": state, "commands": commands }));
@@ -79,9 +84,41 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     Ok(Exit::Done)
 }
 
+/// The member's state for the screen, and the first command to run unless the member is healthy.
+pub(super) fn summary(global: &GlobalArguments) -> Vec<String> {
+    let Greeting { state, usage, hints } = find(global);
+    let next = hints.first().filter(|_| usage.is_none());
+    let next = next.map(|(command, _)| format!("Log in with SSH, and run: {command}"));
+    [format!("{:<10} {state}", "State")].into_iter().chain(next).collect()
+}
+
+/// Whether this host is from an image, and not a member yet.
+pub(super) fn is_first_boot() -> bool {
+    Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists()
+}
+
+fn find(global: &GlobalArguments) -> Greeting {
+    let is_first_boot = is_first_boot();
+    match configuration(global, WhenMissing::Refuse) {
+        Ok(configuration) if configuration.spec.cluster == Cluster::Unset => unconfigured(is_first_boot),
+        Ok(_) if !is_first_boot && !Path::new(paths::UNIT_DIR).join(SERVER_UNIT).exists() => {
+            greeting("this host is not a member yet.", &[BOOTSTRAP])
+        }
+        Ok(configuration) => {
+            let spec = &configuration.spec;
+            query(spec, QUERY_TIMEOUT)
+                .unwrap_or_else(|error| without_response(&error, unit_state(SERVER_UNIT).as_deref(), is_first_boot))
+        }
+        Err(error) => without_configuration(&error, is_first_boot),
+    }
+}
+
 fn greeting(state: impl Into<String>, hints: &'static [Hint]) -> Greeting {
-    let state = state.into();
-    Greeting { state, hints }
+    Greeting {
+        state: state.into(),
+        usage: None,
+        hints,
+    }
 }
 
 fn query(spec: &Spec, timeout: Duration) -> Result<Greeting, MemberError> {
@@ -103,14 +140,19 @@ fn with_status(spec: &Spec, status: &MemberStatus) -> Greeting {
         let state = format!("the member reports: {}", status.errors.join("; "));
         return greeting(state, &[STATUS, MEMBERS, LOG]);
     }
-    let state = format!(
-        "the member is running ({}), revision {}, {} of {} used.",
-        role(status),
+    let usage = format!(
+        "revision {}, {} of {} used",
         status.revision,
         status.size.rounded(),
         status.quota.unwrap_or(spec.quota).rounded()
     );
-    greeting(state, &[STATUS, KEYS, LOG])
+    Greeting {
+        usage: Some(usage),
+        ..greeting(
+            format!("the member is running ({})", role(status)),
+            &[STATUS, KEYS, LOG],
+        )
+    }
 }
 
 /// `unit` is the `ActiveState` of the server's unit.
@@ -187,12 +229,9 @@ mod tests {
         let server = block_on(fixture.start(Product::Holdfast));
         let spec = spec_of(&server);
         let running = query(&spec, Duration::from_secs(30)).expect("a response");
-        assert!(
-            running
-                .state
-                .starts_with("the member is running (leader), revision 1, "),
-            "{running:?}"
-        );
+        assert_eq!(running.state, "the member is running (leader)");
+        let usage = running.usage.as_deref().unwrap_or_default();
+        assert!(usage.starts_with("revision 1, "), "{running:?}");
         assert_eq!(running.hints, [STATUS, KEYS, LOG]);
 
         let mut status = MemberClient::status_at(&MemberAddress::local(&spec)).expect("status");

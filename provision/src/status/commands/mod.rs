@@ -1,5 +1,6 @@
 //! The commands that only report.
 
+pub(crate) mod console;
 pub(crate) mod greet;
 pub(crate) mod metrics;
 pub(crate) mod report;
@@ -8,3 +9,4 @@ mod status_archive;
 mod status_certificates;
 mod status_cluster;
 mod status_conditions;
+mod status_unit;

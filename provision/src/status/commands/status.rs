@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use provision_base::image_release::ImageRelease;
 use provision_base::subprocess::Subprocess;
 use provision_base::text::pluralize;
 use serde_json::json;
@@ -17,6 +18,7 @@ use crate::config::{ByteSize, ClusterRecord, HttpUrl, Spec, TimeSpan};
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag};
+use crate::host::os_update::kernel_fallback;
 use crate::host::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use crate::host::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, METRICS_TIMER,
@@ -49,6 +51,9 @@ pub(crate) struct StatusArguments {
     /// With --cluster: print every row of every host
     #[arg(long, requires = "cluster")]
     all: bool,
+    /// Show pending changes in the description of the server's unit; used by a unit
+    #[arg(long, conflicts_with_all = ["watch", "cluster"], hide = true)]
+    describe_unit: bool,
 }
 
 pub(crate) fn run(
@@ -57,6 +62,9 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, "status")?;
+    if arguments.describe_unit {
+        return super::status_unit::run(global);
+    }
     if let Some(call) = arguments.all_hosts.call(&["status"]) {
         return if output.is_json() || arguments.all {
             all_hosts::run(global, &call, super::status_cluster::TIME_LIMIT, output)
@@ -75,6 +83,7 @@ pub(crate) fn run(
     }
     let spec = &prepared.configuration.spec;
     show_version(output);
+    show_image(output);
     let is_upgrade_pending = planning::show_pending_upgrade(output);
     let in_sync = show_sync(&prepared, output) && !is_upgrade_pending;
     drop_ins::show_ineffective(&prepared, output);
@@ -244,6 +253,16 @@ fn show_version(output: &Output) {
     };
     let facts = json!({ "server_version": server, "provision_version": provision });
     show(output, true, "version", &text, facts);
+}
+
+fn show_image(output: &Output) {
+    if let Some(image) = ImageRelease::of_host() {
+        let facts = json!({ "image_id": image.id, "image_version": image.version });
+        show(output, true, "image", &image.to_string(), facts);
+    }
+    if let Some(problem) = kernel_fallback::problem() {
+        show(output, false, "kernel", &problem, json!({}));
+    }
 }
 
 fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {

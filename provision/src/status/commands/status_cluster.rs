@@ -25,6 +25,8 @@ struct Facts {
     revision: Option<i64>,
     size: Option<u64>,
     server_version: Option<String>,
+    image_id: Option<String>,
+    image_version: Option<String>,
 }
 
 pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Result<Exit, CommandError> {
@@ -35,7 +37,7 @@ pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Res
 }
 
 fn screen(replies: &[HostReply], exit: Exit) -> String {
-    let mut table = vec![["NAME", "STATE", "ROLE", "VERSION", "REVISION", "DATABASE"].map(str::to_owned)];
+    let mut table = vec![["NAME", "STATE", "ROLE", "VERSION", "REVISION", "DATABASE", "IMAGE"].map(str::to_owned)];
     let mut failures = Vec::new();
     let mut warnings: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     let (mut serving, mut unknown) = (0, 0);
@@ -85,8 +87,13 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
             facts("database")
                 .and_then(|it| it.size)
                 .map(|size| ByteSize::from_bytes(size).rounded()),
+            facts("image").and_then(|it| Some(format!("{} {}", it.image_id.as_ref()?, it.image_version.as_ref()?))),
         ];
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
+    }
+    // Hosts that were installed from the package need no column for the image.
+    if table[1..].iter().all(|[.., image]| image == "-") {
+        table.iter_mut().for_each(|[.., image]| image.clear());
     }
     if versions.len() > 1 {
         failures.push("The members run different versions. To finish an upgrade, run: provision deploy".to_owned());
@@ -143,6 +150,25 @@ mod tests {
             let same = screen(&[reply("a", &rows, ""), reply("b", &rows, "")], Exit::Done);
             assert!(same.starts_with("Healthy: 2 of 2"), "{same}");
         }
+    }
+
+    #[test]
+    fn image_has_a_column_if_a_host_has_one() {
+        let member = json!({ "phase": "member", "status": StepStatus::Ok, "detail": "", "healthy": true });
+        let image = json!({
+            "phase": "image", "status": StepStatus::Ok, "detail": "", "image_id": "own", "image_version": "20261229-120000",
+        });
+        let replies = [
+            reply("a", &format!("{member}\n{image}"), ""),
+            reply("b", &member.to_string(), ""),
+        ];
+        let expected = "\
+Healthy: 2 of 2 members serving.
+
+NAME  STATE    ROLE  VERSION  REVISION  DATABASE  IMAGE
+a     healthy  -     -        -         -         own 20261229-120000
+b     healthy  -     -        -         -         -";
+        assert_eq!(screen(&replies, Exit::Done), expected);
     }
 
     #[test]

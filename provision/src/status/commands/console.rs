@@ -1,0 +1,149 @@
+//! `provision greet --console`: keeps the text above the login prompt current. An image has no password, so this text
+//! is all that the screen of a hypervisor can show.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine as _};
+use provision_base::image_release::ImageRelease;
+use provision_base::subprocess::Subprocess;
+use sha2::{Digest, Sha256};
+
+use super::greet;
+use crate::command::CommandError;
+use crate::exit_code::Exit;
+use crate::host::HostError;
+use crate::host::arguments::GlobalArguments;
+use crate::host::os_update::kernel_fallback;
+use crate::host::systemd::has_replaced_executable;
+use crate::output::{sanitize, wrap_text};
+use crate::setup::first_boot_state::write;
+use crate::{checks, paths, pki, version};
+
+const ISSUE_FILE: &str = "/run/issue.d/50-holdfast.issue";
+const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
+/// The messages of the first boot and of cloud-init, which a login shows too.
+const MESSAGE_DIR: &str = "/run/motd.d";
+/// A text screen has 80 columns.
+const WIDTH: usize = 79;
+/// Until the first boot is done, a refresh only reads files. Later it also queries the member.
+const FIRST_BOOT_INTERVAL: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Ends when the binary is replaced, because only the new one may understand the configuration. The unit restarts it.
+pub(super) fn run(global: &GlobalArguments) -> Result<Exit, CommandError> {
+    let mut shown = String::new();
+    while !has_replaced_executable(std::process::id()) {
+        let is_first_boot = greet::is_first_boot();
+        let text = issue_text(&[identity(), state(global, is_first_boot)].concat());
+        // Each reload prints the text again on a serial console, so it has nothing that changes with every write.
+        if text != shown {
+            write(ISSUE_FILE, &text, 0o644)?;
+            Subprocess::new("agetty")
+                .arg("--reload")
+                .run()
+                .map_err(HostError::from)?;
+            shown = text;
+        }
+        std::thread::sleep(if is_first_boot { FIRST_BOOT_INTERVAL } else { INTERVAL });
+    }
+    Ok(Exit::Done)
+}
+
+fn identity() -> Vec<String> {
+    let is_shown = |address: &&IpAddr| match address {
+        IpAddr::V4(address) => !address.is_loopback(),
+        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
+    };
+    let addresses: Vec<String> = checks::own_addresses()
+        .iter()
+        .filter(is_shown)
+        .map(IpAddr::to_string)
+        .collect();
+    let addresses = (!addresses.is_empty()).then(|| addresses.join(", "));
+    let key = fs::read_to_string(HOST_KEY).ok();
+    let rows = [
+        ("Name", Some(pki::host_name())),
+        ("Addresses", addresses),
+        ("SSH key", key.as_deref().and_then(fingerprint)),
+        ("Image", ImageRelease::of_host().map(|image| image.to_string())),
+        ("Holdfast", Some(version::current().to_owned())),
+    ];
+    let row = |(name, value): (&str, Option<String>)| format!("{name:<10} {}", value.as_deref().unwrap_or("none"));
+    rows.into_iter().map(row).chain([String::new()]).collect()
+}
+
+fn state(global: &GlobalArguments, is_first_boot: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !is_first_boot {
+        lines.extend(greet::summary(global));
+    } else if !Path::new(paths::MOTD_FILE).exists() {
+        lines.push("This host is being set up.".to_owned());
+    }
+    lines.extend(kernel_fallback::problem().map(|problem| format!("Warning: {problem}")));
+    let entries = fs::read_dir(MESSAGE_DIR).into_iter().flatten().flatten();
+    let mut files: Vec<_> = entries.map(|entry| entry.path()).collect();
+    files.retain(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        !name.starts_with('.') && (name.contains("holdfast") || name.contains("cloud-"))
+    });
+    files.sort();
+    for message in files.iter().flat_map(fs::read_to_string) {
+        lines.extend(message.lines().map(str::to_owned));
+    }
+    lines
+}
+
+/// The fingerprint of a public key, as `ssh` prints it.
+fn fingerprint(public_key: &str) -> Option<String> {
+    let key = BASE64_STANDARD.decode(public_key.split_whitespace().nth(1)?).ok()?;
+    Some(format!("SHA256:{}", BASE64_STANDARD_NO_PAD.encode(Sha256::digest(key))))
+}
+
+fn issue_text(lines: &[String]) -> String {
+    let fit = |line: &String| {
+        let line = sanitize(line);
+        if line.chars().count() <= WIDTH {
+            line
+        } else {
+            wrap_text(&line, WIDTH).join("\n")
+        }
+    };
+    let text = lines.iter().map(fit).collect::<Vec<_>>().join("\n");
+    // agetty reads a backslash as the start of an escape.
+    text.replace('\\', "\\\\") + "\n\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fingerprint_is_that_of_openssh() {
+        prerequisites::require!("ssh-keygen");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let keygen = || Subprocess::new("ssh-keygen").dir(dir.path());
+        keygen()
+            .args(["-t", "ed25519", "-N", "", "-f", "key"])
+            .run()
+            .expect("a key");
+        let listed = keygen()
+            .args(["-l", "-f", "key.pub"])
+            .run()
+            .expect("its fingerprint")
+            .text();
+        let public_key = fs::read_to_string(dir.path().join("key.pub")).expect("the public key");
+        assert_eq!(fingerprint(&public_key).as_deref(), listed.split(' ').nth(1));
+    }
+
+    #[test]
+    fn long_lines_are_wrapped_and_escapes_have_no_effect() {
+        let text = issue_text(&["Name       a\\l\x1b[2J".to_owned(), "word ".repeat(20)]);
+        assert!(text.starts_with("Name       a\\\\l"), "{text}");
+        assert!(!text.contains('\x1b'), "{text}");
+        assert_eq!(text.trim_end().lines().count(), 3);
+        assert!(text.lines().all(|line| line.len() <= WIDTH), "{text}");
+    }
+}
