@@ -88,10 +88,16 @@ container: programs ## Build the container image, an OCI archive: target/oci
 image: programs-and-base ## Bake the single-node image: target/images/holdfast-single.qcow2
 	@$(PROVISION) image build --image images/single $(BAKE)
 
+# $(call mention-optimised,TARGET)
+mention-optimised = $(if $(filter debug,$(QUICK_BUILD)),printf '%s\n' '' \
+    'This server is not optimised: it is several times slower than the one that ships. To boot that one:' \
+    '  make $(1)-stop && make dist && make BUILD=published $(1)',:)
+
 .PHONY: appliance
 appliance: ## Bake the single-node image, boot it, put and get a key through it
 	@$(MAKE) deps-bake
 	@$(MAKE) BUILD=$(QUICK_BUILD) booted-image
+	@$(call mention-optimised,appliance)
 
 .PHONY: booted-image
 booted-image: image
@@ -109,6 +115,7 @@ appliance-stop: ## Stop the appliance and keep its disk
 cluster: ## Bake the cluster image, boot three VMs from seeds, put and get a key through different members
 	@$(MAKE) deps-bake
 	@$(MAKE) BUILD=$(QUICK_BUILD) booted-cluster
+	@$(call mention-optimised,cluster)
 
 .PHONY: booted-cluster
 booted-cluster: image-cluster
@@ -200,12 +207,19 @@ test-image-platforms: deps-platforms image-formats ## Boot the image with every 
 test-image-cluster: image-cluster etcd-release ## Boot a cluster from the cluster image (20 minutes without KVM)
 	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
 
+.PHONY: test-image-update
+test-image-update: ## After `make image-cluster`, bake it on Debian 12 too, and move three VMs from that image to the default one
+	@mkdir -p target/image-update/debian-12
+	@printf '%s\n' 'name = "older"' 'like = "cluster"' 'system = "debian-12"' >target/image-update/debian-12/image.toml
+	@$(PROVISION) image build --image target/image-update/debian-12 --out target/image-update --holdfast $(PROGRAMS)/holdfast
+	@$(WITH_TIMEOUT) 60m provision/tests/replace-image $(PROGRAMS) target/image-update/older.qcow2 $(CLUSTER_IMAGE) target/image-update
+
 .PHONY: test-reproducible
 test-reproducible: image ## Bake the single-node image and its base again, and check that the files are identical
 	rm -rf target/reproducible
 	@$(PROVISION) image build --image images/single --holdfast $(PROGRAMS)/holdfast \
 	    --out target/reproducible --cache target/reproducible/cache
-	@$(PROVISION) image diff $(IMAGES)/debian-12-base.qcow2 target/reproducible/debian-12-base.qcow2
+	@$(PROVISION) image diff $(IMAGES)/debian-13-base.qcow2 target/reproducible/debian-13-base.qcow2
 	@$(PROVISION) image diff $(IMAGE) target/reproducible/holdfast-single.qcow2
 
 .PHONY: test-host

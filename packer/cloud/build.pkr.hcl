@@ -1,9 +1,25 @@
-# Like packer/image: copies the two binaries and the configuration into the guest, and runs the provisioner.
+# Like packer/image: copies the two binaries and the image's description into the guest, and runs the provisioner.
 build {
   sources = [
     "source.amazon-ebs.debian",
     "source.googlecompute.debian",
   ]
+
+  # Collects the configuration, packages, files and scripts of the image's description in one archive.
+  provisioner "shell-local" {
+    environment_vars = [
+      "BUILDER=${lookup(local.prepared, "builder", "provision-image")}",
+      "IMAGES=${local.images}",
+      "IMAGE=${local.image_dir}",
+      "NAME=${local.image_name}",
+      "SYSTEM=${var.debian_release == "" ? "debian-${local.debian_release}" : ""}",
+      "CONFIG=${var.provision_file}",
+      "ARCHIVE=${local.archive}-${source.type}.tar",
+    ]
+    inline = [
+      "\"$BUILDER\" stage --images \"$IMAGES\" --image \"$IMAGE\" --name \"$NAME\" $${SYSTEM:+--system \"$SYSTEM\"} $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$ARCHIVE\" 2>&1",
+    ]
+  }
 
   provisioner "shell" {
     execute_command = local.as_root
@@ -19,6 +35,17 @@ build {
   }
 
   provisioner "file" {
+    source      = "${local.archive}-${source.type}.tar"
+    destination = "${local.staging}/description.tar"
+    generated   = true
+  }
+
+  provisioner "shell-local" {
+    environment_vars = ["ARCHIVE=${local.archive}-${source.type}.tar"]
+    inline           = ["rm \"$ARCHIVE\""]
+  }
+
+  provisioner "file" {
     source      = var.holdfast_binary
     destination = "${local.staging}/holdfast"
   }
@@ -28,46 +55,14 @@ build {
     destination = "${local.staging}/provision"
   }
 
-  provisioner "file" {
-    source      = var.provision_file
-    destination = "${local.staging}/provision.toml"
-  }
-
-  provisioner "file" {
-    source      = "${path.root}/../../images/debian-12/files/etc/systemd/system/provision-first-boot.service"
-    destination = "${local.staging}/provision-first-boot.service"
-  }
-
-  provisioner "file" {
-    source      = "${path.root}/../../images/debian-12/files/etc/profile.d/holdfast.sh"
-    destination = "${local.staging}/holdfast.sh"
-  }
-
-  provisioner "file" {
-    source      = "${path.root}/../../images/debian-12/files/usr/lib/holdfast/provision.d/10-node-exporter.toml"
-    destination = "${local.staging}/10-node-exporter.toml"
-  }
-
   provisioner "shell" {
-    execute_command = local.as_root
-    inline = [
-      "set -eu",
-      "apt-get update --quiet",
-      "DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends prometheus-node-exporter",
-      "install -m 0755 ${local.staging}/holdfast ${local.staging}/provision /usr/bin/",
-      "install -D -m 0640 ${local.staging}/provision.toml /etc/holdfast/provision.toml",
-      "install -m 0644 ${local.staging}/provision-first-boot.service /etc/systemd/system/",
-      "install -m 0644 ${local.staging}/holdfast.sh /etc/profile.d/",
-      "install -D -m 0644 -t /usr/lib/holdfast/provision.d ${local.staging}/10-node-exporter.toml",
-      "printf '[node]\\nuse_local_disk = %s\\n[preflight]\\naccept_network_storage = %s\\n' ${var.use_local_disk} ${var.accept_network_storage} >/usr/lib/holdfast/provision.d/10-cloud.toml",
-      "systemctl enable provision-first-boot.service",
-      "provision apply --root /",
-      "provision image sysprep",
-    ]
+    execute_command  = local.as_root
+    environment_vars = ["STAGING=${local.staging}", "USE_LOCAL_DISK=${var.use_local_disk}", "ACCEPT_NETWORK_STORAGE=${var.accept_network_storage}"]
+    script           = "${path.root}/install.sh"
   }
 
   post-processor "manifest" {
-    output     = "target/images/${var.image_name}.cloud.json"
+    output     = "target/images/${local.image_name}.cloud.json"
     strip_path = true
     custom_data = {
       architecture = var.architecture

@@ -1,7 +1,21 @@
 locals {
-  # A unique name for each build. Google does not allow dots in names.
+  prepared = try(jsondecode(file(abspath("${var.inputs}/inputs.json"))), {})
+
+  images     = lookup(local.prepared, "images", "${path.root}/../../images")
+  image_dir  = contains(["single", "cluster"], var.image) ? "${local.images}/${var.image}" : var.image
+  image_toml = fileexists(abspath("${local.image_dir}/image.toml")) ? file(abspath("${local.image_dir}/image.toml")) : "name = 'none'"
+  image_name = var.image_name != "" ? var.image_name : regex_replace(local.image_toml, "(?ms)\\A.*?^[ \\t]*name\\s*=\\s*[\"']([^\"']+).*", "$1")
+
+  selects_12     = regex_replace(local.image_toml, "(?m)^[ \\t]*system\\s*=.*debian-12", "") != local.image_toml
+  debian_release = var.debian_release != "" ? var.debian_release : local.selects_12 ? "12" : "13"
+
+  # A unique name for each build. Google allows only lower case letters, digits and dashes.
+  plain_name = regex_replace(lower(local.image_name), "[+.]", "-")
   made_at    = formatdate("YYYYMMDD-hhmmss", timestamp())
-  cloud_name = replace("${var.image_name}-${var.architecture}-${local.made_at}", ".", "-")
+  cloud_name = "${local.plain_name}-${var.architecture}-${local.made_at}"
+
+  # Both clouds may be built at the same time, so each adds its name.
+  archive = "${var.inputs}/cloud-${uuidv4()}"
 
   # The staging directory in the guest; it is not part of the image.
   staging = "/tmp/bake"

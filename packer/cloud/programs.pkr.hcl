@@ -1,6 +1,22 @@
 # The files that are uploaded. The defaults are the outputs of `make image-inputs`. Paths are relative to the directory in
 # which packer is called. Packer's functions resolve relative paths differently, so they get absolute ones.
 
+variable "image" {
+  type        = string
+  description = "single, cluster, or the directory of another image description."
+  default     = "single"
+  validation {
+    condition     = contains(["single", "cluster"], var.image) || try(fileexists(abspath("${var.image}/image.toml")), false)
+    error_message = "The image must be single, cluster, or a directory with an image.toml."
+  }
+}
+
+variable "inputs" {
+  type        = string
+  description = "The directory that `provision image inputs` has prepared. Without it, provision-image must be in PATH."
+  default     = "target/images/bake"
+}
+
 variable "holdfast_binary" {
   type        = string
   description = "The server, built for the image's release and stripped."
@@ -23,20 +39,20 @@ variable "provision_binary" {
 
 variable "provision_file" {
   type        = string
-  description = "The configuration that the provisioner applies in the guest."
-  default     = "images/single/provision.toml"
+  description = "The configuration that the provisioner applies in the guest; by default the image's provision.toml."
+  default     = ""
   validation {
-    condition     = fileexists(abspath(var.provision_file))
-    error_message = "The provision_file is missing: use the one in the image's directory, or set -var provision_file=FILE."
+    condition     = var.provision_file == "" || try(fileexists(abspath(var.provision_file)), false)
+    error_message = "The provision_file is missing: name an existing file, or omit the variable."
   }
 }
 
 variable "image_name" {
   type        = string
-  description = "Name of the image, without a file extension."
-  default     = "holdfast-single"
+  description = "Name of the image, without a file extension; by default the name in its image.toml."
+  default     = ""
   validation {
-    condition     = regex_replace(var.image_name, "[^a-z0-9.-]", "") == var.image_name
-    error_message = "The image_name may hold only lower case letters, digits, dots and dashes."
+    condition     = regex_replace(var.image_name, "^[A-Za-z0-9][A-Za-z0-9+.-]*$", "") == ""
+    error_message = "The image_name must start with a letter or digit, and may contain only letters, digits, '+', '-' and '.'."
   }
 }

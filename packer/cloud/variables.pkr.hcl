@@ -1,5 +1,6 @@
 # Cloud images, built in the cloud from Debian's own image there, which handles the cloud's addresses, keys and disks:
 #
+#   packer init packer/plugins
 #   packer build -only=amazon-ebs.debian -var amazon_region=eu-central-1 packer/cloud
 #   packer build -only=googlecompute.debian -var google_project=PROJECT packer/cloud
 #
@@ -18,10 +19,10 @@ variable "architecture" {
 
 variable "debian_release" {
   type        = string
-  description = "The release of Debian's image: 13 for binaries that were built on Debian 13 or Ubuntu 24.04."
-  default     = "12"
+  description = "The release of Debian's image; by default 13, or 12 if the key system of the image.toml selects it."
+  default     = ""
   validation {
-    condition     = var.debian_release == "12" || var.debian_release == "13"
+    condition     = contains(["", "12", "13"], var.debian_release)
     error_message = "The debian_release must be 12 or 13."
   }
 }
@@ -66,6 +67,40 @@ variable "amazon_kms_key" {
   default     = ""
 }
 
+variable "amazon_vpc" {
+  type        = string
+  description = "VPC of the build machine; empty for that of the subnet, or the default VPC."
+  default     = ""
+}
+
+variable "amazon_subnet" {
+  type        = string
+  description = "Subnet of the build machine; empty for one of the default VPC."
+  default     = ""
+}
+
+variable "amazon_security_groups" {
+  type        = list(string)
+  description = "Security groups of the build machine, which must admit SSH; empty for a temporary one."
+  default     = []
+}
+
+variable "amazon_instance_profile" {
+  type        = string
+  description = "IAM instance profile of the build machine."
+  default     = ""
+}
+
+variable "amazon_ssh_interface" {
+  type        = string
+  description = "How Packer reaches the build machine. Only public_ip gives it a public address."
+  default     = "public_ip"
+  validation {
+    condition     = contains(["public_ip", "private_ip"], var.amazon_ssh_interface)
+    error_message = "The amazon_ssh_interface must be public_ip or private_ip."
+  }
+}
+
 variable "google_project" {
   type        = string
   description = "Google project in which the image is built and stored."
@@ -80,6 +115,46 @@ variable "google_zone" {
   type        = string
   description = "Google zone for the build machine."
   default     = "europe-west3-a"
+}
+
+variable "google_network" {
+  type        = string
+  description = "Network of the build machine; empty for that of the subnetwork, or the default network."
+  default     = ""
+}
+
+variable "google_subnetwork" {
+  type        = string
+  description = "Subnetwork of the build machine."
+  default     = ""
+}
+
+variable "google_network_project" {
+  type        = string
+  description = "Host project of a Shared VPC; empty for google_project."
+  default     = ""
+}
+
+variable "google_network_tags" {
+  type        = list(string)
+  description = "Network tags of the build machine, for a firewall rule that admits SSH."
+  default     = []
+}
+
+variable "google_service_account" {
+  type        = string
+  description = "Service account of the build machine; empty for the project's default."
+  default     = ""
+}
+
+variable "google_ssh_interface" {
+  type        = string
+  description = "How Packer reaches the build machine. Only public_ip gives it a public address."
+  default     = "public_ip"
+  validation {
+    condition     = contains(["public_ip", "private_ip", "iap"], var.google_ssh_interface)
+    error_message = "The google_ssh_interface must be public_ip, private_ip or iap."
+  }
 }
 
 variable "google_machine_type" {

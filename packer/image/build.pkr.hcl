@@ -1,3 +1,17 @@
+# Prints the mistakes of the description, beside the next build. That one refuses to start its guest, but cannot say why.
+source "null" "description" {
+  communicator = "none"
+}
+
+build {
+  sources = ["source.null.description"]
+
+  provisioner "shell-local" {
+    environment_vars = ["BUILDER=${lookup(local.prepared, "builder", "")}", "REQUEST=${local.request}"]
+    inline           = ["\"$BUILDER\" check-bake \"$REQUEST\" 2>&1"]
+  }
+}
+
 # Copies the two binaries and the image's description into the guest, and runs the provisioner, which does everything else.
 build {
   sources = ["source.qemu.debian"]
@@ -8,12 +22,13 @@ build {
       "BUILDER=${lookup(local.prepared, "builder", "")}",
       "INPUTS=${var.inputs}",
       "IMAGE=${local.image_dir}",
+      "NAME=${local.image_name}",
       "BASE=${local.base_image}",
       "CONFIG=${var.provision_file}",
       "ARCHIVE=${local.work_dir}/description.tar",
     ]
     inline = [
-      "\"$BUILDER\" stage --inputs \"$INPUTS\" --image \"$IMAGE\" --base \"$BASE\" $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$ARCHIVE\" 2>&1",
+      "\"$BUILDER\" stage --inputs \"$INPUTS\" --image \"$IMAGE\" --name \"$NAME\" --base \"$BASE\" $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$ARCHIVE\" 2>&1",
     ]
   }
 
@@ -23,20 +38,10 @@ build {
     generated   = true
   }
 
-  provisioner "file" {
-    source      = local.holdfast_binary
-    destination = "/usr/bin/holdfast"
-  }
-
-  provisioner "file" {
-    source      = local.provision_binary
-    destination = "/usr/bin/provision"
-  }
-
   provisioner "shell" {
     inline = [
       "set -eu",
-      "chmod 0755 /usr/bin/holdfast /usr/bin/provision",
+      "tar --extract --blocking-factor 2048 --touch --file /dev/disk/by-id/virtio-binaries --directory /usr/bin",
       "mkdir -p ${local.staging} /run/provision",
       "tar --extract --no-same-owner --touch --file /tmp/description.tar --directory ${local.staging}",
       "install -D -m 0640 ${local.staging}/provision.toml /etc/holdfast/provision.toml",

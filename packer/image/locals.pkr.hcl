@@ -30,6 +30,18 @@ locals {
   # Packer refuses an existing directory, so each build gets a new one. The post-processor removes them all.
   work_dir = "${var.inputs}/packer/${local.image_name}/${uuidv4()}"
 
+  # For the image builder, which checks the description and attaches the binaries before it starts QEMU.
+  request = jsonencode({
+    inputs         = var.inputs
+    image          = local.image_dir
+    base           = local.base_image
+    provision_file = var.provision_file
+    holdfast       = local.holdfast_binary
+    provision      = local.provision_binary
+    qemu           = local.qemu_binary
+    work           = local.work_dir
+  })
+
   # The staging directory in the guest; it is not part of the image.
   staging = "/tmp/bake"
 }

@@ -8,10 +8,10 @@ source "qemu" "debian" {
   vm_name          = "${local.image_name}.qcow2"
 
   accelerator  = local.accelerator
-  qemu_binary  = local.qemu_binary
+  qemu_binary  = abspath("${var.inputs}/qemu")
   machine_type = local.machine_type
   memory       = var.memory_mib
-  cpus         = var.cpus
+  cpus         = var.cpus != 0 ? var.cpus : local.accelerator == "kvm" ? 2 : 1
   headless     = true
 
   # An interrupted build starts over, so nothing has to be synced before its end.
@@ -36,6 +36,7 @@ source "qemu" "debian" {
 
   # Packer's own -netdev listens on every address, and its -vnc ignores disable_vnc, so both are overridden.
   qemuargs = concat(local.firmware_arguments, [
+    ["-holdfast-bake", local.request],
     ["-cpu", local.cpu_model],
     ["-display", "none"],
     ["-vnc", "none"],

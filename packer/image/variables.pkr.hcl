@@ -36,8 +36,8 @@ variable "image_name" {
   description = "Name of the image, without a file extension; by default the name in its image.toml."
   default     = ""
   validation {
-    condition     = regex_replace(var.image_name, "[^a-z0-9.-]", "") == var.image_name
-    error_message = "The image_name may hold only lower case letters, digits, dots and dashes."
+    condition     = regex_replace(var.image_name, "^[A-Za-z0-9][A-Za-z0-9+.-]*$", "") == ""
+    error_message = "The image_name must start with a letter or digit, and may contain only letters, digits, '+', '-' and '.'."
   }
 }
 
@@ -115,8 +115,8 @@ variable "memory_mib" {
 
 variable "cpus" {
   type        = number
-  description = "CPUs of the guest during the build."
-  default     = 2
+  description = "CPUs of the guest during the build; by default 2 with KVM, and 1 under emulation, where CPUs wait for each other."
+  default     = 0
 }
 
 variable "qemu_binary" {

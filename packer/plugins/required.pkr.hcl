@@ -9,7 +9,7 @@ packer {
     }
     amazon = {
       source  = "github.com/hashicorp/amazon"
-      version = ">= 1.0.0"
+      version = ">= 1.2.9"
     }
     googlecompute = {
       source  = "github.com/hashicorp/googlecompute"

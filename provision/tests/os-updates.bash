@@ -1,6 +1,11 @@
 # Local apt repositories for the tests of `provision update-os`; sourced by container.bash. They need no network.
 
 REPOSITORY=/srv/test-repository
+# A script for a host from an image. It installs a copy of the running kernel as release $0, through the filter $1, with
+# the steps of Debian's packages; building a new initrd would take minutes under emulation.
+# shellcheck disable=SC2034 # for the tests of images
+INSTALL_KERNEL='$1 </boot/known-good/vmlinuz >"/boot/vmlinuz-$0" && cp /boot/known-good/initrd.img "/boot/initrd.img-$0" &&
+    linux-update-symlinks install "$0" "/boot/vmlinuz-$0" && run-parts --arg="$0" /etc/initramfs/post-update.d'
 
 # offer_security_update NODE: offers the next version of two packages: test-fix in the security suite, whose upgrade
 # requests a reboot, and test-feature in another suite. The first call installs their version 1 and replaces apt's sources.

@@ -23,10 +23,19 @@ impl Architecture {
     }
 
     /// The Rust target triple.
+    #[cfg(test)]
     pub(super) fn rust_target(self) -> &'static str {
         match self {
             Self::Amd64 => "x86_64-unknown-linux-gnu",
             Self::Arm64 => "aarch64-unknown-linux-gnu",
+        }
+    }
+
+    /// The GPT type of the root partition. systemd-repart grows only a partition of the machine's own type.
+    pub(super) fn root_partition_type(self) -> &'static str {
+        match self {
+            Self::Amd64 => "4F68BCE3-E8CD-4DB1-96E7-FBCAF984B709",
+            Self::Arm64 => "B921B045-1DF0-41C3-AF44-4C6F280D3FAE",
         }
     }
 
@@ -46,8 +55,17 @@ impl Architecture {
         }
     }
 
-    /// The emulated CPU model. Debian 13 kernels crash under emulation without cx16=off.
+    /// The emulated CPU model for running an image. The emulation of newer instructions makes a boot slower.
     pub(super) fn emulated_cpu(self) -> &'static str {
+        match self {
+            Self::Amd64 => "qemu64,cx16=off,ssse3=on,sse4.1=on,sse4.2=on,popcnt=on",
+            Self::Arm64 => "max",
+        }
+    }
+
+    /// The emulated CPU model for a bake, in which an image's script may run any program. Debian 13 kernels crash under
+    /// emulation without cx16=off.
+    pub(super) fn emulated_cpu_for_bake(self) -> &'static str {
         match self {
             Self::Amd64 => "max,cx16=off",
             Self::Arm64 => "max",

@@ -21,6 +21,7 @@ use super::digest;
 use super::error::{ImageError, file_error};
 use super::finish::{self, FinishArguments};
 use super::guest::SshKey;
+use super::launch;
 use super::lock::DirLock;
 use super::manifest::ImageFormat;
 use super::packer::{self, FinishOptions, PreparedInputs};
@@ -31,7 +32,7 @@ use super::sudo::create_dir_for_caller;
 /// Timeout for Packer: ten times the duration of a build without KVM on an idle host.
 const PACKER_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Part of the build stamp: increase it when the build procedure changes.
-const RECIPE_VERSION: &str = "2";
+const RECIPE_VERSION: &str = "3";
 /// Linkers put the symbol names near the start of a binary, within this many bytes.
 const SYMBOL_SCAN_BYTES: u64 = 16 << 20;
 
@@ -91,17 +92,19 @@ pub(super) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
         let work = finish::work_dir(&inputs.dir, name);
         let _lock = DirLock::acquire(&work)?;
         finish::complete(&artifacts, &plan.options, &work)?;
+        fs::write(&stamp_file, stamp).map_err(file_error("write", &stamp_file))?;
         return Ok(artifacts);
     }
     remove(&finish::partial(&image))?;
-    remove(&artifacts.sums())?;
+    let sums = || fs::metadata(artifacts.sums()).and_then(|found| found.modified()).ok();
+    let previous_sums = sums();
     let baked = run_packer(plan, &inputs);
     // Packer does not pass on the exit code of its post-processor.
     if baked.is_err() && finish::partial(&image).exists() {
         finish::check_budget(&plan.description, &image)?;
     }
     baked?;
-    if !artifacts.is_complete() {
+    if sums() == previous_sums {
         let message = format!(
             "did not produce {}; its post-processor must run `provision-image finish`",
             artifacts.sums().display()
@@ -131,14 +134,16 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
             strip(&plan.provisioner, &dir, "provision")?,
         ];
         // Report a problem with the SBOM now, and not minutes later in Packer's log.
-        crates::of_binaries(&binaries, plan.options.workspace.as_deref()).map(|_| binaries)
+        crates::of_binaries(&binaries).map(|_| binaries)
     })?;
+    launch::check_configuration(&plan.description, &plan.description.provision_file(), &binaries[1])?;
     let key = SshKey::load_or_generate(&dir)?;
     let base = base::build(&plan.description.system, &out, &plan.cache)?;
     let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));
     let builder = std::env::current_exe().map_err(file_error("find", Path::new("this program")))?;
     let images = absolute(&plan.images)?;
     let mut files = vec![builder.clone(), base.disk.clone(), images.join("single/image.toml")];
+    files.push(launch::write_wrapper(&dir, &builder)?);
     files.extend([key.private.clone(), key.private.with_extension("pub")]);
     files.extend(binaries.clone());
     let host = Architecture::HOST;
@@ -150,10 +155,11 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
         system: plan.description.system.name.clone(),
         base_image: base.disk.clone(),
         base_checksum: format!("sha256:{}", digest::of_file(&base.disk)?),
+        quick_boot: launch::quick_boot(&plan.description.system, &base),
         accelerator: accelerator.name().to_owned(),
         qemu_binary: host.qemu().to_owned(),
         machine_type: host.machine().to_owned(),
-        emulated_cpu: host.emulated_cpu().to_owned(),
+        emulated_cpu: host.emulated_cpu_for_bake().to_owned(),
         firmware: host.required_firmware().unwrap_or_default().to_owned(),
         options: plan.options.clone(),
     };
@@ -183,6 +189,7 @@ fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
     let base = &inputs.base.stamp;
     let mut parts = vec![
         RECIPE_VERSION.to_owned(),
+        plan.description.name.clone(),
         fs::read_to_string(base).map_err(file_error("read", base))?,
         packer::template_text(&plan.template)?,
         digest::of_file(&plan.description.provision_file())?,

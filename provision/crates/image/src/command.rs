@@ -19,7 +19,7 @@ use super::base;
 use super::boot_test::{self, BootTestPlan};
 use super::built_in;
 use super::content::SystemContent;
-use super::description::{BaseSystem, ImageDescription};
+use super::description::{self, BaseSystem, ImageDescription};
 use super::diff::SystemDiff;
 use super::error::{ImageError, file_error};
 use super::guest::find_etcdctl;
@@ -59,7 +59,6 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
     };
     let libc = needed_libc(&[&server, &provisioner]);
     let description = read_description(&arguments.image, &store)?;
-    let workspace = arguments.workspace.clone().or_else(current_workspace);
     Ok(BakePlan {
         description: description.select_system(libc)?,
         images: released_images(&store)?,
@@ -71,7 +70,6 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
         accelerator: arguments.accelerator,
         force: arguments.force,
         options: FinishOptions {
-            workspace: workspace.as_deref().map(absolute).transpose()?,
             formats: (arguments.format.iter().copied())
                 .chain(arguments.raw.then_some(ImageFormat::Raw))
                 .collect(),
@@ -81,7 +79,13 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
 }
 
 fn read_description(dir: &Path, store: &Path) -> Result<ImageDescription, ImageError> {
-    ImageDescription::read(&built_in::resolve_dir(dir, store)?, &released_images(store)?)
+    ImageDescription::read(&find_description(dir, store)?, &released_images(store)?)
+}
+
+/// The directory of an image or a base system, which may be named as in an `image.toml`.
+fn find_description(named: &Path, store: &Path) -> Result<PathBuf, ImageError> {
+    let dir = description::resolve(named, Path::new(""), Path::new("images"));
+    built_in::resolve_dir(&dir, store)
 }
 
 /// The directory with the descriptions `single` and `cluster`.
@@ -94,10 +98,9 @@ fn built_in_store(dirs: &OutputDirs) -> PathBuf {
     dirs.cache.join("built-in")
 }
 
-/// The current directory, if it is the Holdfast workspace.
-pub(super) fn current_workspace() -> Option<PathBuf> {
-    let lock = fs::read_to_string("Cargo.lock").ok()?;
-    lock.contains("name = \"holdfast\"").then(|| PathBuf::from("."))
+/// Whether the current directory has Holdfast's sources.
+fn is_in_checkout() -> bool {
+    fs::read_to_string("Cargo.lock").is_ok_and(|lock| lock.contains("name = \"holdfast\""))
 }
 
 /// The calling `provision`, or else the one next to this binary or in PATH.
@@ -192,7 +195,7 @@ fn diff(arguments: &DiffArguments, output: &Output) -> Result<(), ImageError> {
 fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
     let store = built_in_store(&arguments.places);
     let system = if let Some(dir) = &arguments.system {
-        BaseSystem::read(&built_in::resolve_dir(dir, &store)?)?
+        BaseSystem::read(&find_description(dir, &store)?)?
     } else {
         // The other binaries may still be compiling. They are linked against the same glibc as this one.
         let libc = needed_libc(&[Path::new("/proc/self/exe")]);
@@ -220,7 +223,7 @@ fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError>
     }
     if arguments.image == Path::new("images/cluster") {
         variables.push("-var image=cluster ".to_owned());
-    } else if arguments.image != Path::new(DEFAULT_IMAGE) {
+    } else if arguments.image != Path::new(DEFAULT_IMAGE) && arguments.image != Path::new("single") {
         variables.push(format!("-var image={} ", arguments.image.display()));
     }
     output.line(&dir.display().to_string());
@@ -344,7 +347,7 @@ fn find_client(etcdctl: Option<&Path>) -> Result<PathBuf, ImageError> {
 fn stop_command(dir: &Path, default_dir: &str, subcommand: &str, target: &str) -> String {
     if dir != Path::new(default_dir) {
         format!("provision image {subcommand} --folder {}", dir.display())
-    } else if current_workspace().is_some() {
+    } else if is_in_checkout() {
         format!("make {target}")
     } else {
         format!("provision image {subcommand}")

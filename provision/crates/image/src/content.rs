@@ -5,7 +5,8 @@
 //!
 //! - timestamps of files that the guest wrote;
 //! - ext4's own bookkeeping: last mount and write, bytes written, journal sequence;
-//! - the block placement of files, which the guest's kernel chooses.
+//! - the block placement of files, which the guest's kernel chooses;
+//! - the line `IMAGE_VERSION` in the files that identify a build.
 //!
 //! Debian packages are not pinned, so a build on another day may have newer ones.
 
@@ -16,7 +17,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use ext4_view::{Ext4, Ext4Read};
+use provision_base::image_release::{OS_RELEASE, VERSION_PREFIX};
 
+use super::customization::IMAGE_RELEASE;
 use super::digest;
 use super::error::{ImageError, file_error};
 use super::manifest::{self, Package};
@@ -83,9 +86,9 @@ impl SystemContent {
         while let Some(dir) = dirs.pop() {
             for found in fs::read_dir(&dir).map_err(file_error("list", &dir))? {
                 let path = found.map_err(file_error("list", &dir))?.path();
-                let entry = entry_of(&path)?;
-                let target = path.strip_prefix(root).unwrap_or(&path);
-                entries.insert(Path::new("/").join(target), entry.clone());
+                let target = Path::new("/").join(path.strip_prefix(root).unwrap_or(&path));
+                let entry = entry_of(&path, &target)?;
+                entries.insert(target, entry.clone());
                 if entry.kind == EntryKind::Dir {
                     dirs.push(path);
                 }
@@ -111,7 +114,7 @@ impl SystemContent {
     }
 }
 
-fn entry_of(path: &Path) -> Result<Entry, ImageError> {
+fn entry_of(path: &Path, target: &Path) -> Result<Entry, ImageError> {
     let metadata = fs::symlink_metadata(path).map_err(file_error("look at", path))?;
     let kind = if metadata.is_dir() {
         EntryKind::Dir
@@ -121,7 +124,7 @@ fn entry_of(path: &Path) -> Result<Entry, ImageError> {
     } else if metadata.is_file() {
         EntryKind::File {
             bytes: metadata.len(),
-            sha256: digest::of_file(path)?,
+            sha256: (File::open(path).and_then(|file| digest_of(target, file))).map_err(file_error("read", path))?,
         }
     } else {
         EntryKind::Other
@@ -151,7 +154,7 @@ fn read_image(root: &Ext4, entries: &mut BTreeMap<PathBuf, Entry>) -> io::Result
             } else if metadata.file_type().is_regular_file() {
                 EntryKind::File {
                     bytes: metadata.len(),
-                    sha256: digest::of_reader(root.open(&path)?)?,
+                    sha256: digest_of(&PathBuf::from(path.clone()), root.open(&path)?)?,
                 }
             } else {
                 EntryKind::Other
@@ -167,6 +170,18 @@ fn read_image(root: &Ext4, entries: &mut BTreeMap<PathBuf, Entry>) -> io::Result
     // mke2fs creates `/lost+found`, so that directory does not count as part of the system.
     entries.remove(Path::new("/lost+found"));
     Ok(())
+}
+
+fn digest_of(path: &Path, mut content: impl io::Read) -> io::Result<String> {
+    if ![OS_RELEASE, IMAGE_RELEASE].map(Path::new).contains(&path) {
+        return digest::of_reader(content);
+    }
+    let mut text = String::new();
+    content.read_to_string(&mut text)?;
+    let lines = text
+        .split_inclusive('\n')
+        .filter(|line| !line.starts_with(VERSION_PREFIX));
+    digest::of_reader(lines.collect::<String>().as_bytes())
 }
 
 fn mode_of(kind: &EntryKind, mode: u32) -> u32 {

@@ -1,11 +1,10 @@
-//! Determines the crates linked into a binary: the versions pinned in Cargo.lock, as `cargo metadata` resolves them for
-//! the binary's target.
-//!
-//! Build-time dependencies are excluded: build scripts, proc macros and dev-dependencies. Without the sources,
-//! the same information comes from `crates.txt`, which a test keeps current.
+//! The crates that are linked into the binaries of this release. They come from `crates.txt`, which a test keeps equal to
+//! what `cargo metadata` resolves. Build scripts, proc macros and dev-dependencies are excluded.
+
+#[cfg(test)]
+mod cargo_metadata;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use provision_base::progress::warn;
@@ -13,8 +12,7 @@ use provision_base::subprocess::Subprocess;
 use provision_base::version;
 use serde::Deserialize;
 
-use super::architecture::Architecture;
-use super::error::{ImageError, file_error};
+use super::error::ImageError;
 
 /// The packages whose binaries are in an image.
 const PROGRAMS: [&str; 2] = ["holdfast", "provision"];
@@ -50,14 +48,11 @@ pub(super) struct LinkedCrates {
     pub(super) crates: BTreeMap<CrateId, Crate>,
 }
 
-/// The crates of `holdfast` and `provision`, from the sources in `workspace` or else from the built-in list.
+/// The crates of `holdfast` and `provision`.
 ///
 /// If a binary visibly has other sources, this warns, and lists only the crates that the binary itself names.
-pub(super) fn of_binaries(binaries: &[PathBuf; 2], workspace: Option<&Path>) -> Result<[LinkedCrates; 2], ImageError> {
-    let [server, provisioner] = match workspace {
-        Some(workspace) => resolve_linked(workspace, Architecture::HOST.rust_target(), PROGRAMS)?,
-        None => PROGRAMS.map(built_in),
-    };
+pub(super) fn of_binaries(binaries: &[PathBuf; 2]) -> Result<[LinkedCrates; 2], ImageError> {
+    let [server, provisioner] = PROGRAMS.map(built_in);
     Ok([verify(&binaries[0], server)?, verify(&binaries[1], provisioner)?])
 }
 
@@ -80,7 +75,7 @@ fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageEr
         "sbom",
         format!(
             "{} {difference}. The SBOM lists only the {} crates that the binary names, and is marked incomplete. \
-         For a complete one, build with `--locked`, or name the binary's sources with --workspace.",
+         For a complete one, build with `--locked`, and use the image builder of the same release.",
             binary.display(),
             visible.len()
         ),
@@ -158,79 +153,6 @@ fn built_in(program: &str) -> LinkedCrates {
     }
 }
 
-/// Resolves the crates of each of `programs` in `workspace`, for a target such as x86_64-unknown-linux-gnu.
-fn resolve_linked(workspace: &Path, target: &str, programs: [&str; 2]) -> Result<[LinkedCrates; 2], ImageError> {
-    let manifest = workspace.join("Cargo.toml");
-    let lock = workspace.join("Cargo.lock");
-    if !lock.is_file() {
-        let remedy = "name the directory that the programs were built in with --workspace";
-        return Err(ImageError::missing("lock file", &lock, remedy));
-    }
-    let outcome = Subprocess::new("cargo")
-        .args(["metadata", "--format-version=1", "--locked"])
-        .arg(format!("--filter-platform={target}"))
-        .arg("--manifest-path")
-        .arg(&manifest)
-        .run()?;
-    let metadata: Metadata = serde_json::from_slice(&outcome.stdout)
-        .map_err(|error| ImageError::description("cargo metadata", format!("cannot be read: {error}")))?;
-    let text = fs::read_to_string(&lock).map_err(file_error("read", &lock))?;
-    let lock: LockFile = toml::from_str(&text).map_err(|error| ImageError::invalid(&lock, error.to_string()))?;
-    let graph = DependencyGraph::new(&metadata, &lock);
-    let [first, second] = programs.map(|program| {
-        graph.linked(program).ok_or_else(|| {
-            let message = format!("has no package {program}");
-            ImageError::invalid(&manifest, message)
-        })
-    });
-    Ok([first?, second?])
-}
-
-#[derive(Deserialize)]
-struct Metadata {
-    packages: Vec<Package>,
-    resolve: Resolve,
-}
-
-#[derive(Deserialize)]
-struct Package {
-    id: String,
-    name: String,
-    version: String,
-    license: Option<String>,
-    /// The registry or other source; `None` for crates of the workspace.
-    source: Option<String>,
-    targets: Vec<Target>,
-}
-
-#[derive(Deserialize)]
-struct Target {
-    kind: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct Resolve {
-    nodes: Vec<Node>,
-}
-
-#[derive(Deserialize)]
-struct Node {
-    id: String,
-    deps: Vec<Dependency>,
-}
-
-#[derive(Deserialize)]
-struct Dependency {
-    pkg: String,
-    dep_kinds: Vec<DependencyKind>,
-}
-
-#[derive(Deserialize)]
-struct DependencyKind {
-    /// "dev", "build", or `None` for a normal dependency.
-    kind: Option<String>,
-}
-
 #[derive(Deserialize)]
 struct LockFile {
     package: Vec<LockedPackage>,
@@ -243,113 +165,13 @@ struct LockedPackage {
     checksum: Option<String>,
 }
 
-impl Package {
-    fn crate_id(&self) -> CrateId {
-        CrateId {
-            name: self.name.clone(),
-            version: self.version.clone(),
-        }
-    }
-
-    fn is_macro(&self) -> bool {
-        self.targets
-            .iter()
-            .flat_map(|target| &target.kind)
-            .any(|kind| kind == "proc-macro")
-    }
-}
-
-struct DependencyGraph<'a> {
-    packages: BTreeMap<&'a str, &'a Package>,
-    /// The dependencies of each package, limited to those that are linked into a binary.
-    dependencies: BTreeMap<&'a str, Vec<&'a Package>>,
-    checksums: BTreeMap<(&'a str, &'a str), &'a str>,
-}
-
-impl<'a> DependencyGraph<'a> {
-    fn new(metadata: &'a Metadata, lock: &'a LockFile) -> Self {
-        let packages: BTreeMap<&str, &Package> = metadata
-            .packages
-            .iter()
-            .map(|package| (package.id.as_str(), package))
-            .collect();
-        let is_linked =
-            |dependency: &&Dependency| dependency.dep_kinds.iter().any(|dependency| dependency.kind.is_none());
-        let mut dependencies = BTreeMap::new();
-        for node in &metadata.resolve.nodes {
-            let linked = node
-                .deps
-                .iter()
-                .filter(is_linked)
-                .filter_map(|dependency| packages.get(dependency.pkg.as_str()))
-                .filter(|package| !package.is_macro())
-                .copied();
-            dependencies.insert(node.id.as_str(), linked.collect());
-        }
-        let checksums = lock.package.iter().filter_map(|locked| {
-            let key = (locked.name.as_str(), locked.version.as_str());
-            Some((key, locked.checksum.as_deref()?))
-        });
-        Self {
-            packages,
-            dependencies,
-            checksums: checksums.collect(),
-        }
-    }
-
-    fn linked(&self, program: &str) -> Option<LinkedCrates> {
-        let root = self
-            .packages
-            .values()
-            .find(|package| package.name == program && package.source.is_none())?;
-        let mut crates = BTreeMap::new();
-        let mut own = BTreeSet::new();
-        let mut pending = vec![*root];
-        while let Some(package) = pending.pop() {
-            let is_new = if package.source.is_none() {
-                own.insert(package.id.as_str())
-            } else {
-                let new = crates.insert(package.crate_id(), self.crate_info(package));
-                new.is_none()
-            };
-            if is_new {
-                pending.extend(self.dependencies_of(&package.id));
-            }
-        }
-        let dependencies = own.iter().flat_map(|id| self.registry_dependencies_of(id));
-        Some(LinkedCrates {
-            version: root.version.clone(),
-            is_complete: true,
-            dependencies: dependencies.collect(),
-            crates,
-        })
-    }
-
-    fn crate_info(&self, package: &Package) -> Crate {
-        let key = (package.name.as_str(), package.version.as_str());
-        Crate {
-            // "A/B" is the legacy spelling of "A OR B".
-            licence: package.license.as_ref().map(|licence| licence.replace('/', " OR ")),
-            sha256: self.checksums.get(&key).map(|&sum| sum.to_owned()),
-            dependencies: self.registry_dependencies_of(&package.id).collect(),
-        }
-    }
-
-    fn dependencies_of(&self, id: &str) -> &[&'a Package] {
-        self.dependencies.get(id).map_or(&[], Vec::as_slice)
-    }
-
-    fn registry_dependencies_of(&self, id: &str) -> impl Iterator<Item = CrateId> {
-        self.dependencies_of(id)
-            .iter()
-            .filter(|package| package.source.is_some())
-            .map(|package| package.crate_id())
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use super::cargo_metadata::resolve_linked;
     use super::*;
+    use crate::architecture::Architecture;
 
     fn workspace() -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
@@ -378,9 +200,7 @@ mod tests {
 
     #[test]
     fn built_in_crate_list_matches_cargo_metadata() {
-        let resolve = |architecture: Architecture| {
-            resolve_linked(&workspace(), architecture.rust_target(), PROGRAMS).expect("cargo runs")
-        };
+        let resolve = |architecture: Architecture| resolve_linked(&workspace(), architecture.rust_target(), PROGRAMS);
         let resolved = resolve(Architecture::Amd64);
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates.txt");
@@ -428,8 +248,7 @@ mod tests {
     /// Runs on the Holdfast workspace itself, because some of its dependencies are known.
     #[test]
     fn build_and_dev_dependencies_are_excluded() {
-        let [provision, server] = &resolve_linked(&workspace(), "x86_64-unknown-linux-gnu", ["provision", "holdfast"])
-            .expect("this workspace has both");
+        let [provision, server] = &resolve_linked(&workspace(), "x86_64-unknown-linux-gnu", ["provision", "holdfast"]);
         assert_eq!(provision.version, env!("CARGO_PKG_VERSION"));
         let has = |linked: &LinkedCrates, name: &str| linked.crates.keys().any(|id| id.name == name);
         for name in ["serde", "toml", "sha2", "prost"] {
@@ -451,14 +270,5 @@ mod tests {
         // The server depends on `raft` through a workspace crate, which still counts as a direct dependency.
         assert!(server.dependencies.iter().any(|id| id.name == "raft"));
         assert!(!server.dependencies.iter().any(|id| id.name == "storage"));
-    }
-
-    #[test]
-    fn missing_package_or_workspace_is_reported() {
-        let target = "x86_64-unknown-linux-gnu";
-        let error = resolve_linked(&workspace(), target, ["nobody"; 2]).expect_err("there is none");
-        assert!(error.to_string().contains("has no package nobody"), "{error}");
-        let error = resolve_linked(Path::new("/nowhere"), target, PROGRAMS).expect_err("no directory");
-        assert!(error.to_string().contains("--workspace"), "{error}");
     }
 }

@@ -20,6 +20,8 @@ const DISK_BYTES_MIN: u64 = 1 << 30;
 const DISK_BYTES_MAX: u64 = 16 << 40;
 /// More parents than this are taken for a cycle.
 const PARENTS_MAX: usize = 4;
+/// The images and base systems below `images/`.
+const RELEASED: [&str; 4] = ["single", "cluster", "debian-13", "debian-12"];
 
 /// A validated `image.toml`, with its directory and base system.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -42,8 +44,8 @@ pub(super) struct ImageDescription {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct BaseSystem {
     pub(super) dir: PathBuf,
-    /// The directory of the parent system, whose files and checks it inherits.
-    like: Option<PathBuf>,
+    /// The directories of the parent systems, the most distant first. It inherits their files and checks.
+    parents: Vec<PathBuf>,
     pub(super) name: String,
     pub(super) suite: String,
     /// The glibc version of the system, if specified.
@@ -67,13 +69,15 @@ pub(super) struct UnitSettings {
     pub(super) enable: Vec<String>,
     pub(super) disable: Vec<String>,
     pub(super) mask: Vec<String>,
+    pub(super) mask_generators: Vec<String>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawDescription {
     name: String,
-    /// The directory of the base system, relative to the image's directory.
+    /// The base system: `debian-13`, `debian-12`, or a directory relative to the image's directory. It replaces that of
+    /// a parent.
     system: Option<PathBuf>,
     /// The directory of the base system for binaries that were built on a newer distribution.
     newer_system: Option<PathBuf>,
@@ -99,6 +103,9 @@ struct RawSystem {
     like: Option<PathBuf>,
     size: Option<String>,
     packages: Vec<String>,
+    /// Packages of the parent that this system omits.
+    #[serde(default)]
+    without_packages: Vec<String>,
     #[serde(default)]
     early_files: Vec<String>,
     dpkg: Option<RawDpkg>,
@@ -123,26 +130,17 @@ impl ImageDescription {
         let invalid = |message| ImageError::invalid(&path, message);
         let raw: RawDescription = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         check_name("name", &raw.name).map_err(invalid)?;
-        let mut image = match (&raw.system, &raw.like) {
-            (Some(system), None) => Self {
-                system: BaseSystem::read(&dir.join(system))?,
+        let mut image = match &raw.like {
+            None if raw.system.is_some() => Self {
                 members: 1,
                 ..Self::default()
             },
-            (None, Some(_)) if depth == PARENTS_MAX => {
+            Some(_) if depth == PARENTS_MAX => {
                 let message = format!("`like` forms a cycle, or a chain of more than {PARENTS_MAX} images");
                 return Err(invalid(message));
             }
-            (None, Some(like)) => {
-                let is_released = like == Path::new("single") || like == Path::new("cluster");
-                let parent = if is_released && !dir.join(like).join("image.toml").exists() {
-                    images.join(like)
-                } else {
-                    dir.join(like)
-                };
-                Self::read_nested(&parent, images, depth + 1)?
-            }
-            _ => {
+            Some(like) => Self::read_nested(&resolve(like, dir, images), images, depth + 1)?,
+            None => {
                 return Err(invalid(
                     "needs either system or like, such as like = \"cluster\"".to_owned(),
                 ));
@@ -152,8 +150,12 @@ impl ImageDescription {
         image.dir = dir.to_owned();
         image.dirs.push(dir.to_owned());
         image.members = raw.members.unwrap_or(image.members);
+        if let Some(system) = &raw.system {
+            image.system = BaseSystem::read(&resolve(system, dir, images))?;
+            image.newer = None;
+        }
         if let Some(newer) = &raw.newer_system {
-            image.newer = Some(BaseSystem::read(&dir.join(newer))?);
+            image.newer = Some(BaseSystem::read(&resolve(newer, dir, images))?);
         }
         let own = Customization::from_raw(dir, &raw.packages, &raw.files, raw.script.as_deref()).map_err(invalid)?;
         if let Some(budget) = &raw.budget {
@@ -180,7 +182,7 @@ impl ImageDescription {
             None => Err(ImageError::invalid(
                 &self.dir,
                 format!(
-                    "the programs need glibc {major}.{minor}, and {} has an older one; build them on an older system, or name a newer one with newer_system",
+                    "the programs need glibc {major}.{minor}, and {} has an older one; build them on an older system, or choose a newer one with the key system",
                     self.system.name
                 ),
             )),
@@ -196,7 +198,7 @@ impl ImageDescription {
 
     /// The concatenated checks of the base system, the parent images and this image.
     pub(super) fn checks(&self) -> Result<String, ImageError> {
-        let of_system = self.system.like.as_ref().unwrap_or(&self.system.dir);
+        let of_system = self.system.parents.first().unwrap_or(&self.system.dir);
         let of_images = self.dirs.iter().filter(|dir| dir.join("checks.toml").exists());
         let mut checks = String::new();
         for dir in [of_system].into_iter().chain(of_images) {
@@ -210,11 +212,21 @@ impl ImageDescription {
 impl BaseSystem {
     /// Reads the description of a base system.
     pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
+        Self::read_nested(dir, 0)
+    }
+
+    fn read_nested(dir: &Path, depth: usize) -> Result<Self, ImageError> {
         let (path, text) = read(dir, "system.toml")?;
         let invalid = |message| ImageError::invalid(&path, message);
         let raw: RawSystem = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        if raw.like.is_some() && depth == PARENTS_MAX {
+            let message = format!("`like` forms a cycle, or a chain of more than {PARENTS_MAX} systems");
+            return Err(invalid(message));
+        }
         let like = raw.like.as_ref();
-        let like = like.map(|like| Self::read_parent(&dir.join(like))).transpose()?;
+        let like = like
+            .map(|like| Self::read_nested(&dir.join(like), depth + 1))
+            .transpose()?;
         let system = Self::from_raw(dir, raw, like).map_err(invalid)?;
         for early in &system.early_files {
             let path = system.file(early);
@@ -224,16 +236,6 @@ impl BaseSystem {
             }
         }
         Ok(system)
-    }
-
-    /// Reads a parent system, which must not have a parent itself. The check comes first, so that a cycle ends here.
-    fn read_parent(dir: &Path) -> Result<Self, ImageError> {
-        let (path, text) = read(dir, "system.toml")?;
-        if toml::from_str::<RawSystem>(&text).is_ok_and(|raw| raw.like.is_some()) {
-            let message = "`like` cannot be chained; name the base system";
-            return Err(ImageError::invalid(&path, message));
-        }
-        Self::read(dir)
     }
 
     fn from_raw(dir: &Path, raw: RawSystem, like: Option<Self>) -> Result<Self, String> {
@@ -260,14 +262,17 @@ impl BaseSystem {
             let size = raw.size.unwrap_or_default();
             return Err(format!("size {size} is not between 1GiB and 16TiB"));
         }
+        let parent_dir = like.as_ref().map(|parent| parent.dir.clone());
         let mut system = like.unwrap_or_default();
-        let is_like = !system.name.is_empty();
-        system.like = is_like.then(|| std::mem::take(&mut system.dir));
+        system.parents.extend(parent_dir);
         dir.clone_into(&mut system.dir);
         system.name = raw.name;
         system.suite = raw.suite;
         system.libc = raw.libc.as_deref().map(parse_libc).transpose()?;
         system.disk_bytes = disk_bytes;
+        system
+            .packages
+            .retain(|package| !raw.without_packages.contains(package));
         system.packages.extend(own_packages);
         system.early_files.extend(raw.early_files);
         if let Some(dpkg) = raw.dpkg {
@@ -281,7 +286,7 @@ impl BaseSystem {
 
     /// The overlay directories, in the order in which they are copied over the base system.
     fn overlay_dirs(&self) -> Vec<PathBuf> {
-        self.like
+        self.parents
             .iter()
             .chain([&self.dir])
             .map(|dir| dir.join("files"))
@@ -290,10 +295,9 @@ impl BaseSystem {
 
     /// The source of the overlay file for a path on the target.
     pub(super) fn file(&self, target: &str) -> PathBuf {
-        let dirs = self.overlay_dirs();
-        let mut paths: Vec<PathBuf> = dirs.iter().map(|dir| dir.join(target)).collect();
-        let own = paths.pop().unwrap_or_default();
-        if own.exists() { own } else { paths.pop().unwrap_or(own) }
+        let mut paths = self.overlay_dirs().into_iter().map(|dir| dir.join(target));
+        let found = paths.rfind(|path| path.exists());
+        found.unwrap_or_else(|| self.dir.join("files").join(target))
     }
 
     /// Every file below `files/`, by its path on the target. The mode is 0755 if the owner may execute it or it is a
@@ -343,6 +347,18 @@ pub(super) struct OverlayFile {
     pub(super) mode: u32,
 }
 
+/// The directory that `named` means in `dir`. The name of a released description means that one, unless `dir` has a
+/// description of the same name.
+pub(super) fn resolve(named: &Path, dir: &Path, images: &Path) -> PathBuf {
+    let own = dir.join(named);
+    let is_released = RELEASED.iter().any(|name| named == Path::new(name));
+    if is_released && !own.join("image.toml").exists() && !own.join("system.toml").exists() {
+        images.join(named)
+    } else {
+        own
+    }
+}
+
 fn read(dir: &Path, name: &str) -> Result<(PathBuf, String), ImageError> {
     let path = dir.join(name);
     let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
@@ -367,14 +383,14 @@ fn parse_libc(text: &str) -> Result<LibcVersion, String> {
 }
 
 /// Validates a name. Names end up in command lines and paths, so only letters, digits and `+-.` are allowed, as in
-/// Debian package names.
+/// Debian package names. The variable `image_name` of both Packer templates has the same rule.
 pub(super) fn check_name(key: &str, name: &str) -> Result<(), String> {
     let allowed = |letter: char| letter.is_ascii_alphanumeric() || "+-.".contains(letter);
     if name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(allowed) {
         return Ok(());
     }
     Err(format!(
-        "{key} {name:?} may contain only letters, digits, '+', '-' and '.'"
+        "{key} {name:?} must start with a letter or digit, and may contain only letters, digits, '+', '-' and '.'"
     ))
 }
 
@@ -439,7 +455,7 @@ mod tests {
         let text = "name = 'a'\nsuite = 'b'\npackages = []\nlike = '.'";
         fs::write(dir.path().join("system.toml"), text).expect("it can be written");
         let error = BaseSystem::read(dir.path()).expect_err("a cycle");
-        assert!(error.to_string().contains("cannot be chained"), "{error}");
+        assert!(error.to_string().contains("forms a cycle"), "{error}");
     }
 
     #[test]
@@ -451,24 +467,29 @@ mod tests {
     }
 
     #[test]
-    fn newer_debian_release_is_selected_if_binaries_need_newer_glibc() {
-        let single = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images/single");
-        let fit = |needed| {
-            let description = ImageDescription::read(&single, &single.join("..")).expect("it is right");
+    fn debian_13_is_the_default_and_one_key_selects_debian_12() {
+        let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let system = |keys: &str, needed| {
+            let text = format!("name = 'own'\nlike = 'cluster'\n{keys}");
+            fs::write(dir.path().join("image.toml"), text).expect("it can be written");
+            let description = ImageDescription::read(dir.path(), &images).expect("it is right");
             description.select_system(needed).map(|it| it.system)
         };
-        let older = fit(None).expect("any system will do");
-        assert_eq!(fit(Some((2, 36))).expect("Debian 12 has it"), older);
-        let newer = fit(Some((2, 39))).expect("Debian 13 has it");
+        let newer = system("", Some((2, 36))).expect("Debian 13 has it");
+        let older = system("system = 'debian-12'", Some((2, 36))).expect("Debian 12 has it");
         assert_eq!((&*older.suite, &*newer.suite), ("bookworm", "trixie"));
-        assert!(newer.packages.len() > older.packages.len());
+        assert_eq!(older.packages.len() + 1, newer.packages.len());
         assert_eq!(newer.units, older.units);
         let sources = Path::new("etc/apt/sources.list.d/debian.sources");
         let (of_older, of_newer) = (older.overlay().expect("files"), newer.overlay().expect("files"));
         assert_eq!(of_older.len(), of_newer.len());
         assert_ne!(of_older[sources], of_newer[sources]);
-        let refused = fit(Some((2, 99))).expect_err("no system has it");
-        assert!(refused.to_string().contains("need glibc 2.99"), "{refused}");
+
+        let refused = system("system = 'debian-12'", Some((2, 39))).expect_err("Debian 12 lacks it");
+        assert!(refused.to_string().contains("need glibc 2.39"), "{refused}");
+        let both = "system = 'debian-12'\nnewer_system = 'debian-13'";
+        assert_eq!(system(both, Some((2, 39))).expect("Debian 13 has it").name, newer.name);
     }
 
     /// Directories with an `image.toml` are images; the others are base systems.

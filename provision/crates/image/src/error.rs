@@ -35,6 +35,8 @@ pub(crate) enum ImageError {
     Subprocess(#[from] SubprocessError),
     #[error("Packer has no QEMU plugin: run `packer plugins install github.com/hashicorp/qemu`")]
     PluginNotInstalled,
+    #[error("only root can build the base system, and sudo is not installed; run this command as root")]
+    NeedsRoot,
     /// A guest did not reach an expected state.
     #[error("{machine}: {message}; end of its serial log {}:\n{tail}", log.display())]
     Guest {

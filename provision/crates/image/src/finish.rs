@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use clap::Args;
 use provision_base::clock;
+use provision_base::image_release::ImageRelease;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;
 
 use super::architecture::Architecture;
-use super::bake::needed_libc;
+use super::base::BOOT_LOADER_PACKAGES;
 use super::crates;
 use super::customization::{self, CustomizationRecord};
 use super::description::ImageDescription;
@@ -55,38 +56,23 @@ pub(super) struct FinishArguments {
 pub(super) fn run(arguments: &FinishArguments) -> Result<(), ImageError> {
     let FinishArguments { inputs, name, out, .. } = arguments;
     let prepared = PreparedInputs::read(inputs)?;
-    let mut description = ImageDescription::read(&arguments.image, &prepared.images)?;
-    if arguments.base == prepared.base_image {
-        let libc = needed_libc(&[&inputs.join("holdfast"), &inputs.join("provision")]);
-        description = description.select_system(libc)?;
-        if description.system.name != prepared.system {
-            let message = format!(
-                "needs the base system {}, but the inputs have {}; run `provision image inputs --image {}`",
-                description.system.name,
-                prepared.system,
-                arguments.image.display()
-            );
-            return Err(ImageError::invalid(&arguments.image, message));
-        }
-    }
+    let description = prepared.description(inputs, &arguments.image, &arguments.base)?;
     let work = work_dir(inputs, name);
     let _lock = DirLock::acquire(&work)?;
     customization::verify(&description, &arguments.disk, &work)?;
-    fs::create_dir_all(out).map_err(file_error("create", out))?;
     let artifacts = ImageArtifacts::new(out, name);
-    remove(&artifacts.stamp())?;
-    remove(&artifacts.sums())?;
-    compress(&description, &arguments.disk, &artifacts.image(ImageFormat::Qcow2))?;
-    for converted in &ImageFormat::ALL[1..] {
-        remove(&artifacts.image(*converted))?;
-    }
+    artifacts.replace_with(|staged| {
+        let part = compress(&description, &arguments.disk, &artifacts.image(ImageFormat::Qcow2))?;
+        fs::rename(&part, staged.image(ImageFormat::Qcow2)).map_err(file_error("rename", &part))?;
+        add_other_files(staged, &prepared.options, &work)
+    })?;
     // This includes the disks of builds that were killed.
     for entry in fs::read_dir(&work).map_err(file_error("list", &work))?.flatten() {
         if entry.path().is_dir() {
             remove(&entry.path())?;
         }
     }
-    complete(&artifacts, &prepared.options, &work)
+    Ok(())
 }
 
 /// The scratch directory for an image. The template keeps its disks in subdirectories.
@@ -94,22 +80,38 @@ pub(super) fn work_dir(inputs: &Path, name: &str) -> PathBuf {
     inputs.join("packer").join(name)
 }
 
-/// Adds the missing files to a compressed image: the other formats, the metadata, the signature.
+/// Adds what `options` ask for to an image that is up to date.
 pub(super) fn complete(artifacts: &ImageArtifacts, options: &FinishOptions, work: &Path) -> Result<(), ImageError> {
+    let exists = |format: &ImageFormat| artifacts.image(*format).exists();
+    if artifacts.is_complete() && options.formats.iter().all(exists) {
+        return sign(artifacts, options);
+    }
+    artifacts.replace_with(|staged| {
+        for format in ImageFormat::ALL.into_iter().filter(exists) {
+            let (from, to) = (artifacts.image(format), staged.image(format));
+            let linked = fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop));
+            linked.map_err(file_error("copy", &from))?;
+        }
+        add_other_files(staged, options, work)
+    })
+}
+
+/// Adds to a compressed image its other formats, its metadata and the signature.
+fn add_other_files(artifacts: &ImageArtifacts, options: &FinishOptions, work: &Path) -> Result<(), ImageError> {
     for format in &options.formats {
         if !artifacts.image(*format).exists() {
-            remove(&artifacts.sums())?;
             convert(artifacts, *format)?;
         }
     }
-    if !artifacts.is_complete() {
-        write_provenance(artifacts, options.workspace.as_deref(), work)?;
+    write_provenance(artifacts, work)?;
+    sign(artifacts, options)
+}
+
+fn sign(artifacts: &ImageArtifacts, options: &FinishOptions) -> Result<(), ImageError> {
+    match &options.signing_key {
+        Some(key) => Step::run("bake", "Signing the checksums", || artifacts.sign(key)).map(drop),
+        None => Ok(()),
     }
-    if let Some(key) = &options.signing_key {
-        let step = Step::start("bake", "Signing the checksums");
-        step.done(artifacts.sign(key)?.display());
-    }
-    Ok(())
 }
 
 /// The name of `image` while it is written.
@@ -124,8 +126,8 @@ pub(super) fn check_budget(description: &ImageDescription, image: &Path) -> Resu
     checked.map(drop)
 }
 
-/// Compresses `disk` into `image`. An image that exceeds its size budget is left as a `.part` file for inspection.
-fn compress(description: &ImageDescription, disk: &Path, image: &Path) -> Result<(), ImageError> {
+/// Compresses `disk` into the [`partial`] file of `image`, which stays for inspection if it exceeds its size budget.
+fn compress(description: &ImageDescription, disk: &Path, image: &Path) -> Result<PathBuf, ImageError> {
     let part = partial(image);
     Subprocess::new("qemu-img")
         .args(["convert", "-c", "-O", "qcow2", "-o", "compression_type=zstd"])
@@ -134,8 +136,7 @@ fn compress(description: &ImageDescription, disk: &Path, image: &Path) -> Result
         .timeout(COMPRESS_TIMEOUT)
         .run_step(Step::start("bake", "Compressing the image"))?;
     check_budget(description, image)?;
-    // Rename instead of overwriting: a guest may still be running from the old file.
-    fs::rename(&part, image).map_err(file_error("rename", &part))
+    Ok(part)
 }
 
 fn convert(artifacts: &ImageArtifacts, format: ImageFormat) -> Result<(), ImageError> {
@@ -145,25 +146,19 @@ fn convert(artifacts: &ImageArtifacts, format: ImageFormat) -> Result<(), ImageE
         // Microsoft recommends this block size for Linux, and it keeps the file small.
         ImageFormat::Vhdx => &["-o", "subformat=dynamic,block_size=1M"],
     };
-    let target = artifacts.image(format);
-    // A VMDK has its own file name inside, so it is written under that name in another directory.
-    let staging = target.with_extension("parts");
-    fs::create_dir_all(&staging).map_err(file_error("create", &staging))?;
-    let part = staging.join(target.file_name().unwrap_or_default());
     let step = Step::start("bake", format!("Converting the image to {}", format.name()));
     Subprocess::new("qemu-img")
         .args(["convert", "-O", format.name()])
         .args(options)
         .arg(artifacts.image(ImageFormat::Qcow2))
-        .arg(&part)
+        .arg(artifacts.image(format))
         .timeout(COMPRESS_TIMEOUT)
         .run_step(step)?;
-    fs::rename(&part, &target).map_err(file_error("rename", &part))?;
-    remove(&staging)
+    Ok(())
 }
 
 /// Describes the content of the image itself, because the template's variables can replace any input.
-fn write_provenance(artifacts: &ImageArtifacts, workspace: Option<&Path>, work: &Path) -> Result<(), ImageError> {
+fn write_provenance(artifacts: &ImageArtifacts, work: &Path) -> Result<(), ImageError> {
     let step = Step::start("bake", "Writing the manifest and the SBOM");
     let image = artifacts.image(ImageFormat::Qcow2);
     let content = OfflineImage::open(&image, work)?;
@@ -171,7 +166,7 @@ fn write_provenance(artifacts: &ImageArtifacts, workspace: Option<&Path>, work: 
         content.extract_program("holdfast", work)?,
         content.extract_program("provision", work)?,
     ];
-    let [server, provisioner] = crates::of_binaries(&binaries, workspace)?;
+    let [server, provisioner] = crates::of_binaries(&binaries)?;
     let mut files = Vec::new();
     let mut sums = Vec::new();
     for format in ImageFormat::ALL {
@@ -187,8 +182,12 @@ fn write_provenance(artifacts: &ImageArtifacts, workspace: Option<&Path>, work: 
             sums.push((path, sha256));
         }
     }
+    let release = ImageRelease::parse(&content.read_text(customization::IMAGE_RELEASE)?);
+    let (image_id, image_version) = release.map(|release| (release.id, release.version)).unzip();
     let manifest = Manifest {
         schema: 2,
+        image_id,
+        image_version,
         name: artifacts.name().to_owned(),
         files,
         disk_bytes: content.disk_bytes()?,
@@ -198,6 +197,7 @@ fn write_provenance(artifacts: &ImageArtifacts, workspace: Option<&Path>, work: 
         server: program(&binaries[0])?,
         provisioner: program(&binaries[1])?,
         packages: manifest::packages(&content.read_text("/var/lib/dpkg/status")?),
+        boot_loader: manifest::packages(&content.read_text(BOOT_LOADER_PACKAGES)?),
         customization: CustomizationRecord::of_image(&content)?,
     };
     binaries.iter().try_for_each(|binary| remove(binary))?;

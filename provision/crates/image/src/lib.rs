@@ -1,7 +1,7 @@
 //! The code of `provision-image`, which builds and tests bootable images. `provision image` runs it.
 //!
 //! A directory under `images/` describes an image. The base system is built from Debian packages without loop devices,
-//! Packer boots it and uploads the two binaries, the result is compressed, and the final file is booted through its own
+//! Packer boots it and installs the two binaries, the result is compressed, and the final file is booted through its own
 //! boot loader and tested. The commands that run inside the guest, `provision image check` and `provision image
 //! sysprep`, are part of `provision`, because images and hosts have no builder.
 
@@ -25,6 +25,7 @@ mod error;
 mod finish;
 mod guest;
 mod health;
+mod launch;
 mod local_cluster;
 mod local_vm;
 mod lock;
@@ -85,6 +86,12 @@ enum Invocation {
     /// Build packages from the request that `provision package` passes on standard input
     #[command(hide = true)]
     Package,
+    /// Check an image description; the template runs this
+    #[command(hide = true)]
+    CheckBake(launch::CheckArguments),
+    /// Start the guest of a bake; the template runs this in place of QEMU
+    #[command(hide = true)]
+    Launch(launch::LaunchArguments),
     /// Collect what the guest needs of an image description; the template runs this
     #[command(hide = true)]
     Stage(customization::StageArguments),
@@ -103,6 +110,8 @@ pub fn run(build_version: &'static str) -> ExitCode {
             let result = match &line.command {
                 Invocation::Directly(command) | Invocation::Image(command) => command::run(command, &output),
                 Invocation::Package => package::run(&output),
+                Invocation::CheckBake(arguments) => launch::check(arguments),
+                Invocation::Launch(arguments) => launch::run(arguments),
                 Invocation::Stage(arguments) => customization::stage(arguments),
                 Invocation::Finish(arguments) => finish::run(arguments),
             };

@@ -434,7 +434,7 @@ mod tests {
             value_of(&arguments, "-netdev"),
             ["user,id=net,hostfwd=tcp:127.0.0.1:40001-:22,hostfwd=tcp:127.0.0.1:40002-:2379"]
         );
-        assert_eq!(value_of(&arguments, "-cpu"), ["max,cx16=off"]);
+        assert!(value_of(&arguments, "-cpu")[0].contains("cx16=off"));
         assert!(
             !arguments
                 .iter()

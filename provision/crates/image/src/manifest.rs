@@ -14,12 +14,22 @@ pub(super) struct Package {
     /// The source package, if its name differs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) source: Option<String>,
+    /// The version of the source package, if it differs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) source_version: Option<String>,
+    /// Such as `ubuntu/noble`, for a package of the build host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) distribution: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct Manifest {
     pub(super) schema: u32,
     pub(super) name: String,
+    /// `IMAGE_ID` and `IMAGE_VERSION` of the image's `/etc/os-release`, which identify this build. A template of release
+    /// 0.1.0 may not write them.
+    pub(super) image_id: Option<String>,
+    pub(super) image_version: Option<String>,
     /// The image file in each format; the first is the primary one, from which the others are converted.
     pub(super) files: Vec<ImageFile>,
     /// The virtual size of the disk.
@@ -32,6 +42,8 @@ pub(super) struct Manifest {
     pub(super) server: BinaryInfo,
     pub(super) provisioner: BinaryInfo,
     pub(super) packages: Vec<Package>,
+    /// The packages that the boot loader is from. They are not installed, so they get no updates.
+    pub(super) boot_loader: Vec<Package>,
     /// What the image's description adds to the base system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) customization: Option<CustomizationRecord>,
@@ -68,7 +80,7 @@ impl Manifest {
     }
 }
 
-/// Parses the installed packages from dpkg's status file.
+/// Parses the installed packages from dpkg's status file, or from control fields.
 pub(super) fn packages(status: &str) -> Vec<Package> {
     let mut packages: Vec<Package> = status.split("\n\n").filter_map(package).collect();
     packages.sort_by(|one, other| one.name.cmp(&other.name));
@@ -82,16 +94,32 @@ fn package(paragraph: &str) -> Option<Package> {
             (key == name).then(|| value.to_owned())
         })
     };
-    if field("Status")? != "install ok installed" {
+    if field("Status").is_some_and(|status| status != "install ok installed") {
         return None;
     }
+    // Advisories name the source of a signed binary, not the package that adds the signature.
+    let source = field("Source").filter(|source| !source.is_empty());
+    let is_signed = source
+        .as_ref()
+        .or(field("Package").as_ref())
+        .is_some_and(|name| name.contains("-signed"));
+    let source = field("Built-Using")
+        .filter(|_| is_signed)
+        .or(source)
+        .unwrap_or_default();
+    // The fields look like "gcc-12", "gcc-12 (12.2.0-14)" or "grub2 (= 2.12-9), other (= 1)".
+    let first = source.split(',').next().unwrap_or_default();
+    let mut words = first
+        .split([' ', '(', '=', ')'])
+        .filter(|word| !word.is_empty())
+        .map(str::to_owned);
     Some(Package {
         name: field("Package")?,
         version: field("Version")?,
         architecture: field("Architecture")?,
-        // If the source package has a different version, the field looks like "gcc-12 (12.2.0-14)", so keep only the
-        // first word.
-        source: field("Source").and_then(|source| source.split(' ').next().map(str::to_owned)),
+        source: words.next(),
+        source_version: words.next(),
+        distribution: field("Distribution"),
     })
 }
 
@@ -116,5 +144,22 @@ mod tests {
                 ("b".to_owned(), "1:2.0".to_owned(), Some("b-source".to_owned()))
             ]
         );
+    }
+
+    #[test]
+    fn signed_package_has_the_source_of_its_binaries() {
+        let source = |fields: &str| {
+            let found = packages(&format!("Version: 1\nArchitecture: all\n{fields}")).remove(0);
+            format!("{:?} {:?}", found.source, found.source_version)
+        };
+        let built_using = "Built-Using: grub2 (= 2.12-9), lzo2 (= 2)";
+        let grub = r#"Some("grub2") Some("2.12-9")"#;
+        assert_eq!(source(&format!("Package: grub-signed\n{built_using}")), grub);
+        assert_eq!(
+            source(&format!("Package: a\nSource: b-signed (1)\n{built_using}")),
+            grub
+        );
+        assert_eq!(source(&format!("Package: a\n{built_using}")), "None None");
+        assert_eq!(source("Package: a\nSource: grub2 (2.12-9)"), grub);
     }
 }

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
+use super::bake::needed_libc;
+use super::description::ImageDescription;
 use super::error::{ImageError, file_error};
 use super::remove::remove;
 
@@ -40,6 +42,9 @@ pub(super) struct PreparedInputs {
     pub(super) system: String,
     pub(super) base_image: PathBuf,
     pub(super) base_checksum: String,
+    /// The arguments with which QEMU boots `base_image` quickly, and only as far as a bake needs; may be empty.
+    #[serde(default)]
+    pub(super) quick_boot: Vec<String>,
     pub(super) accelerator: String,
     pub(super) qemu_binary: String,
     pub(super) machine_type: String,
@@ -51,8 +56,6 @@ pub(super) struct PreparedInputs {
 /// The options of the steps after Packer.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct FinishOptions {
-    /// The source directory of both binaries, if known.
-    pub(super) workspace: Option<PathBuf>,
     /// The formats to write beside qcow2.
     pub(super) formats: Vec<provision_base::builder::ImageFormat>,
     /// Key that signs the checksums.
@@ -70,6 +73,28 @@ impl PreparedInputs {
     /// Marks the inputs in `dir` as incomplete until the next [`Self::write`].
     pub(super) fn invalidate(dir: &Path) -> Result<(), ImageError> {
         remove(&dir.join(INPUTS_FILE))
+    }
+
+    /// The description in `image`, for a guest that boots `base`.
+    ///
+    /// # Errors
+    /// If it is invalid, or needs another base system than the prepared one.
+    pub(super) fn description(&self, dir: &Path, image: &Path, base: &Path) -> Result<ImageDescription, ImageError> {
+        let description = ImageDescription::read(image, &self.images)?;
+        if base != self.base_image {
+            return Ok(description);
+        }
+        let description = description.select_system(needed_libc(&[&dir.join("holdfast"), &dir.join("provision")]))?;
+        if description.system.name != self.system {
+            let message = format!(
+                "needs the base system {}, but the inputs have {}; run `provision image inputs --image {}`",
+                description.system.name,
+                self.system,
+                image.display()
+            );
+            return Err(ImageError::invalid(image, message));
+        }
+        Ok(description)
     }
 
     pub(super) fn write(&self, dir: &Path) -> Result<(), ImageError> {

@@ -102,6 +102,38 @@ impl ImageArtifacts {
             .all(|path| path.is_file())
     }
 
+    /// Lets `build` write a new set of files in another directory. Only a complete set replaces this one.
+    pub(super) fn replace_with(&self, build: impl FnOnce(&Self) -> Result<(), ImageError>) -> Result<(), ImageError> {
+        let staged = Self::new(&self.dir.join(format!(".{}.new", self.name)), &self.name);
+        remove(&staged.dir)?;
+        fs::create_dir_all(&staged.dir).map_err(file_error("create", &staged.dir))?;
+        let replaced = build(&staged).and_then(|()| self.take_files(&staged));
+        replaced.and(remove(&staged.dir))
+    }
+
+    fn take_files(&self, staged: &Self) -> Result<(), ImageError> {
+        for new in staged.files().iter().filter(|new| new.exists()) {
+            let synced = fs::File::open(new).and_then(|file| file.sync_all());
+            synced.map_err(file_error("sync", new))?;
+        }
+        remove(&self.stamp())?;
+        // Renaming does not disturb a guest that still runs from the old file.
+        for (new, old) in staged.files().iter().zip(self.files()) {
+            if new.exists() {
+                fs::rename(new, &old).map_err(file_error("replace", &old))?;
+            } else {
+                remove(&old)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        let images = ImageFormat::ALL.map(|format| self.image(format));
+        let metadata = [self.manifest(), self.sbom(), self.sums(), self.signature()];
+        images.into_iter().chain(metadata).collect()
+    }
+
     /// Writes the checksums of the images and metadata files, and removes any stale signature.
     pub(super) fn write_sums(&self, images: &[(PathBuf, String)]) -> Result<(), ImageError> {
         let mut lines = String::new();

@@ -62,6 +62,14 @@ struct Component {
     licenses: Vec<Licence>,
     #[serde(skip_serializing_if = "Option::is_none")]
     purl: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    properties: Vec<Property>,
+}
+
+#[derive(Debug, Serialize)]
+struct Property {
+    name: String,
+    value: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -98,6 +106,7 @@ pub(super) struct Subject<'a> {
     pub(super) programs: [&'a BinaryInfo; 2],
     pub(super) suite: &'a str,
     pub(super) packages: &'a [Package],
+    pub(super) boot_loader: &'a [Package],
     pub(super) customization: Option<&'a CustomizationRecord>,
 }
 
@@ -110,6 +119,7 @@ impl<'a> From<&'a Manifest> for Subject<'a> {
             programs: [&manifest.server, &manifest.provisioner],
             suite: &manifest.suite,
             packages: &manifest.packages,
+            boot_loader: &manifest.boot_loader,
             customization: manifest.customization.as_ref(),
         }
     }
@@ -157,6 +167,14 @@ pub(super) fn describe(subject: &Subject<'_>, server: &LinkedCrates, provisioner
         };
         of_system.push(component.reference.clone());
         components.push(component);
+    }
+    for package in subject.boot_loader {
+        let component = package_component(package, subject.suite);
+        // An image may install the same package.
+        if !of_system.contains(&component.reference) {
+            of_system.push(component.reference.clone());
+            components.push(component);
+        }
     }
     dependencies.push(Dependency {
         reference: system.reference.clone(),
@@ -230,6 +248,7 @@ fn component(kind: &'static str, name: &str, version: &str, reference: String) -
         hashes: Vec::new(),
         licenses: Vec::new(),
         purl: reference.starts_with("pkg:").then(|| reference.clone()),
+        properties: Vec::new(),
         reference,
     }
 }
@@ -253,8 +272,10 @@ fn debian_release(suite: &str) -> &str {
 }
 
 fn package_component(package: &Package, suite: &str) -> Component {
+    let distribution = package.distribution.as_ref().and_then(|it| it.split_once('/'));
+    let (vendor, suite) = distribution.unwrap_or(("debian", suite));
     let mut url = format!(
-        "pkg:deb/debian/{}@{}?arch={}&distro={}",
+        "pkg:deb/{vendor}/{}@{}?arch={}&distro={}",
         percent_encode(&package.name),
         percent_encode(&package.version),
         percent_encode(&package.architecture),
@@ -265,9 +286,33 @@ fn package_component(package: &Package, suite: &str) -> Component {
         write!(url, "&upstream={}", percent_encode(source)).expect("a string takes everything");
     }
     Component {
-        supplier: Some(Supplier { name: "Debian" }),
+        supplier: (vendor == "debian").then_some(Supplier { name: "Debian" }),
+        properties: source_properties(package),
         ..component("library", &package.name, &package.version, url)
     }
+}
+
+/// The source package as Trivy reads it; Trivy ignores `upstream` in the URL.
+fn source_properties(package: &Package) -> Vec<Property> {
+    let version = package.source_version.as_ref().unwrap_or(&package.version);
+    let (epoch, version) = version.split_once(':').unwrap_or(("", version));
+    let (version, release) = version.rsplit_once('-').unwrap_or((version, ""));
+    let name = package.source.as_ref().unwrap_or(&package.name);
+    let parts = [
+        ("Name", &**name),
+        ("Epoch", epoch),
+        ("Version", version),
+        ("Release", release),
+    ];
+    let property = |(name, value): (&str, &str)| Property {
+        name: format!("aquasecurity:trivy:Src{name}"),
+        value: value.to_owned(),
+    };
+    parts
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(property)
+        .collect()
 }
 
 /// A package from a file is not Debian's, so Debian's advisories for a package of that name do not apply.
@@ -383,6 +428,8 @@ mod tests {
         let manifest = Manifest {
             schema: 2,
             name: "holdfast-single".to_owned(),
+            image_id: None,
+            image_version: None,
             files: vec![ImageFile {
                 file: "holdfast-single.qcow2".to_owned(),
                 format: ImageFormat::Qcow2,
@@ -400,7 +447,12 @@ mod tests {
                 version: "1:12.2.0-14+deb12u1".to_owned(),
                 architecture: "amd64".to_owned(),
                 source: Some("gcc-12".to_owned()),
+                source_version: None,
+                distribution: None,
             }],
+            boot_loader: crate::manifest::packages(
+                "Package: grub-pc-bin\nVersion: 2.12-1\nArchitecture: amd64\nSource: grub2\nDistribution: ubuntu/noble",
+            ),
             customization: None,
         };
         let server = linked("0.1.0", &[("log", "0.4.1"), ("raft", "0.7.0")]);
@@ -422,6 +474,17 @@ mod tests {
             "pkg:deb/debian/libstdc%2B%2B6@1:12.2.0-14%2Bdeb12u1?arch=amd64&distro=bookworm&upstream=gcc-12"
         );
         assert_eq!(package["supplier"]["name"], "Debian");
+        let property =
+            |name: &str, value: &str| json!({ "name": format!("aquasecurity:trivy:{name}"), "value": value });
+        let expected = [
+            property("SrcName", "gcc-12"),
+            property("SrcEpoch", "1"),
+            property("SrcVersion", "12.2.0"),
+            property("SrcRelease", "14+deb12u1"),
+        ];
+        assert_eq!(package["properties"], json!(expected));
+        let grub = "pkg:deb/ubuntu/grub-pc-bin@2.12-1?arch=amd64&distro=noble&upstream=grub2";
+        assert!(components.iter().any(|component| component["purl"] == grub));
     }
 
     #[test]

@@ -71,18 +71,36 @@ impl DummyInputs {
         self.dir.path().join(name).display().to_string()
     }
 
+    /// Packer 1.6 does not know Amazon's settings for IMDSv2, so it gets a copy of `packer/cloud` without them. The job
+    /// `cloud-templates` validates the original with a current Packer.
+    fn template_dir(&self, template: &str) -> PathBuf {
+        let original = repository().join(template);
+        if template != "packer/cloud" {
+            return original;
+        }
+        let copy = self.dir.path().join("cloud");
+        fs::create_dir_all(&copy).expect("it can be made");
+        for entry in fs::read_dir(original).expect("it is there").flatten() {
+            let mut text = fs::read_to_string(entry.path()).expect("it is text");
+            if let Some(start) = text.find("  imds_support") {
+                let length = text[start..].find("\n\n").expect("an empty line follows");
+                text.replace_range(start..start + length, "");
+            }
+            fs::write(copy.join(entry.file_name()), text).expect("it can be written");
+        }
+        copy
+    }
+
     /// Runs `packer validate` on a template, with these inputs and further arguments.
     fn validate(&self, template: &str, image: &str, more: &[String]) -> CommandOutput {
-        let repository = repository();
         let variables = if template == "packer/image" {
             vec![("inputs", self.path("")), ("image", image.to_owned())]
         } else {
-            let profile = repository.join("images").join(image).join("provision.toml");
             vec![
                 ("holdfast_binary", self.path("holdfast")),
                 ("provision_binary", self.path("provision")),
-                ("provision_file", profile.display().to_string()),
-                ("image_name", format!("holdfast-{image}")),
+                ("image", image.to_owned()),
+                ("inputs", self.path("")),
             ]
         };
         let given = variables
@@ -92,7 +110,7 @@ impl DummyInputs {
             .args(["validate", "-machine-readable"])
             .args(given)
             .args(more)
-            .arg(repository.join(template))
+            .arg(self.template_dir(template))
             .env("CHECKPOINT_DISABLE", "1")
             .env("PACKER_CACHE_DIR", self.path("cache"))
             .env("PACKER_CONFIG_DIR", self.path("config"))
@@ -207,6 +225,24 @@ fn invalid_variables_fail_validation() {
         let outcome = inputs.validate(template, "single", &[format!("-var={wrong}")]);
         assert!(!outcome.status.success(), "{template} {wrong}");
         assert!(outcome.tail().contains(message), "{}", outcome.tail());
+    }
+}
+
+#[test]
+fn templates_and_descriptions_accept_the_same_names() {
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
+    let inputs = DummyInputs::new();
+    for template in ["packer/image", "packer/cloud"] {
+        for name in ["Acme+etcd-1.0", "-a", "a_b"] {
+            let outcome = inputs.validate(template, "single", &[format!("-var=image_name={name}")]);
+            let is_valid = crate::description::check_name("name", name).is_ok();
+            assert_eq!(
+                outcome.status.success(),
+                is_valid,
+                "{template} {name}: {}",
+                outcome.tail()
+            );
+        }
     }
 }
 

@@ -23,8 +23,12 @@ const REST_SECTOR_FIELD: usize = 0x1f4;
 
 /// Staging directory in the tree for the signed EFI binaries, until the disk is assembled.
 const SIGNED_DIR: &str = "boot/signed";
+/// In [`SIGNED_DIR`]: the control fields of the packages that the binaries are from.
+const CONTROL_FILE: &str = "control";
+/// The packages that the boot loader is from, in the format of dpkg's status. They are not installed.
+pub(crate) const BOOT_LOADER_PACKAGES: &str = "/usr/lib/holdfast/boot-loader.packages";
 
-const MODULES: [&str; 15] = [
+const MODULES: [&str; 17] = [
     "biosdisk",
     "part_gpt",
     "ext2",
@@ -40,6 +44,8 @@ const MODULES: [&str; 15] = [
     "boot",
     "test",
     "minicmd",
+    "loadenv",
+    "reboot",
 ];
 
 /// The configuration embedded in GRUB. It finds the root file system by label and loads the real `grub.cfg` from there,
@@ -70,8 +76,41 @@ pub(super) fn fetch_signed_hook() -> String {
     format!(
         "mkdir -p \"$1/{SIGNED_DIR}\" && cd \"$1/{SIGNED_DIR}\" \
          && APT_CONFIG=\"$MMDEBSTRAP_APT_CONFIG\" apt-get download shim-signed {grub} \
-         && for package in *.deb; do dpkg-deb --extract \"$package\" . || exit 1; done && rm -r ./*.deb usr/share"
+         && for package in *.deb; do dpkg-deb --extract \"$package\" . \
+         && dpkg-deb --field \"$package\" >>{CONTROL_FILE} && echo >>{CONTROL_FILE} || exit 1; done && rm -r ./*.deb usr/share"
     )
+}
+
+/// Writes [`BOOT_LOADER_PACKAGES`] into the tree. GRUB for BIOS is that of the build host.
+pub(super) fn record_packages(tree: &Path) -> Result<(), ImageError> {
+    let mut text = fs::read_to_string(tree.join(SIGNED_DIR).join(CONTROL_FILE)).unwrap_or_default();
+    if Architecture::HOST.has_bios() {
+        let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
+        let value = |key: &str| {
+            release
+                .lines()
+                .find_map(|line| line.strip_prefix(key))
+                .unwrap_or("unknown")
+        };
+        let format = "Package: ${Package}\nVersion: ${Version}\nArchitecture: ${Architecture}\nSource: ${Source}\n";
+        let query = Subprocess::new("dpkg-query").args(["--show", "--showformat", format, "grub-pc-bin"]);
+        text += &query.run()?.stdout_text();
+        text += &format!("Distribution: {}/{}\n", value("ID="), value("VERSION_CODENAME="));
+    }
+    super::tree::write_file(tree, Path::new(&BOOT_LOADER_PACKAGES[1..]), text.as_bytes(), 0o644)
+}
+
+/// Makes the image's own kernel the one to which `grub.cfg` returns. Hard links take no space, and outlast the package.
+pub(super) fn link_known_good_kernel(tree: &Path) -> Result<(), ImageError> {
+    for name in ["vmlinuz", "initrd.img"] {
+        if let Ok(file) = fs::read_link(tree.join(name)) {
+            let target = Path::new("boot/known-good").join(name);
+            super::tree::make_dirs(tree, &target)?;
+            let link = tree.join(target);
+            fs::hard_link(tree.join(file), &link).map_err(file_error("link", &link))?;
+        }
+    }
+    Ok(())
 }
 
 /// Moves the files of the EFI system partition out of the tree. Returns (target, source) pairs.

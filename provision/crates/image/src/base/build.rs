@@ -1,4 +1,5 @@
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use provision_base::progress::{Step, skip};
@@ -13,14 +14,16 @@ use crate::remove::remove;
 use crate::sudo::{chown_to_caller, create_dir_for_caller};
 
 /// The version of the build procedure. Increment it when the disk assembly changes.
-const RECIPE_VERSION: &str = "3";
+const RECIPE_VERSION: &str = "4";
 
 /// The output files of a base build.
 pub(crate) struct BaseFiles {
     /// Bootable disk, qcow2.
     pub(crate) disk: PathBuf,
-    /// The kernel alone, for the KVM probe.
+    /// The kernel alone, for the KVM probe and the guest of a bake.
     pub(crate) kernel: PathBuf,
+    /// Missing if the system has no initrd.
+    pub(crate) initrd: PathBuf,
     /// Digest of the disk's inputs.
     pub(crate) stamp: PathBuf,
 }
@@ -32,6 +35,7 @@ impl BaseFiles {
         Self {
             disk: named("qcow2"),
             kernel: named("vmlinuz"),
+            initrd: named("initrd"),
             stamp: named("stamp"),
         }
     }
@@ -81,13 +85,17 @@ fn assemble(system: &BaseSystem, tar: &Path, cache: &Path, files: &BaseFiles) ->
     fs::create_dir_all(&work).map_err(file_error("create", &work))?;
     let root = work.join("tree");
     tree::unpack(system, tar, &root)?;
-    let kernel = root.join("vmlinuz");
-    fs::copy(&kernel, &files.kernel).map_err(file_error("copy", &kernel))?;
-    chown_to_caller(&files.kernel)?;
+    // The stamp describes the previous files, so it is removed before they are replaced.
+    remove(&files.stamp)?;
+    for (name, copy) in [("vmlinuz", &files.kernel), ("initrd.img", &files.initrd)] {
+        remove(copy)?;
+        if root.join(name).exists() {
+            fs::copy(root.join(name), copy).map_err(file_error("write", copy))?;
+            chown_to_caller(copy)?;
+        }
+    }
     let made = work.join("disk.qcow2");
     disk::assemble(&root, system.disk_bytes, &work, &made)?;
-    // The stamp describes the previous disk, so remove the stamp before that disk is replaced.
-    remove(&files.stamp)?;
     fs::rename(&made, &files.disk).map_err(file_error("rename", &made))?;
     chown_to_caller(&files.disk)?;
     remove(&work)
@@ -107,7 +115,10 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
         // The caller prints the result.
         .stdout(std::process::Stdio::null())
         .status()
-        .map_err(|source| SubprocessError::from_spawn("sudo", source))?;
+        .map_err(|source| match source.kind() {
+            ErrorKind::NotFound => ImageError::NeedsRoot,
+            _ => SubprocessError::from_spawn("sudo", source).into(),
+        })?;
     if status.success() {
         return Ok(());
     }

@@ -27,7 +27,7 @@ pub(super) fn assemble(tree: &Path, disk_bytes: u64, work: &Path, output: &Path)
     Subprocess::new("sfdisk")
         .arg("--quiet")
         .arg(&raw)
-        .input(layout.sfdisk_script())
+        .input(layout.sfdisk_script(Architecture::HOST))
         .run()?;
     copy_sparse(&esp, &disk, &raw, layout.esp.offset_bytes())?;
     // Without a BIOS the partition stays empty, so that all disks have the same layout.

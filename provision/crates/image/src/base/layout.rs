@@ -9,11 +9,15 @@
 //!        last 33    backup GPT
 //! ```
 //!
+//! systemd-repart could write this layout only from version 254, which needs no loop devices; Debian 12 has 252.
+//!
 //! The BIOS boot partition could start at sector 34, right after the table. But systemd-repart (seen with 252) rounds
 //! the first usable sector up to 4 KiB, overlooks a partition that starts before that, treats it as free space and
 //! discards it: the guest's first boot grows its root partition and erases its boot loader.
 
 use std::fmt::Write;
+
+use crate::architecture::Architecture;
 
 /// The sector size that the partition table uses.
 pub(crate) const SECTOR_BYTES: u64 = 512;
@@ -87,12 +91,12 @@ impl Layout {
 
     /// The input for `sfdisk`. Partition types are written as GUIDs, because their short names differ between versions
     /// of `sfdisk`.
-    pub(super) fn sfdisk_script(&self) -> String {
+    pub(super) fn sfdisk_script(&self, architecture: Architecture) -> String {
         let mut script = String::from("label: gpt\nunit: sectors\n");
         for (span, kind, name) in [
             (self.bios_boot, "21686148-6449-6E6F-744E-656564454649", "bios"),
             (self.esp, "C12A7328-F81F-11D2-BA4B-00A0C93EC93B", "esp"),
-            (self.root, "4F68BCE3-E8CD-4DB1-96E7-FBCAF984B709", "root"),
+            (self.root, architecture.root_partition_type(), "root"),
         ] {
             let SectorRange { start, count } = span;
             writeln!(script, "start={start}, size={count}, type={kind}, name={name}")
@@ -104,6 +108,8 @@ impl Layout {
 
 #[cfg(test)]
 mod tests {
+    use provision_base::subprocess::Subprocess;
+
     use super::*;
 
     #[test]
@@ -124,11 +130,42 @@ mod tests {
 
     #[test]
     fn sfdisk_script_lays_out_bios_esp_and_root_partitions_on_1_gib_disk() {
-        let script = Layout::for_disk_size(1 << 30).sfdisk_script();
+        let script = Layout::for_disk_size(1 << 30).sfdisk_script(Architecture::Amd64);
         let expected = "label: gpt\nunit: sectors\n\
             start=2048, size=2048, type=21686148-6449-6E6F-744E-656564454649, name=bios\n\
             start=4096, size=131072, type=C12A7328-F81F-11D2-BA4B-00A0C93EC93B, name=esp\n\
             start=135168, size=1959936, type=4F68BCE3-E8CD-4DB1-96E7-FBCAF984B709, name=root\n";
         assert_eq!(script, expected);
+    }
+
+    #[test]
+    fn systemd_repart_grows_the_root_partition_of_each_architecture() {
+        prerequisites::require!("sfdisk", "systemd-repart");
+        for (architecture, name) in [
+            (Architecture::Amd64, "root-x86-64"),
+            (Architecture::Arm64, "root-arm64"),
+        ] {
+            let dir = tempfile::tempdir().expect("a directory can be made");
+            let run = |program: &str| Subprocess::new(program).dir(dir.path());
+            let disk = std::fs::File::create(dir.path().join("disk")).expect("it can be made");
+            disk.set_len(1 << 30).expect("it can grow");
+            let script = Layout::for_disk_size(1 << 30).sfdisk_script(architecture);
+            run("sfdisk")
+                .arg("disk")
+                .input(script)
+                .run()
+                .expect("a partition table");
+            disk.set_len(4 << 30).expect("it can grow");
+            std::fs::write(dir.path().join("root.conf"), format!("[Partition]\nType={name}\n")).expect("a file");
+            let repart = run("systemd-repart").args(["--definitions=.", "--dry-run=no", "disk"]);
+            repart.run().expect("it runs");
+            let table = run("sfdisk").args(["--json", "disk"]).run().expect("it runs").text();
+            let table: serde_json::Value = serde_json::from_str(&table).expect("it is JSON");
+            let root = &table["partitiontable"]["partitions"][2];
+            assert!(
+                root["size"].as_u64() > Some((3 << 30) / SECTOR_BYTES),
+                "{name}: {table}"
+            );
+        }
     }
 }

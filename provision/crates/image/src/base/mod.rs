@@ -7,6 +7,7 @@ mod layout;
 mod sources;
 mod tree;
 
+pub(super) use boot_loader::BOOT_LOADER_PACKAGES;
 pub(super) use build::{BaseFiles, build};
 #[cfg(test)]
 pub(super) use layout::Layout;

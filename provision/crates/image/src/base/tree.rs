@@ -23,7 +23,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(1200);
 /// The number of cached trees that are kept. Older trees are removed.
 const CACHED_TREES_MAX: usize = 3;
 /// Part of the cache key: increment when the way the tree is built changes.
-const RECIPE_VERSION: &str = "3";
+const RECIPE_VERSION: &str = "4";
 /// A fixed date (Debian 12's release) for tools that write timestamps into files (initramfs, password ages), so that
 /// the tree is reproducible.
 const SOURCE_DATE_EPOCH: &str = "1686355200";
@@ -69,6 +69,8 @@ pub(super) fn unpack(system: &BaseSystem, tar: &Path, tree: &Path) -> Result<(),
         .run()?;
     apply_overlay(system, tree)?;
     configure_units(system, tree)?;
+    boot_loader::record_packages(tree)?;
+    boot_loader::link_known_good_kernel(tree)?;
     clean(tree)
 }
 
@@ -133,20 +135,24 @@ fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subpro
 
 fn apply_overlay(system: &BaseSystem, tree: &Path) -> Result<(), ImageError> {
     for (target, overlay) in system.overlay()? {
-        let path = tree.join(&target);
-        make_dirs(tree, &target)?;
-        // Do not write through a symlink installed by a package.
-        if path.is_symlink() {
-            fs::remove_file(&path).map_err(file_error("remove", &path))?;
-        }
-        fs::write(&path, &overlay.content).map_err(file_error("write", &path))?;
-        let mode = fs::Permissions::from_mode(overlay.mode);
-        fs::set_permissions(&path, mode).map_err(file_error("set the mode of", &path))?;
+        write_file(tree, &target, &overlay.content, overlay.mode)?;
     }
     Ok(())
 }
 
-fn make_dirs(tree: &Path, target: &Path) -> Result<(), ImageError> {
+pub(super) fn write_file(tree: &Path, target: &Path, content: &[u8], mode: u32) -> Result<(), ImageError> {
+    let path = tree.join(target);
+    make_dirs(tree, target)?;
+    // Do not write through a symlink installed by a package.
+    if path.is_symlink() {
+        fs::remove_file(&path).map_err(file_error("remove", &path))?;
+    }
+    fs::write(&path, content).map_err(file_error("write", &path))?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(mode)).map_err(file_error("set the mode of", &path))
+}
+
+/// Creates the directories above `target`.
+pub(super) fn make_dirs(tree: &Path, target: &Path) -> Result<(), ImageError> {
     let mut dir = tree.to_owned();
     for part in target.parent().unwrap_or(Path::new("")).components() {
         dir.push(part);
@@ -178,6 +184,9 @@ fn configure_units(system: &BaseSystem, tree: &Path) -> Result<(), ImageError> {
             .args(names)
             .run()?;
     }
+    for name in &units.mask_generators {
+        write_file(tree, &Path::new("etc/systemd/system-generators").join(name), b"", 0o644)?;
+    }
     Ok(())
 }
 
@@ -187,6 +196,10 @@ fn clean(tree: &Path) -> Result<(), ImageError> {
     // presets would then override the configured unit states.
     let machine_id = tree.join("etc/machine-id");
     fs::write(&machine_id, "").map_err(file_error("write", &machine_id))?;
+    // The packages' scripts have built the caches that systemd would otherwise rebuild at the first boot.
+    for marker in ["etc/.updated", "var/.updated"] {
+        write_file(tree, Path::new(marker), b"", 0o644)?;
+    }
     let resolver = tree.join("etc/resolv.conf");
     remove(&resolver)?;
     std::os::unix::fs::symlink("../run/systemd/resolve/stub-resolv.conf", &resolver)

@@ -16,23 +16,37 @@ use crate::offline_image::OfflineImage;
 const APT_TIMEOUT: Duration = Duration::from_secs(1200);
 const ARCHIVES: &str = "var/cache/apt/archives";
 
-/// Returns the package files to install on `base`. `root` is a new directory that takes the place of `/` for apt, so
-/// that apt sees the packages of the base system, and changes nothing on the host.
-pub(super) fn packages(customization: &Customization, base: &Path, root: &Path) -> Result<Vec<PathBuf>, ImageError> {
+/// Fails if apt could not install the packages on `base`. `root` is a scratch directory.
+pub(crate) fn check_packages(customization: &Customization, base: &Path, root: &Path) -> Result<(), ImageError> {
+    if customization.has_packages() {
+        install("--simulate", customization, base, root)?;
+    }
+    Ok(())
+}
+
+/// Runs `apt-get install` with `mode`, and returns the description's own package files. `root` is a new directory that
+/// takes the place of `/` for apt, so that apt sees the packages of the base system, and changes nothing on the host.
+fn install(mode: &str, customization: &Customization, base: &Path, root: &Path) -> Result<Vec<PathBuf>, ImageError> {
     let config = prepare_root(base, root)?;
     let apt = || {
         let apt = Subprocess::new("apt-get").env("APT_CONFIG", &config);
         apt.arg("--quiet").timeout(APT_TIMEOUT)
     };
-    let mut files = (customization.package_files.iter())
+    let files = (customization.package_files.iter())
         .map(|file| absolute(file))
         .collect::<Result<Vec<_>, _>>()?;
     apt().args(["update", "--error-on=any"]).run()?;
     apt()
-        .args(["install", "--download-only", "--yes", "--no-remove"])
+        .args(["install", mode, "--yes", "--no-remove"])
         .args(&customization.packages)
         .args(&files)
         .run()?;
+    Ok(files)
+}
+
+/// Returns the package files to install on `base`, which are downloaded below the new directory `root`.
+pub(super) fn packages(customization: &Customization, base: &Path, root: &Path) -> Result<Vec<PathBuf>, ImageError> {
+    let mut files = install("--download-only", customization, base, root)?;
     let archives = root.join(ARCHIVES);
     for entry in fs::read_dir(&archives).map_err(file_error("list", &archives))? {
         let path = entry.map_err(file_error("list", &archives))?.path();

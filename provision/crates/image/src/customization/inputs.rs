@@ -81,6 +81,15 @@ impl Customization {
         *self == Self::default()
     }
 
+    /// The added files: the path in the image, and the source.
+    pub(crate) fn files(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
+        self.files.iter().map(|(path, file)| (path.into(), file.source.clone()))
+    }
+
+    pub(super) fn has_packages(&self) -> bool {
+        !self.packages.is_empty() || !self.package_files.is_empty()
+    }
+
     /// Adds what a child image has. Its files replace those of the parent.
     pub(crate) fn extend(&mut self, child: Self) {
         self.packages.extend(child.packages);

@@ -8,13 +8,17 @@ shopt -s nullglob dotglob
 umask 022
 export DEBIAN_FRONTEND=noninteractive
 
-if [ -d packages ]; then
+packages=(./packages/*.deb)
+if [ -f packages.list ]; then
+    mapfile -t -O "${#packages[@]}" packages <packages.list
+fi
+if [ "${#packages[@]}" -gt 0 ]; then
     echo "Installing the packages"
     # A service that ran here could create an identity, which all hosts of the image would then share.
     printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
     chmod 0755 /usr/sbin/policy-rc.d
     apt-get install --quiet --yes --no-remove -o Dpkg::Use-Pty=0 -o Dpkg::Options::=--force-confold \
-        -o Dpkg::Options::=--force-unsafe-io ./packages/*.deb </dev/null
+        -o Dpkg::Options::=--force-unsafe-io "${packages[@]}" </dev/null
     rm /usr/sbin/policy-rc.d
 fi
 
@@ -35,3 +39,9 @@ for script in "$staged"/scripts/*/*; do
         exit 1
     }
 done
+
+# An upgrade of the package base-files restores Debian's /etc/os-release, so apt adds the keys again.
+install -D --mode=0644 image-release /usr/lib/holdfast/image-release
+identify='{ grep -v ^IMAGE_ /etc/os-release && cat /usr/lib/holdfast/image-release; } >/etc/os-release.new && mv /etc/os-release.new /etc/os-release'
+sh -c "$identify"
+echo "DPkg::Post-Invoke { \"$identify || true\"; };" >/etc/apt/apt.conf.d/20-holdfast-image

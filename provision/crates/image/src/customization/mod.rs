@@ -10,6 +10,7 @@ mod inputs;
 mod record;
 mod stage;
 
+pub(super) use download::check_packages;
 pub(super) use inputs::{Customization, RawFile};
 pub(super) use record::{CustomizationRecord, verify};
-pub(super) use stage::{StageArguments, stage};
+pub(super) use stage::{IMAGE_RELEASE, StageArguments, stage};

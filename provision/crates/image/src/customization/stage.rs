@@ -1,9 +1,12 @@
-//! Writes the archive that the template uploads to the guest.
+//! Writes the archive that a template uploads to the guest.
 //!
 //! ```text
 //! provision.toml     the configuration
 //! install.sh         installs the rest
+//! image-release      the name and the version of this build
 //! packages/N.deb
+//! packages.list      for a cloud: the packages that the guest downloads
+//! system/PATH        for a cloud: files of the base system
 //! files/N            the content of each file, the record included
 //! files.list         mode and destination of each, separated by NUL bytes
 //! scripts/N/NAME
@@ -14,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use provision_base::clock;
+use provision_base::image_release::ImageRelease;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;
 
@@ -28,18 +33,38 @@ use crate::remove::remove;
 const INSTALL_SCRIPT: &str = include_str!("install.sh");
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// What the template passes.
+/// The keys that identify the build. `install.sh` adds them to `/etc/os-release`.
+pub(crate) const IMAGE_RELEASE: &str = "/usr/lib/holdfast/image-release";
+/// The files of the base system that a cloud's own image needs too.
+const CLOUD_FILES: [&str; 5] = [
+    "etc/profile.d/holdfast.sh",
+    "etc/systemd/system/provision-console.service",
+    "etc/systemd/system/provision-first-boot.service",
+    "usr/lib/holdfast/provision.d/10-node-exporter.toml",
+    "usr/lib/tmpfiles.d/holdfast-console.conf",
+];
+
+/// What the templates pass.
 #[derive(Debug, Args)]
 pub(crate) struct StageArguments {
     /// The directory of the prepared inputs
+    #[arg(long, required_unless_present = "images", requires = "base")]
+    inputs: Option<PathBuf>,
+    /// The disk that Packer started from. Without it the guest is a cloud's image, which downloads packages itself
     #[arg(long)]
-    inputs: PathBuf,
+    base: Option<PathBuf>,
+    /// Without inputs: the directory of the released descriptions
+    #[arg(long)]
+    images: Option<PathBuf>,
+    /// Fail unless the description has this base system
+    #[arg(long)]
+    system: Option<String>,
     /// The directory of the image description
     #[arg(long)]
     image: PathBuf,
-    /// The disk that Packer started from
+    /// Replaces the name in the description
     #[arg(long)]
-    base: PathBuf,
+    name: Option<String>,
     /// Replaces the configuration of the description
     #[arg(long)]
     provision_file: Option<PathBuf>,
@@ -49,8 +74,16 @@ pub(crate) struct StageArguments {
 }
 
 pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
-    let prepared = PreparedInputs::read(&arguments.inputs)?;
-    let description = ImageDescription::read(&arguments.image, &prepared.images)?;
+    let images = match &arguments.inputs {
+        Some(inputs) => PreparedInputs::read(inputs)?.images,
+        None => arguments.images.clone().unwrap_or_default(),
+    };
+    let description = ImageDescription::read(&arguments.image, &images)?;
+    if let Some(system) = arguments.system.as_ref().filter(|it| **it != description.system.name) {
+        let own = &description.system.name;
+        let message = format!("its base system is {own}, not {system}; set the variable debian_release");
+        return Err(ImageError::invalid(&arguments.image, message));
+    }
     let customization = &description.customization;
     let work = arguments.archive.with_extension("parts");
     remove(&work)?;
@@ -58,14 +91,25 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
     let config = (arguments.provision_file.clone()).unwrap_or_else(|| description.provision_file());
     copy(&config, &tree.join("provision.toml"))?;
     write(&tree.join("install.sh"), INSTALL_SCRIPT)?;
-    if !customization.packages.is_empty() || !customization.package_files.is_empty() {
-        let download = || download::packages(customization, &arguments.base, &work.join("apt"));
-        for (index, file) in Step::run("bake", "Downloading the packages", download)?
-            .iter()
-            .enumerate()
-        {
-            copy(file, &tree.join(format!("packages/{index}.deb")))?;
+    let name = arguments.name.as_ref().unwrap_or(&description.name);
+    let release = ImageRelease::new(name, &timespec::format_utc(clock::unix_seconds()));
+    write(&tree.join("image-release"), &release.lines())?;
+    let package_files = match &arguments.base {
+        Some(_) if !customization.has_packages() => Vec::new(),
+        Some(base) => {
+            let download = || download::packages(customization, base, &work.join("apt"));
+            Step::run("bake", "Downloading the packages", download)?
         }
+        None => {
+            for target in CLOUD_FILES {
+                copy(&description.system.file(target), &tree.join("system").join(target))?;
+            }
+            write(&tree.join("packages.list"), &customization.packages.join("\n"))?;
+            customization.package_files.clone()
+        }
+    };
+    for (index, file) in package_files.iter().enumerate() {
+        copy(file, &tree.join(format!("packages/{index}.deb")))?;
     }
     if !customization.is_empty() {
         stage_files_and_scripts(customization, &tree)?;

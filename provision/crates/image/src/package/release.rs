@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use super::container::ContainerImage;
 use super::{build_time, tarball};
-use crate::command::current_workspace;
 use crate::error::{ImageError, file_error};
 use crate::provenance::sum_line;
 use crate::sbom::{self, Subject};
@@ -17,7 +16,7 @@ pub(super) const SUMS: &str = "SHA256SUMS";
 pub(super) fn write_sbom(image: &ContainerImage, version: &str, work: &Path) -> Result<PathBuf, ImageError> {
     let shipped = work.join(tarball::TREE).join("bin");
     let binaries = ["holdfast", "provision"].map(|name| shipped.join(name));
-    let [server, provisioner] = crates::of_binaries(&binaries, current_workspace().as_deref())?;
+    let [server, provisioner] = crates::of_binaries(&binaries)?;
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let suite = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
     let subject = Subject {
@@ -27,6 +26,7 @@ pub(super) fn write_sbom(image: &ContainerImage, version: &str, work: &Path) -> 
         programs: [&finish::program(&binaries[0])?, &finish::program(&binaries[1])?],
         suite: suite.unwrap_or("unknown"),
         packages: &image.packages,
+        boot_loader: &[],
         customization: None,
     };
     let path = work.join(format!("holdfast-{version}-{}.cdx.json", image.architecture));
