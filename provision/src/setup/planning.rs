@@ -210,7 +210,7 @@ pub(crate) fn execute_plan(prepared: &mut PreparedTarget, plan: &Plan, output: &
         });
     };
     let result = execute(&mut prepared.host, &prepared.desired, plan, &mut report);
-    if prepared.facts.is_live() && !plan.steps.is_empty() {
+    if prepared.facts.is_live() {
         // Only the text of `systemctl status` depends on this unit, and a rollback may have removed it.
         let _ = prepared.host.act_on_unit(PENDING_UNIT, UnitAction::Restart);
     }

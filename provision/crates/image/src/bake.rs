@@ -15,7 +15,7 @@ use super::activity;
 use super::architecture::Architecture;
 use super::base::{self, BaseFiles};
 use super::crates;
-use super::customization::CustomizationRecord;
+use super::customization::{CustomizationRecord, check_packages};
 use super::description::ImageDescription;
 use super::digest;
 use super::error::{ImageError, file_error};
@@ -95,6 +95,7 @@ pub(super) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
         fs::write(&stamp_file, stamp).map_err(file_error("write", &stamp_file))?;
         return Ok(artifacts);
     }
+    check_packages(&plan.description, &inputs.base.disk, &inputs.dir)?;
     remove(&finish::partial(&image))?;
     let sums = || fs::metadata(artifacts.sums()).and_then(|found| found.modified()).ok();
     let previous_sums = sums();
@@ -118,13 +119,23 @@ pub(super) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
 /// Prepares everything that `packer build` needs, and returns the directory of the inputs.
 pub(super) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
     let _lock = DirLock::acquire(&plan.out)?;
-    Ok(prepare(plan)?.dir)
+    let inputs = prepare(plan)?;
+    check_packages(&plan.description, &inputs.base.disk, &inputs.dir)?;
+    Ok(inputs.dir)
 }
 
 fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     let out = absolute(&plan.out)?;
     let dir = out.join("bake");
     create_dir_for_caller(&dir)?;
+    // Before the inputs are replaced, so that a mistake leaves them usable. A missing binary is reported below.
+    if plan.provisioner.is_file() {
+        launch::check_configuration(
+            &plan.description,
+            &plan.description.provision_file(),
+            &absolute(&plan.provisioner)?,
+        )?;
+    }
     PreparedInputs::invalidate(&dir)?;
     // packer/cloud uses the binaries too, and Packer may be installed later: assume a current one.
     packer::declare_plugin(&plan.template, packer::needs_plugin().unwrap_or(true))?;
@@ -136,7 +147,6 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
         // Report a problem with the SBOM now, and not minutes later in Packer's log.
         crates::of_binaries(&binaries).map(|_| binaries)
     })?;
-    launch::check_configuration(&plan.description, &plan.description.provision_file(), &binaries[1])?;
     let key = SshKey::load_or_generate(&dir)?;
     let base = base::build(&plan.description.system, &out, &plan.cache)?;
     let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));

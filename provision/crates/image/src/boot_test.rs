@@ -22,6 +22,7 @@ use super::report::{Measurements, TestCase, TestReport};
 use provision_base::builder::AcceleratorChoice;
 use provision_base::checks::{CheckResult, Checks};
 use provision_base::clock;
+use provision_base::paths;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;
 
@@ -239,6 +240,7 @@ impl<'a> BootTest<'a> {
         if !self.log_in(&mut started) {
             return None;
         }
+        self.wait_for_first_boot(&mut started)?;
         self.check_in_guest(&started);
         self.check_maintenance_services(&started);
         self.power_off(started)
@@ -368,6 +370,23 @@ impl<'a> BootTest<'a> {
         let name = "SSH accepts the credential's key";
         self.record_result(started.part, name, start_time, logged_in);
         is_in
+    }
+
+    /// Waits for the first boot to finish. A member serves before its host has recorded the membership, and until then
+    /// `provision` is still running on that host.
+    fn wait_for_first_boot(&mut self, member: &mut RunningGuest) -> Option<()> {
+        let limit = self.accelerator.boot_timeout() * 2;
+        let guest = member.guest.clone();
+        let (step, start_time) = (
+            Step::start(member.part, "Waiting for the first boot to finish"),
+            clock::now(),
+        );
+        let poll = || guest.try_text(&["test", "-e", paths::FIRST_BOOT_DONE]);
+        let ended = member.machine.wait(&step, "its first boot ended", limit, poll);
+        step.finish(&ended);
+        let has_ended = ended.is_ok();
+        self.record_result(member.part, "the first boot ends", start_time, ended);
+        has_ended.then_some(())
     }
 
     fn check_in_guest(&mut self, started: &RunningGuest) {

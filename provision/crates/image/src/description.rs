@@ -130,6 +130,20 @@ impl ImageDescription {
         let invalid = |message| ImageError::invalid(&path, message);
         let raw: RawDescription = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         check_name("name", &raw.name).map_err(invalid)?;
+        for (key, named, file, released) in [
+            ("like", &raw.like, "image.toml", &RELEASED[..2]),
+            ("system", &raw.system, "system.toml", &RELEASED[2..]),
+        ] {
+            if let Some(named) = named
+                .as_ref()
+                .filter(|named| !resolve(named, dir, images).join(file).exists())
+            {
+                let (named, released) = (named.display(), released.join(", "));
+                return Err(invalid(format!(
+                    "{key} is {named}, but must be {released}, or a directory with {file}"
+                )));
+            }
+        }
         let mut image = match &raw.like {
             None if raw.system.is_some() => Self {
                 members: 1,
@@ -531,12 +545,17 @@ mod tests {
             ("a", "name = 'a'\nlike = '../b'"),
             ("b", "name = 'b'\nlike = '../a'"),
             ("c", "name = 'c'"),
+            ("d", "name = 'd'\nlike = 'clustr'"),
         ] {
             let dir = parent.path().join(name);
             fs::create_dir(&dir).expect("it can be made");
             fs::write(dir.join("image.toml"), text).expect("it can be written");
         }
-        for (name, part) in [("a", "forms a cycle"), ("c", "either system or like")] {
+        for (name, part) in [
+            ("a", "forms a cycle"),
+            ("c", "either system or like"),
+            ("d", "must be single, cluster, or"),
+        ] {
             let error = ImageDescription::read(&parent.path().join(name), &images).expect_err(name);
             assert!(error.to_string().contains(part), "{error}");
         }

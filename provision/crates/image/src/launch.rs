@@ -79,7 +79,7 @@ impl BakeRequest {
         };
         check_configuration(&description, &config, &self.inputs.join("provision"))?;
         CustomizationRecord::of_inputs(&description.customization)?;
-        in_scratch_dir(|dir| customization::check_packages(&description.customization, &self.base, dir))
+        customization::check_packages(&description, &self.base, &self.inputs)
     }
 }
 
@@ -220,11 +220,12 @@ pub(super) fn check_configuration(
             message = message.replace(&*copy_of(target).to_string_lossy(), &source.to_string_lossy());
         }
         let message = message.strip_prefix("error: ").unwrap_or(&message);
-        Err(ImageError::description(&description.name, message))
+        Err(ImageError::description("invalid configuration", message))
     })
 }
 
 fn in_scratch_dir(work: impl FnOnce(&Path) -> Result<(), ImageError>) -> Result<(), ImageError> {
-    let dir = PathBuf::from(Subprocess::new("mktemp").arg("--directory").run()?.text());
+    let mktemp = Subprocess::new("mktemp").arg("--directory");
+    let dir = PathBuf::from(mktemp.run()?.text());
     work(&dir).and(remove(&dir))
 }

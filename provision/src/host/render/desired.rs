@@ -15,7 +15,7 @@ pub(crate) struct DesiredState {
     pub(crate) folders: Vec<DesiredDir>,
     pub(crate) files: Vec<DesiredFile>,
     pub(crate) units: Vec<DesiredUnit>,
-    /// Configuration files that other tools write, and their directory. Only their owner and mode are managed, because
+    /// Configuration files that other tools write. Only their owner and mode are managed, because
     /// the timers' commands read all of them as the service user.
     pub(crate) drop_ins: Vec<DesiredDir>,
 }
@@ -167,12 +167,6 @@ const SHARED_DIR: Access = Access {
 impl DesiredState {
     /// Adds the configuration files that exist in [`paths::CONFIG_LAYERS`] on the target.
     pub(crate) fn with_drop_ins(mut self, files: &[String]) -> DesiredState {
-        if !files.is_empty() {
-            self.drop_ins.push(DesiredDir {
-                path: paths::CONFIG_LAYERS.to_owned(),
-                access: SHARED_DIR,
-            });
-        }
         self.drop_ins.extend(files.iter().map(|path| DesiredDir {
             path: path.clone(),
             access: SERVICE_READABLE,
@@ -362,6 +356,8 @@ fn dirs(spec: &Spec) -> Vec<DesiredDir> {
     };
     let mut dirs = vec![
         dir(paths::CONFIG_DIR, SHARED_DIR),
+        // A path unit that waits for this directory would miss changes of `provision.toml`.
+        dir(paths::CONFIG_LAYERS, SHARED_DIR),
         dir(paths::PROVISION_DIR, SHARED_DIR),
         dir(paths::MAINTENANCE_DIR, Access { mode: 0o750, ..service }),
         dir(spec.data_dir.as_str(), service),

@@ -16,7 +16,7 @@ pub(super) fn announce_failure(source: &str, error: &CommandError) -> Result<(),
     // The unit's RestartPreventExitStatus lists the same exit codes, so systemd does not retry after them.
     let next = match error.exit() {
         Exit::BadConfiguration => {
-            "Correct the seed, and boot a new copy of the image. Or log in with SSH, correct the file, and run: systemctl restart provision-first-boot"
+            "If this comes from a seed, correct the seed, give it a new instance-id, and reboot. Otherwise log in with SSH, correct the file, and run: systemctl restart provision-first-boot"
         }
         Exit::ChangesPending | Exit::RefusedForSafety => "Then: systemctl restart provision-first-boot",
         _ => "It retries by itself.",

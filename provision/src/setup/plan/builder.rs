@@ -12,7 +12,7 @@ use crate::host::read_only_usr::relocated;
 use crate::host::render::{DesiredFile, DesiredState, DesiredUnit, FileRole};
 use crate::host::state::Sha256Hex;
 use crate::host::{Entry, UnitAction};
-use crate::paths::SERVER_UNIT;
+use crate::paths::{CONFIG_LAYERS, SERVER_UNIT};
 use crate::pki::MissingCertificates;
 
 /// Timeout for a started server to respond. Replaying a long log takes minutes on a slow disk.
@@ -163,6 +163,8 @@ impl PlanBuilder<'_> {
                     }
                 }
                 Entry::File { .. } => self.not_a_dir(&dir.path, "a file"),
+                // Other tools write this directory, and may make it a link.
+                Entry::Other { .. } if dir.path == CONFIG_LAYERS => {}
                 Entry::Other { kind } => self.not_a_dir(&dir.path, kind),
             }
         }

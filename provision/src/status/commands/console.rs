@@ -22,7 +22,8 @@ use crate::output::{sanitize, wrap_text};
 use crate::setup::first_boot_state::write;
 use crate::{checks, paths, pki, version};
 
-const ISSUE_FILE: &str = "/run/issue.d/50-holdfast.issue";
+/// The image has a link to it in `/etc/issue.d`.
+const ISSUE_FILE: &str = "/run/holdfast.issue";
 const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
 /// The messages of the first boot and of cloud-init, which a login shows too.
 const MESSAGE_DIR: &str = "/run/motd.d";

@@ -13,7 +13,6 @@ use crate::guest::{Guest, KvClient};
 use crate::machine::{ExtraDisk, Firmware, PrivateNetwork, free_port};
 use crate::offline_image::OfflineImage;
 use provision_base::clock;
-use provision_base::paths;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;
 
@@ -302,21 +301,6 @@ impl BootTest<'_> {
             Ok(((), String::new()))
         })?;
         self.wait_for_first_boot(&mut members[1])
-    }
-
-    /// Waits for the first boot to finish. A member serves before its host has recorded the membership, and until then
-    /// `provision` is still running on that host.
-    fn wait_for_first_boot(&mut self, member: &mut RunningGuest) -> Option<()> {
-        let limit = self.accelerator.boot_timeout() * 2;
-        let guest = member.guest.clone();
-        self.step("the first boot ends", || {
-            let done = ["test", "-e", paths::FIRST_BOOT_DONE];
-            let step = Step::start(PART, "Waiting for the first boot to finish");
-            let poll = || guest.try_text(&done);
-            let found = member.machine.wait(&step, "its first boot ended", limit, poll)?;
-            step.done("");
-            Ok(((), found))
-        })
     }
 
     fn check_replication(&mut self, members: &[RunningGuest]) -> Option<()> {

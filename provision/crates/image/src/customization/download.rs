@@ -5,26 +5,40 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use provision_base::subprocess::Subprocess;
+use provision_base::subprocess::{Subprocess, SubprocessError};
 
 use super::inputs::Customization;
 use crate::bake::absolute;
 use crate::base::AptSources;
+use crate::description::ImageDescription;
 use crate::error::{ImageError, file_error};
+use crate::lock::DirLock;
 use crate::offline_image::OfflineImage;
 
 const APT_TIMEOUT: Duration = Duration::from_secs(1200);
 const ARCHIVES: &str = "var/cache/apt/archives";
 
-/// Fails if apt could not install the packages on `base`. `root` is a scratch directory.
-pub(crate) fn check_packages(customization: &Customization, base: &Path, root: &Path) -> Result<(), ImageError> {
-    if customization.has_packages() {
-        install("--simulate", customization, base, root)?;
+/// Fails if apt could not install the image's packages on `base`. apt's lists stay among the `inputs`, because a bake
+/// checks several times.
+pub(crate) fn check_packages(description: &ImageDescription, base: &Path, inputs: &Path) -> Result<(), ImageError> {
+    if !description.customization.has_packages() {
+        return Ok(());
     }
-    Ok(())
+    let root = inputs.join("apt");
+    fs::create_dir_all(&root).map_err(file_error("create", &root))?;
+    let _lock = DirLock::wait(&root, "bake")?;
+    match install("--simulate", &description.customization, base, &root) {
+        Err(ImageError::Subprocess(SubprocessError::Failed { command, message, .. }))
+            if command.contains("--simulate") =>
+        {
+            let message = format!("apt cannot install its packages: {message}");
+            Err(ImageError::invalid(&description.dir.join("image.toml"), message))
+        }
+        result => result.map(drop),
+    }
 }
 
-/// Runs `apt-get install` with `mode`, and returns the description's own package files. `root` is a new directory that
+/// Runs `apt-get install` with `mode`, and returns the description's own package files. `root` is a directory that
 /// takes the place of `/` for apt, so that apt sees the packages of the base system, and changes nothing on the host.
 fn install(mode: &str, customization: &Customization, base: &Path, root: &Path) -> Result<Vec<PathBuf>, ImageError> {
     let config = prepare_root(base, root)?;
