@@ -1,7 +1,8 @@
-//! Files that record the state of the first boot, which `provision join` can also complete.
+//! Files that record the state of the first boot, which `provision bootstrap` and `provision join` can also complete.
 
 use std::path::Path;
 
+use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use crate::host::{HostError, Ownership, file_error, replace_file};
@@ -15,6 +16,10 @@ pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
     let done = json!({ "source": source }).to_string();
     write(paths::FIRST_BOOT_DONE, &format!("{done}\n"), 0o644)?;
     clear_announcement();
+    // The unit may have given up earlier. If this fails, systemd only lists it as failed until the next boot.
+    let _ = Subprocess::new("systemctl")
+        .args(["reset-failed", "provision-first-boot.service"])
+        .run();
     Ok(())
 }
 

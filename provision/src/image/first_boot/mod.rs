@@ -217,7 +217,7 @@ fn become_member(
                 wait: BOOTSTRAP_TIMEOUT,
                 checked: false,
             };
-            bootstrap::run(global, &arguments, output)
+            bootstrap::bootstrap(global, &arguments, output)
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::pki::commands::token;
 use crate::pki::{self, CertDir};
 use crate::setup::plan::{Goal, Plan};
 use crate::setup::rolling_apply::{self, RestartPolicy};
-use crate::setup::{hidden_files, planning, wait_for_members};
+use crate::setup::{first_boot_state, hidden_files, planning, wait_for_members};
 
 #[derive(Debug, Args)]
 pub(crate) struct BootstrapArguments {
@@ -36,7 +36,20 @@ pub(crate) struct BootstrapArguments {
     pub(crate) checked: bool,
 }
 
+/// The command. On a host from an image, it takes the place of a first boot that has not made the host a member.
 pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &BootstrapArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let exit = bootstrap(global, arguments, output)?;
+    if exit == Exit::Done && !arguments.plan {
+        first_boot_state::mark_done("an operator")?;
+    }
+    Ok(exit)
+}
+
+pub(crate) fn bootstrap(
     global: &GlobalArguments,
     arguments: &BootstrapArguments,
     output: &Output,
