@@ -28,7 +28,7 @@ use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
 use crate::setup::commands::{adopt, apply, bootstrap, join, plan, remove, render, repair};
-use crate::status::commands::{greet, metrics, report, status};
+use crate::status::commands::{console, greet, metrics, report, status};
 
 /// Appended to the help.
 const EXIT_CODES: &str = "\
@@ -214,7 +214,8 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::FirstBoot(arguments) => first_boot::run(global, arguments, &output),
         Command::GrowData => grow_data::run(global, &output),
         Command::Status(arguments) => status::run(global, arguments, &output),
-        Command::Greet(arguments) => greet::run(global, arguments, &output),
+        Command::Greet(arguments) if arguments.console => console::run(global),
+        Command::Greet(_) => greet::run(global, &output),
         Command::Report(arguments) => report::run(global, arguments, &output),
         Command::Defrag(arguments) => defrag::run(global, &arguments.local, &output),
         Command::Restart(arguments) => restart::run(global, &arguments.local, &output),

@@ -60,15 +60,12 @@ struct Greeting {
 pub(crate) struct GreetArguments {
     /// Keep the text above the login prompt current; used by a unit of the image
     #[arg(long, hide = true)]
-    console: bool,
+    pub(crate) console: bool,
 }
 
 /// Succeeds in every state of the member; `provision status` has exit codes for scripts.
-pub(crate) fn run(global: &GlobalArguments, arguments: &GreetArguments, output: &Output) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     reject_root_flag(global, "greet")?;
-    if arguments.console {
-        return super::console::run(global);
-    }
     let Greeting { state, usage, hints } = find(global);
     let state = match usage {
         Some(usage) => format!("{state}, {usage}."),
