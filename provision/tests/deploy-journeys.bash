@@ -7,7 +7,7 @@ record() {
     operate "$1" "" "$2"
     {
         echo "\$ $2"
-        grep -vE '^(\.\.\. |warn +check )' <<<"$OUTPUT"
+        grep -vE '^(\.\.\. |warn +check )' <<<"$OUTPUT" | sed -E 's/(port 22): [A-Za-z ]+/\1/'
     } | mask_output >>"$WORK/transcript"
     printf '[exit code %s]\n\n' "$1" >>"$WORK/transcript"
 }

@@ -10,7 +10,9 @@ use crate::backup::{BackupError, MemberDirs, NewMember};
 use crate::client::contact::own_peer;
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
 use crate::command::CommandError;
-use crate::config::{AdvertisedUrl, Cluster, ClusterRecord, NodeName, RecordedMember, Spec, Stage};
+use crate::config::{
+    AdvertisedUrl, Cluster, ClusterId, ClusterRecord, MemberId, NodeName, RecordedMember, Spec, Stage,
+};
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::{recorded_state, write_state};
 use crate::host::prepare::lock_host;
@@ -205,8 +207,8 @@ impl<'a> LocalMember<'a> {
             });
         state.cluster = Some(ClusterRecord {
             stage: Stage::Member,
-            cluster_id: Some(format!("{:x}", new.cluster_id())),
-            member_id: Some(format!("{:x}", new.member_id())),
+            cluster_id: Some(ClusterId(new.cluster_id())),
+            member_id: Some(MemberId(new.member_id())),
             // The former members stay on record, so that another restore finds them if they run.
             members: state.cluster.map_or_else(|| initial.collect(), |record| record.members),
         });

@@ -26,7 +26,7 @@ use super::snapshot::{
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
 use crate::clock::{self, Deadline};
-use crate::config::{KeySource, Remote, Retention};
+use crate::config::{ClusterId, KeySource, Remote, Retention, StoragePrefix};
 use crate::host::state::Sha256Hex;
 use crate::host::{ServerTool, file_error, read_secret, remove_if_present};
 use crate::progress::ProgressLine;
@@ -50,9 +50,9 @@ pub(crate) struct RemoteBackups<'a> {
 /// A backup in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct RemoteBackupInfo {
-    pub(crate) cluster: String,
+    pub(crate) cluster: ClusterId,
     /// The backup's storage prefix: the cluster ID, followed by the incarnation if the member had one.
-    pub(crate) directory: String,
+    pub(crate) directory: StoragePrefix,
     pub(crate) name: String,
     /// The time of the backup, in RFC 3339 format and UTC.
     pub(crate) time: String,
@@ -96,7 +96,7 @@ impl<'a> RemoteBackups<'a> {
         format!("{}/{}", self.store.display_url(), self.remote.prefix)
     }
 
-    fn key(&self, cluster: &str, name: &str, file: &str) -> String {
+    fn key(&self, cluster: StoragePrefix, name: &str, file: &str) -> String {
         format!("{}{cluster}/{name}/{file}", self.remote.prefix)
     }
 
@@ -110,7 +110,7 @@ impl<'a> RemoteBackups<'a> {
         meta: &BackupMeta,
         deadline: Deadline,
     ) -> Result<StoredSnapshot, BackupError> {
-        let key = |file: &str| self.key(&meta.storage_key(), &meta.name, file);
+        let key = |file: &str| self.key(meta.storage_prefix(), &meta.name, file);
         if !self.store.list(&key(""))?.is_empty() {
             return Err(BackupError::Refused(format!(
                 "{} already has objects at {}, from another host of this cluster; run the command again",
@@ -214,15 +214,16 @@ impl<'a> RemoteBackups<'a> {
     }
 
     /// The storage prefixes of all clusters with backups in the bucket.
-    pub(crate) fn clusters(&self) -> Result<Vec<String>, BackupError> {
-        Ok(self.store.hex_named_dirs(&self.remote.prefix)?)
+    pub(crate) fn clusters(&self) -> Result<Vec<StoragePrefix>, BackupError> {
+        let dirs = self.store.hex_named_dirs(&self.remote.prefix)?;
+        Ok(dirs.iter().flat_map(|name| name.parse()).collect())
     }
 
     /// The backups of one cluster or of all clusters, newest last.
-    pub(crate) fn list(&self, cluster: Option<&str>) -> Result<Vec<RemoteBackupInfo>, BackupError> {
+    pub(crate) fn list(&self, cluster: Option<StoragePrefix>) -> Result<Vec<RemoteBackupInfo>, BackupError> {
         let prefix = &self.remote.prefix;
         let clusters = match cluster {
-            Some(cluster) => vec![cluster.to_owned()],
+            Some(cluster) => vec![cluster],
             None => self.clusters()?,
         };
         let mut objects = Vec::new();
@@ -242,11 +243,11 @@ impl<'a> RemoteBackups<'a> {
     fn info(
         &self,
         name: BackupName,
-        cluster: String,
+        cluster: StoragePrefix,
         files: &BTreeMap<String, u64>,
     ) -> Result<RemoteBackupInfo, BackupError> {
         let meta = if files.contains_key(META) {
-            let content = self.store.read_small(&self.key(&cluster, &name.to_string(), META))?;
+            let content = self.store.read_small(&self.key(cluster, &name.to_string(), META))?;
             serde_json::from_slice::<BackupMeta>(&content).ok()
         } else {
             None
@@ -257,7 +258,7 @@ impl<'a> RemoteBackups<'a> {
             && files.contains_key(SUMS)
             && !files.contains_key(DAMAGED);
         Ok(RemoteBackupInfo {
-            cluster: cluster.split('-').next().unwrap_or_default().to_owned(),
+            cluster: cluster.cluster,
             directory: cluster,
             name: name.to_string(),
             time: timespec::format_utc(name.unix_seconds),
@@ -304,7 +305,7 @@ impl<'a> RemoteBackups<'a> {
             (true, Some(identity)) => Some(read_secret(identity)?),
             (true, None) => return Err(EncryptionError::IdentityMissing.into()),
         };
-        let key = |file: &str| self.key(&backup.directory, &backup.name, file);
+        let key = |file: &str| self.key(backup.directory, &backup.name, file);
         let sums = String::from_utf8_lossy(&self.store.read_small(&key(SUMS))?).into_owned();
         let line = format!("{}  {}", stored.sha256.as_str(), stored.file);
         if !sums.lines().any(|other| other == line) {
@@ -383,7 +384,7 @@ impl<'a> RemoteBackups<'a> {
             })
         });
         self.bar.clear();
-        let mark = self.key(&backup.directory, &backup.name, DAMAGED);
+        let mark = self.key(backup.directory, &backup.name, DAMAGED);
         match &result {
             Err(BackupError::Damaged { damage, .. }) => self.store.put(&mark, Bytes::from(format!("{damage}\n")))?,
             Ok(_) if !backup.verified => self.store.remove(&mark)?,
@@ -397,7 +398,7 @@ impl<'a> RemoteBackups<'a> {
     /// returns the names.
     pub(crate) fn prune(
         &self,
-        cluster: &str,
+        cluster: StoragePrefix,
         retention: Retention,
         needed: &BTreeSet<String>,
         dry_run: bool,
@@ -425,7 +426,7 @@ impl<'a> RemoteBackups<'a> {
         Ok(removed)
     }
 
-    fn remove(&self, cluster: &str, name: &str) -> Result<(), BackupError> {
+    fn remove(&self, cluster: StoragePrefix, name: &str) -> Result<(), BackupError> {
         self.store.remove(&self.key(cluster, name, SUMS))?;
         for object in self.store.list(&self.key(cluster, name, ""))? {
             self.store.remove(&object.key)?;
@@ -435,14 +436,15 @@ impl<'a> RemoteBackups<'a> {
 }
 
 /// Groups the objects by backup, with the size of each file. Objects with other names are ignored.
-fn group_by_backup(objects: &[Object], prefix: &str) -> BTreeMap<(BackupName, String), BTreeMap<String, u64>> {
+fn group_by_backup(objects: &[Object], prefix: &str) -> BTreeMap<(BackupName, StoragePrefix), BTreeMap<String, u64>> {
     let mut backups: BTreeMap<_, BTreeMap<String, u64>> = BTreeMap::new();
     for object in objects {
         let parts: Option<Vec<&str>> = object.key.strip_prefix(prefix).map(|rest| rest.split('/').collect());
         if let Some([cluster, name, file]) = parts.as_deref()
             && let Some(name) = BackupName::parse(name)
+            && let Ok(cluster) = cluster.parse()
         {
-            let files = backups.entry((name, (*cluster).to_owned())).or_default();
+            let files = backups.entry((name, cluster)).or_default();
             files.insert((*file).to_owned(), object.size);
         }
     }

@@ -17,7 +17,8 @@ use crate::checks::command as check;
 use crate::cluster::commands::{defrag, lock, members, restart, update_os, upgrade};
 use crate::deploy::commands::all_hosts::Scope;
 use crate::deploy::commands::{
-    all_hosts, create_backup, deploy, init_config, inspect, set_clients, starter, update_os as update_all_hosts,
+    all_hosts, create_backup, deploy, init_config, inspect, issue, recovery, rotate_ca, set_clients, starter, teardown,
+    update_os as update_all_hosts,
 };
 use crate::deploy::{LONG_LIMIT, SHORT_LIMIT};
 use crate::exit_code::Exit;
@@ -56,7 +57,7 @@ enum Command {
     /// Set up or change a whole cluster over ssh, from one file
     Deploy(deploy::DeployArguments),
     /// Stop and disable a whole cluster over ssh, after a last backup
-    Teardown(deploy::teardown::TeardownArguments),
+    Teardown(teardown::TeardownArguments),
     /// Print this host's state for provision deploy
     #[command(hide = true)]
     Inspect,
@@ -197,7 +198,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::InitConfig(arguments) => init_config::run(global, arguments, &output),
         Command::Deploy(arguments) => deploy::run(global, arguments, &output),
         Command::SetClients => set_clients::run(global, &output),
-        Command::Teardown(arguments) => deploy::teardown::run(global, arguments, &output),
+        Command::Teardown(arguments) => teardown::run(global, arguments, &output),
         Command::Inspect => inspect::run(global, &output),
         Command::Render(arguments) => render::run(global, arguments, &output),
         Command::Plan(arguments) => plan::run(global, arguments, &output),
@@ -234,15 +235,15 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Backup(command) => backup::run(global, command, &output),
         Command::Restore(arguments) => restore::run(global, arguments, &output),
         Command::RecoverQuorum(arguments) => match &arguments.cluster {
-            Some(file) => deploy::recovery::recover_quorum(global, file, arguments, &output),
+            Some(file) => recovery::recover_quorum(global, file, arguments, &output),
             None => recover_quorum::run(global, arguments, &output),
         },
         Command::Metrics(arguments) => metrics::run(global, arguments, &output),
         Command::Pki(pki::PkiCommand::RotateCa(arguments)) if let Some(file) = &arguments.cluster => {
-            deploy::rotation::run(global, file, arguments, &output)
+            rotate_ca::run(global, file, arguments, &output)
         }
         Command::Pki(pki::PkiCommand::Issue(arguments)) if let Some(file) = &arguments.cluster => {
-            deploy::issue::run(global, file, arguments, &output)
+            issue::run(global, file, arguments, &output)
         }
         Command::Pki(command) => pki::run(global, command, &output),
         Command::Token(command) => token::run(global, command, &output),
@@ -253,7 +254,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Man(arguments) => manual::man(arguments, &definition(), &output),
     };
     let exit = result.unwrap_or_else(|error| {
-        output.error(&error.to_string());
+        output.error_with(&error.to_string(), &serde_json::json!({ "kind": error.kind() }));
         error.exit()
     });
     output.final_exit(exit)

@@ -2,6 +2,8 @@
 
 use std::error::Error;
 
+use serde::{Deserialize, Serialize};
+
 use crate::exit_code::Exit;
 
 /// An error of a feature that can end a command.
@@ -10,6 +12,18 @@ pub(crate) trait Failure: Error + Send + Sync + 'static {
     fn exit(&self) -> Exit {
         Exit::Failed
     }
+}
+
+/// The key `kind` of an error in the JSON output. Other releases read it, so a kind keeps its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ErrorKind {
+    Usage,
+    ConfigurationUnreadable,
+    Locked,
+    NotSetUp,
+    /// The exit code says more.
+    Other,
 }
 
 /// Why a command failed.
@@ -48,6 +62,16 @@ impl CommandError {
             CommandError::Locked(_) => Exit::Deferred,
             CommandError::NotSetUp(_) => Exit::Failed,
             CommandError::Failed(failure) => failure.exit(),
+        }
+    }
+
+    pub(crate) fn kind(&self) -> ErrorKind {
+        match self {
+            CommandError::Usage(_) => ErrorKind::Usage,
+            CommandError::ConfigUnreadable { .. } => ErrorKind::ConfigurationUnreadable,
+            CommandError::Locked(_) => ErrorKind::Locked,
+            CommandError::NotSetUp(_) => ErrorKind::NotSetUp,
+            CommandError::Failed(_) => ErrorKind::Other,
         }
     }
 

@@ -3,4 +3,4 @@
 pub(crate) mod confirm;
 mod error;
 
-pub(crate) use error::{CommandError, Failure};
+pub(crate) use error::{CommandError, ErrorKind, Failure};

@@ -2,14 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{ClusterId, MemberId};
+
 /// A host's cluster membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterRecord {
     pub(crate) stage: Stage,
-    /// The cluster ID in hexadecimal, as etcdctl prints it; absent until known.
-    pub(crate) cluster_id: Option<String>,
-    /// The member ID, in the same format as `cluster_id`.
-    pub(crate) member_id: Option<String>,
+    /// Each ID is absent until it is known.
+    pub(crate) cluster_id: Option<ClusterId>,
+    pub(crate) member_id: Option<MemberId>,
     /// All members of the cluster at the time this host's member started.
     pub(crate) members: Vec<RecordedMember>,
 }

@@ -10,6 +10,7 @@ mod cluster_record;
 mod day;
 mod drill;
 mod error_messages;
+mod ids;
 mod layers;
 pub(crate) mod load;
 mod names;
@@ -34,6 +35,7 @@ pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, 
 pub(crate) use cluster_id::{cluster_id_from_flags, initial_cluster_id, member_id};
 pub(crate) use cluster_record::{ClusterRecord, RecordedMember, Stage};
 pub(crate) use day::Day;
+pub(crate) use ids::{ClusterId, IncarnationId, MemberId, StoragePrefix};
 pub(crate) use layers::{Layer, Origin, parse_layers};
 pub(crate) use load::{
     ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, syntax_issue_with_keys, text,

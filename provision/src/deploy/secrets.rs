@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use crate::client::TlsFiles;
 use crate::clock;
-use crate::config::{LeafRole, MemberName};
+use crate::config::{ClusterId, LeafRole, MemberName};
 use crate::host::{HostError, Ownership, file_error, parent_dir, replace_file};
 use crate::pki::{CertificateAuthority, LeafCertificate, TrustedCas, client_env, verify_key_pair};
 
@@ -42,10 +42,7 @@ impl SecretsDir {
     }
 
     pub(crate) fn ca(&self) -> Result<Option<CertificateAuthority>, HostError> {
-        let parse = |text: String| {
-            let why = |why| file_error("read", self.ca_path().display())(std::io::Error::other(why));
-            CertificateAuthority::read(None, &text).map_err(why)
-        };
+        let parse = |text: String| CertificateAuthority::read(None, &text).map_err(|why| self.damaged(CA_KEY, why));
         self.read(CA_KEY)?.map(parse).transpose()
     }
 
@@ -57,11 +54,12 @@ impl SecretsDir {
         self.write(CA_KEY, &ca.key_pem())
     }
 
-    pub(crate) fn cluster_id(&self) -> Result<Option<String>, HostError> {
-        Ok(self.read(CLUSTER_ID)?.map(|id| id.trim().to_owned()))
+    pub(crate) fn cluster_id(&self) -> Result<Option<ClusterId>, HostError> {
+        let parse = |text: String| text.trim().parse().map_err(|why| self.damaged(CLUSTER_ID, why));
+        self.read(CLUSTER_ID)?.map(parse).transpose()
     }
 
-    pub(crate) fn save_cluster_id(&self, id: &str) -> Result<(), HostError> {
+    pub(crate) fn save_cluster_id(&self, id: ClusterId) -> Result<(), HostError> {
         self.write(CLUSTER_ID, &format!("{id}\n"))
     }
 
@@ -130,6 +128,10 @@ impl SecretsDir {
     /// Creates the directory, so that a run which cannot store its secrets fails before it changes a host.
     pub(crate) fn create(&self) -> Result<(), HostError> {
         self.write(".gitignore", "*\n")
+    }
+
+    fn damaged(&self, name: &str, why: String) -> HostError {
+        file_error("read", self.0.join(name).display())(std::io::Error::other(why))
     }
 
     fn read(&self, name: &str) -> Result<Option<String>, HostError> {

@@ -7,9 +7,10 @@ use std::str::FromStr;
 
 use toml::Value;
 
-use super::cluster_file::DERIVED_KEYS;
-use super::settings::{Key, Settings};
-use super::{KubernetesSize, PresentConfig};
+use super::file::DERIVED_KEYS;
+use super::file::settings::{Key, Settings};
+use super::kubernetes_size::KubernetesSize;
+use super::observe::PresentConfig;
 use crate::config::{Host, HttpUrl, Profile, Spec};
 
 /// `[NAME=][USER@]ADDRESS[:SSH_PORT]` on the command line.
@@ -188,7 +189,8 @@ fn quote_key(part: &str) -> String {
 mod tests {
     use super::*;
     use crate::config::LoadClass;
-    use crate::deploy::{ClusterFile, HostState};
+    use crate::deploy::ClusterFile;
+    use crate::deploy::observe::HostState;
 
     fn starter(hosts: &[&str]) -> Starter {
         let hosts: Result<Vec<HostArgument>, _> = hosts.iter().map(|it| it.parse()).collect();

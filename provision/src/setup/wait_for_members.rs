@@ -14,7 +14,8 @@ use crate::client::{
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{
-    Cluster, ClusterRecord, ListedMember, RecordedMember, Spec, Stage, StartMode, initial_cluster_id, quorum,
+    Cluster, ClusterId, ClusterRecord, ListedMember, MemberId, RecordedMember, Spec, Stage, StartMode,
+    initial_cluster_id, quorum,
 };
 use crate::host::facts::{Facts, recorded_state};
 use crate::host::prepare::PreparedTarget;
@@ -47,12 +48,12 @@ pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, ClusterE
         return Ok(false);
     }
     let name = spec.fixed_name().unwrap_or_default();
-    let known = |id: &Option<String>| id.clone().unwrap_or_else(|| "of unknown id".to_owned());
+    let known = |id: Option<String>| id.unwrap_or_else(|| "of unknown id".to_owned());
     match &prepared.facts.state.cluster {
         Some(record) if record.stage == Stage::Member => Err(BootstrapRefusal::LostOwnData {
             name: name.to_owned(),
-            member: known(&record.member_id),
-            cluster: known(&record.cluster_id),
+            member: known(record.member_id.map(String::from)),
+            cluster: known(record.cluster_id.map(String::from)),
             data_dir: spec.data_dir.to_string(),
         }
         .into()),
@@ -125,7 +126,7 @@ pub(crate) fn wait_for_others(
     drop(listener);
     let record = ClusterRecord {
         stage: Stage::Founding,
-        cluster_id: Some(format!("{:x}", bootstrap.cluster_id)),
+        cluster_id: Some(ClusterId(bootstrap.cluster_id)),
         member_id: None,
         members: members.iter().map(recorded).collect(),
     };
@@ -242,10 +243,10 @@ pub(crate) fn require_own_cluster(
     client: &mut MemberClient,
     status: &MemberStatus,
 ) -> Result<(), ClusterError> {
-    let cluster = format!("{:x}", status.cluster_id);
+    let cluster = ClusterId(status.cluster_id);
     let record = prepared.facts.state.cluster.as_ref();
     // An earlier run already verified this cluster. Its members may have changed since, so they are not compared again.
-    if record.is_some_and(|record| record.cluster_id.as_ref() == Some(&cluster)) {
+    if record.is_some_and(|record| record.cluster_id == Some(cluster)) {
         return Ok(());
     }
     let spec = &prepared.configuration.spec;
@@ -254,7 +255,7 @@ pub(crate) fn require_own_cluster(
         return Ok(());
     }
     Err(BootstrapRefusal::AnotherCluster {
-        cluster,
+        cluster: cluster.to_string(),
         unknown_members: unknown.join(", "),
         data_dir: spec.data_dir.to_string(),
     }
@@ -281,8 +282,8 @@ pub(crate) fn record_member(
     };
     let record = ClusterRecord {
         stage: Stage::Member,
-        cluster_id: Some(format!("{:x}", status.cluster_id)),
-        member_id: Some(format!("{:x}", status.member_id)),
+        cluster_id: Some(ClusterId(status.cluster_id)),
+        member_id: Some(MemberId(status.member_id)),
         members,
     };
     if before.as_ref() != Some(&record) {

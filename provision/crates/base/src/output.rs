@@ -257,6 +257,11 @@ impl Output {
 
     /// Prints to stderr why a command fails. With `--json`, also prints an event.
     pub fn error(&self, text: &str) {
+        self.error_with(text, &Value::Null);
+    }
+
+    /// Like [`Output::error`], with the fields of `facts` in the event.
+    pub fn error_with(&self, text: &str, facts: &Value) {
         let prefix = if self.journal { "<3>" } else { "" };
         let label = self.paint("31", "error:");
         for (index, line) in text.lines().enumerate() {
@@ -267,7 +272,9 @@ impl Output {
             };
             print_stderr(&format!("{prefix}{label}{line}"));
         }
-        self.event(json!({ "error": text }));
+        let mut event = json!({ "error": text });
+        merge(&mut event, facts);
+        self.event(event);
     }
 
     /// Prints text that is the result itself, such as a rendered file, without decoration.

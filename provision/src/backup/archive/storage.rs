@@ -11,7 +11,7 @@ use super::super::remote::open_store;
 use super::Segment;
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
-use crate::config::{Backup, Remote};
+use crate::config::{Backup, Remote, StoragePrefix};
 use crate::host::{Ownership, chown_like, file_error, parent_dir, read_secret, replace_file, sync_parent};
 
 /// The directory, next to the backups, that holds the archives of all incarnations.
@@ -40,7 +40,12 @@ struct Bucket<'s> {
 ///
 /// # Errors
 /// When the credentials of the remote cannot be read.
-pub(crate) fn open<'s>(backup: &'s Backup, directory: &Path, cluster: &str) -> Result<ArchiveStore<'s>, BackupError> {
+pub(crate) fn open<'s>(
+    backup: &'s Backup,
+    directory: &Path,
+    id: StoragePrefix,
+) -> Result<ArchiveStore<'s>, BackupError> {
+    let cluster = &id.to_string();
     let Some(remote) = &backup.remote else {
         return Ok(ArchiveStore::local(directory, cluster));
     };

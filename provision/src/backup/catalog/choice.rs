@@ -46,20 +46,19 @@ impl Incarnation {
     }
 
     fn follows(&self, earlier: &Incarnation) -> bool {
-        self.predecessors().any(|id| *id == earlier.id)
+        self.predecessors().any(|id| id == earlier.id)
     }
 
     /// Whether both are one cluster, of which etcd members have made backups: they know no incarnation.
     fn shares_log_with(&self, other: &Incarnation) -> bool {
-        let is_prefix = |short: &str, long: &str| long.split_once('-').is_some_and(|(cluster, _)| cluster == short);
-        is_prefix(&self.id, &other.id) || is_prefix(&other.id, &self.id)
+        self.id.cluster == other.id.cluster && self.id.incarnation.is_some() != other.id.incarnation.is_some()
     }
 
     /// Whether nobody can mean `earlier` any more. A member that has started empty replaces nothing, nor does a copy of
     /// a cluster that kept running.
     fn replaces(&self, earlier: &Incarnation) -> bool {
         if self.shares_log_with(earlier) {
-            return (self.revision(), &self.id) > (earlier.revision(), &earlier.id);
+            return (self.revision(), self.id) > (earlier.revision(), earlier.id);
         }
         self.follows(earlier) && self.is_restored() && earlier.has_ended_by(self.start())
     }

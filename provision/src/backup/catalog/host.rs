@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::super::BackupError;
 use crate::client::{LogPosition, MemberAddress, MemberClient};
-use crate::config::Spec;
+use crate::config::{Spec, StoragePrefix};
 use crate::host::maintenance::runs::{read_history, write_state_file};
 
 /// The file that lists this host's incarnations, in the maintenance state directory.
@@ -20,11 +20,11 @@ const RECORDED_MAX: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostIdentity {
     /// The storage prefix of the running member's backups.
-    pub(crate) running: Option<String>,
+    pub(crate) running: Option<StoragePrefix>,
     /// The incarnation of the member, running or not.
     pub(crate) incarnation: Option<u64>,
     /// The storage prefixes of the incarnations that this host has been part of earlier.
-    pub(super) recorded: Vec<String>,
+    pub(super) recorded: Vec<StoragePrefix>,
 }
 
 impl HostIdentity {
@@ -36,11 +36,8 @@ impl HostIdentity {
     }
 
     /// Whether the member's data belongs to the incarnation with the storage prefix `id`.
-    pub(crate) fn is_member_of(&self, id: &str) -> bool {
-        self.running.as_deref() == Some(id)
-            || self
-                .incarnation
-                .is_some_and(|own| id.ends_with(&format!("-{own:016x}")))
+    pub(crate) fn is_member_of(&self, id: StoragePrefix) -> bool {
+        self.running == Some(id) || (self.incarnation.is_some() && self.incarnation == id.incarnation)
     }
 
     /// `position` is the member's log position, or `None` if the member does not respond.
@@ -49,7 +46,7 @@ impl HostIdentity {
         let stored = std::fs::read_to_string(data.join("member/incarnation")).unwrap_or_default();
         let stored = u64::from_str_radix(stored.split(' ').next().unwrap_or_default(), 16);
         HostIdentity {
-            running: position.map(LogPosition::storage_key),
+            running: position.map(LogPosition::storage_prefix),
             incarnation: match position {
                 Some(position) => position.incarnation,
                 None => stored.ok().filter(|incarnation| *incarnation != 0),
@@ -61,7 +58,7 @@ impl HostIdentity {
 
 /// The incarnations that this host has been part of. A missing or unreadable file yields an empty list, which only
 /// means that fewer backups are selected automatically.
-pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
+pub(crate) fn recorded_incarnations(state: &Path) -> Vec<StoragePrefix> {
     read_history(&state.join(INCARNATIONS_FILE))
         .ok()
         .flatten()
@@ -69,12 +66,12 @@ pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
 }
 
 /// Adds the storage prefix `id` to [`recorded_incarnations`].
-pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), BackupError> {
+pub(crate) fn record_incarnation(state: &Path, id: StoragePrefix) -> Result<(), BackupError> {
     let mut ids = recorded_incarnations(state);
-    if ids.iter().any(|known| known == id) {
+    if ids.contains(&id) {
         return Ok(());
     }
-    ids.push(id.to_owned());
+    ids.push(id);
     let ids = &ids[ids.len().saturating_sub(RECORDED_MAX)..];
     let text = serde_json::to_vec(ids).expect("strings serialize");
     Ok(write_state_file(&state.join(INCARNATIONS_FILE), &text)?)

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use super::super::archive::{Segment, SegmentChain};
 use super::super::{BackupMeta, RemoteBackupInfo};
 use super::OVERLAP_MAX;
-use crate::config::Archive;
+use crate::config::{Archive, StoragePrefix};
 
 /// How many seconds a member may have lagged behind the cluster when an earlier release saved its snapshot.
 const LEGACY_LAG: u64 = 5;
@@ -29,7 +29,7 @@ pub(crate) struct BaseBackup {
 #[derive(Debug)]
 pub(crate) struct Incarnation {
     /// The incarnation's storage prefix.
-    pub(crate) id: String,
+    pub(crate) id: StoragePrefix,
     /// The verified backups, oldest first. Future-dated backups sort before all others. If a backup has a remote and a
     /// local copy, the local copy comes last.
     pub(crate) bases: Vec<BaseBackup>,
@@ -45,7 +45,7 @@ pub(crate) struct Incarnation {
 /// A backup, and the segments to apply to it.
 #[derive(Clone, Debug)]
 pub(crate) struct RestorePlan<'a> {
-    pub(crate) id: &'a str,
+    pub(crate) id: StoragePrefix,
     pub(crate) base: &'a BaseBackup,
     /// The segments to replay, in log index order.
     pub(crate) segments: Vec<Segment>,
@@ -60,14 +60,19 @@ pub(super) fn start_of(incarnation: u64) -> u64 {
 }
 
 impl Incarnation {
-    pub(super) fn new(id: &str, mut bases: Vec<BaseBackup>, chains: Vec<SegmentChain>, now: u64) -> Incarnation {
+    pub(super) fn new(
+        id: StoragePrefix,
+        mut bases: Vec<BaseBackup>,
+        chains: Vec<SegmentChain>,
+        now: u64,
+    ) -> Incarnation {
         let horizon = now + AHEAD_MAX;
         bases.sort_by_key(|base| {
             let time = base.meta.usable_from();
             (time <= horizon, time, base.remote.is_none())
         });
         Incarnation {
-            id: id.to_owned(),
+            id,
             bases,
             chains,
             replaced_at: None,
@@ -77,20 +82,16 @@ impl Incarnation {
 
     /// The Unix time at which the incarnation started; `u64::MAX` if neither its ID nor a backup provides a time.
     pub(crate) fn start(&self) -> u64 {
-        let own = self
-            .id
-            .split_once('-')
-            .and_then(|(_, number)| u64::from_str_radix(number, 16).ok());
         self.bases
             .iter()
             .map(|base| base.meta.unix_seconds())
-            .chain(own.map(start_of))
+            .chain(self.id.incarnation.map(start_of))
             .min()
             .unwrap_or(u64::MAX)
     }
 
-    pub(super) fn predecessors(&self) -> impl Iterator<Item = &String> {
-        self.bases.iter().flat_map(|base| &base.meta.predecessors)
+    pub(super) fn predecessors(&self) -> impl Iterator<Item = StoragePrefix> {
+        self.bases.iter().flat_map(|base| &base.meta.predecessors).copied()
     }
 
     /// The last Unix time at which the cluster is known to have run. A member without a quorum proves nothing, nor does
@@ -202,7 +203,7 @@ impl Incarnation {
             ));
         }
         let backup_alone = RestorePlan {
-            id: &self.id,
+            id: self.id,
             base: backup,
             segments: Vec::new(),
             duplicates: Vec::new(),
@@ -270,7 +271,7 @@ impl Incarnation {
         let index = base.meta.log_index.unwrap_or(0);
         let overlaps = |it: &&Segment| it.last > index && it.first <= it.last.min(last.last);
         RestorePlan {
-            id: &self.id,
+            id: self.id,
             base,
             segments: segments.to_vec(),
             duplicates: others.chain(chain.branches()).filter(overlaps).copied().collect(),

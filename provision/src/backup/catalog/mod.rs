@@ -20,7 +20,7 @@ pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan};
 
 use super::archive::{self, ArchiveStore, SegmentChain};
 use super::{BackupError, BackupInfo, RemoteBackups};
-use crate::config::Backup;
+use crate::config::{Backup, StoragePrefix};
 use crate::progress::ProgressLine;
 
 /// How many seconds an incarnation's files may be dated after the start of its successor, to allow for clock skew.
@@ -61,19 +61,19 @@ impl<'a> BackupRepository<'a> {
         })
     }
 
-    pub(crate) fn storage(&self, id: &str) -> Result<ArchiveStore<'a>, BackupError> {
+    pub(crate) fn storage(&self, id: StoragePrefix) -> Result<ArchiveStore<'a>, BackupError> {
         archive::open(self.settings, self.directory, id)
     }
 
-    fn local_ids(&self) -> impl Iterator<Item = String> {
+    fn local_ids(&self) -> impl Iterator<Item = StoragePrefix> {
         self.local
             .iter()
             .filter_map(BackupInfo::verified_meta)
-            .map(super::BackupMeta::storage_key)
+            .map(super::BackupMeta::storage_prefix)
     }
 
     /// The storage prefixes of the incarnations that have backups in this repository.
-    pub(crate) fn ids(&self) -> Result<BTreeSet<String>, BackupError> {
+    pub(crate) fn ids(&self) -> Result<BTreeSet<StoragePrefix>, BackupError> {
         let remote = self
             .remote
             .as_ref()
@@ -84,7 +84,7 @@ impl<'a> BackupRepository<'a> {
     }
 
     /// The verified backups and the log of one incarnation.
-    pub(crate) fn incarnation(&self, id: &str) -> Result<Incarnation, BackupError> {
+    pub(crate) fn incarnation(&self, id: StoragePrefix) -> Result<Incarnation, BackupError> {
         let remote = self
             .remote
             .as_ref()
@@ -102,7 +102,7 @@ impl<'a> BackupRepository<'a> {
             .local
             .iter()
             .filter_map(BackupInfo::verified_meta)
-            .filter(|meta| meta.storage_key() == id)
+            .filter(|meta| meta.storage_prefix() == id)
             .map(|meta| BaseBackup {
                 meta: meta.clone(),
                 remote: None,
@@ -118,36 +118,34 @@ impl<'a> BackupRepository<'a> {
 
     /// The lineage of this host.
     pub(crate) fn lineage(&self, host: &HostIdentity) -> Result<Lineage, BackupError> {
-        let current = match (&host.running, host.incarnation) {
-            (Some(id), _) => Some(id.clone()),
-            (None, Some(incarnation)) => {
-                let suffix = format!("-{incarnation:016x}");
-                self.ids()?
-                    .into_iter()
-                    .chain(host.recorded.iter().cloned())
-                    .into_iter()
-                    .find(|id| id.ends_with(&suffix))
-            }
+        let current = match (host.running, host.incarnation) {
+            (Some(id), _) => Some(id),
+            (None, Some(_)) => self
+                .ids()?
+                .iter()
+                .chain(&host.recorded)
+                .copied()
+                .find(|id| host.is_member_of(*id)),
             (None, None) => None,
         };
-        let ids = self.local_ids().chain(host.recorded.iter().cloned());
-        let incarnations = self.with_predecessors(ids.chain(current.clone()).collect())?;
+        let ids = self.local_ids().chain(host.recorded.iter().copied());
+        let incarnations = self.with_predecessors(ids.chain(current).collect())?;
         let started_at = host.incarnation.map(incarnation::start_of);
-        Ok(Lineage::new(incarnations, current.as_deref(), started_at))
+        Ok(Lineage::new(incarnations, current, started_at))
     }
 
     /// The lineage of the incarnation `id`, which the operator has named: that incarnation and its predecessors.
-    pub(crate) fn lineage_of(&self, id: &str) -> Result<Lineage, BackupError> {
-        let incarnations = self.with_predecessors(vec![id.to_owned()])?;
+    pub(crate) fn lineage_of(&self, id: StoragePrefix) -> Result<Lineage, BackupError> {
+        let incarnations = self.with_predecessors(vec![id])?;
         Ok(Lineage::new(incarnations, Some(id), None))
     }
 
-    fn with_predecessors(&self, mut open: Vec<String>) -> Result<Vec<Incarnation>, BackupError> {
+    fn with_predecessors(&self, mut open: Vec<StoragePrefix>) -> Result<Vec<Incarnation>, BackupError> {
         let mut found: Vec<Incarnation> = Vec::new();
         while let Some(id) = open.pop() {
             if found.iter().all(|known| known.id != id) {
-                let incarnation = self.incarnation(&id)?;
-                open.extend(incarnation.predecessors().cloned());
+                let incarnation = self.incarnation(id)?;
+                open.extend(incarnation.predecessors());
                 found.push(incarnation);
             }
         }
@@ -159,7 +157,7 @@ impl<'a> BackupRepository<'a> {
         let mut all: Vec<Incarnation> = self
             .ids()?
             .iter()
-            .map(|id| self.incarnation(id))
+            .map(|id| self.incarnation(*id))
             .collect::<Result<_, _>>()?;
         all.retain(|it| !it.bases.is_empty());
         all.sort_by_key(Incarnation::start);
@@ -169,8 +167,8 @@ impl<'a> BackupRepository<'a> {
 
 impl Lineage {
     /// `started_at` is the start of the host's current incarnation, which may have no files yet.
-    fn new(mut incarnations: Vec<Incarnation>, current: Option<&str>, started_at: Option<u64>) -> Lineage {
-        let is_current = |it: &Incarnation| Some(it.id.as_str()) == current;
+    fn new(mut incarnations: Vec<Incarnation>, current: Option<StoragePrefix>, started_at: Option<u64>) -> Lineage {
+        let is_current = |it: &Incarnation| Some(it.id) == current;
         incarnations.sort_by_key(|it| (is_current(it), it.start()));
         let mut next = started_at.filter(|_| current.is_none());
         for incarnation in incarnations.iter_mut().rev() {
@@ -180,7 +178,7 @@ impl Lineage {
         Lineage { incarnations }
     }
 
-    pub(crate) fn get(&self, id: &str) -> Option<&Incarnation> {
+    pub(crate) fn get(&self, id: StoragePrefix) -> Option<&Incarnation> {
         self.incarnations.iter().find(|it| it.id == id)
     }
 

@@ -5,9 +5,10 @@ use super::super::name::BackupName;
 use super::super::revision::BUMP_MIN;
 use super::super::snapshot::tests::meta;
 use super::*;
+use crate::config::{ClusterId, StoragePrefix};
 
 /// A backup at log index `index` that is a valid base for restoring times after the Unix time `second`.
-fn base(index: u64, second: u64, predecessors: &[&str]) -> BaseBackup {
+fn base(index: u64, second: u64, predecessors: &[StoragePrefix]) -> BaseBackup {
     let name = BackupName {
         unix_seconds: second,
         revision: index,
@@ -16,7 +17,7 @@ fn base(index: u64, second: u64, predecessors: &[&str]) -> BaseBackup {
     meta.revision = index;
     meta.log_index = Some(index);
     meta.completed = Some(second);
-    meta.predecessors = predecessors.iter().map(|id| (*id).to_owned()).collect();
+    meta.predecessors = predecessors.to_vec();
     BaseBackup { meta, remote: None }
 }
 
@@ -41,12 +42,15 @@ fn segments(seconds: RangeInclusive<u64>) -> Vec<Segment> {
     seconds.step_by(10).map(next).collect()
 }
 
-fn id(start: u64) -> String {
-    format!("c-{:016x}", start << 32)
+fn id(start: u64) -> StoragePrefix {
+    StoragePrefix {
+        cluster: ClusterId(0xc),
+        incarnation: Some(start << 32),
+    }
 }
 
 fn incarnation(start: u64, bases: Vec<BaseBackup>, segments: &[Segment]) -> Incarnation {
-    Incarnation::new(&id(start), bases, SegmentChain::all(segments), 3000)
+    Incarnation::new(id(start), bases, SegmentChain::all(segments), 3000)
 }
 
 #[test]
@@ -96,7 +100,7 @@ fn archived_log_is_not_replayed_onto_backup_taken_before_a_rollback() {
 fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
     let both = |original_ends| {
         let original = [1005, original_ends].map(|at| base(at, at, &[])).to_vec();
-        let mut copy = vec![base(5, 1105, &[&id(800)])];
+        let mut copy = vec![base(5, 1105, &[id(800)])];
         copy[0].meta.revision = BUMP_MIN;
         vec![
             incarnation(800, original, &segments(1010..=original_ends)),
@@ -105,7 +109,7 @@ fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
     };
     assert_eq!(candidates(&both(1090), "prod").len(), 1);
     assert_eq!(candidates(&both(1500), "prod").len(), 2);
-    let lineage = Lineage::new(both(1500), Some(&id(1100)), None);
+    let lineage = Lineage::new(both(1500), Some(id(1100)), None);
     assert_eq!(lineage.spans(), [1006..=1100]);
     assert_eq!(lineage.newest_backup().map(|it| it.meta.log_index), Some(Some(5)));
 }
@@ -153,7 +157,7 @@ fn only_a_cluster_that_may_have_newer_data_is_a_rival() {
         let lineage = Lineage::new(vec![own()], None, None);
         assert_eq!(rivals(&all, "prod", &lineage, &all[0]).len(), usize::from(is_rival));
     }
-    let copy = |second| base(BUMP_MIN + 50, second, &[&id(800)]);
+    let copy = |second| base(BUMP_MIN + 50, second, &[id(800)]);
     check("prod", 1600, copy(1700), true);
     check("staging", 1600, copy(1700), false);
     check("prod", 1000, copy(1700), false);

@@ -17,6 +17,7 @@ use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::{self, BackupError, catalog};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::command::CommandError;
+use crate::config::StoragePrefix;
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance;
@@ -168,12 +169,12 @@ impl Archiver<'_> {
 
     fn await_turn(&mut self, member: &mut MemberClient) -> Result<Option<(ArchiverRole, LogPosition)>, BackupError> {
         let spec = &self.configuration.spec;
-        let mut head: Option<(String, Segment)> = None;
+        let mut head: Option<(StoragePrefix, Segment)> = None;
         let mut checked: Option<Instant> = None;
         let start_time = clock::now();
         loop {
             let (status, position) = (member.status()?, member.position()?);
-            let id = position.storage_key();
+            let id = position.storage_prefix();
             let is_due = checked.is_none_or(|checked| checked.elapsed() >= CHECK_INTERVAL);
             if is_due {
                 self.record_incarnation(&position);
@@ -191,7 +192,7 @@ impl Archiver<'_> {
             }
             if is_due {
                 checked = Some(clock::now());
-                let storage = archive::open(&spec.backup, self.arguments.backup_dir.dir(spec), &id)?;
+                let storage = archive::open(&spec.backup, self.arguments.backup_dir.dir(spec), id)?;
                 let newest = match head.take().filter(|(of, _)| *of == id) {
                     Some((_, head)) => storage
                         .list_after(head)?
@@ -222,7 +223,7 @@ impl Archiver<'_> {
     /// host's backups from the backups of other clusters.
     fn record_incarnation(&self, position: &LogPosition) {
         let state = &self.arguments.test_paths.state_dir;
-        if let Err(error) = catalog::record_incarnation(state, &position.storage_key()) {
+        if let Err(error) = catalog::record_incarnation(state, position.storage_prefix()) {
             self.warn(&error.to_string());
         }
     }

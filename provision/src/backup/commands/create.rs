@@ -16,7 +16,7 @@ use crate::backup::{
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::command::CommandError;
-use crate::config::{ByteSize, HttpUrl, Remote, Spec};
+use crate::config::{ByteSize, HttpUrl, Remote, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
@@ -237,7 +237,7 @@ fn save(
             error.downcast_ref(),
             Some(BackupError::Remote(StoreError::Refused { .. }))
         ) {
-            for name in prune_remote(spec, backup_job.dir, &meta.storage_key(), false, output).unwrap_or_default() {
+            for name in prune_remote(spec, backup_job.dir, meta.storage_prefix(), false, output).unwrap_or_default() {
                 output.log(
                     StepStatus::Changed,
                     PHASE,
@@ -260,8 +260,12 @@ fn save(
 
 /// The predecessors that other backups of the member's incarnation name. Only the host that has restored the cluster
 /// knows them by itself, and its backups may be pruned.
-fn predecessors_in(remote: &Remote, client: &mut MemberClient, output: &Output) -> Result<Vec<String>, BackupError> {
-    let backups = RemoteBackups::open(remote, output.bar(PHASE))?.list(Some(&client.position()?.storage_key()))?;
+fn predecessors_in(
+    remote: &Remote,
+    client: &mut MemberClient,
+    output: &Output,
+) -> Result<Vec<StoragePrefix>, BackupError> {
+    let backups = RemoteBackups::open(remote, output.bar(PHASE))?.list(Some(client.position()?.storage_prefix()))?;
     Ok(backups
         .into_iter()
         .filter_map(|backup| backup.meta)
@@ -279,7 +283,7 @@ fn upload(
     let start_time = clock::now();
     let backups = RemoteBackups::open(remote, output.bar(PHASE))?;
     let stored = backups.upload(path, meta, deadline)?;
-    let location = format!("{}{}/{}", backups.display_url(), meta.storage_key(), meta.name);
+    let location = format!("{}{}/{}", backups.display_url(), meta.storage_prefix(), meta.name);
     let text = format!(
         "sent to {location} ({}{}, read back and compared, took {:.3} s)",
         ByteSize::from_bytes(stored.size).rounded(),

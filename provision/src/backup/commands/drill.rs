@@ -111,12 +111,12 @@ fn test_newest_backup(
             let running = member
                 .and_then(|mut member| member.position())
                 .ok()
-                .map(|it| it.storage_key());
-            let mut backups = remote.list(running.as_deref().or(newest.map(BackupMeta::storage_key).as_deref()))?;
+                .map(|it| it.storage_prefix());
+            let mut backups = remote.list(running.or(newest.map(BackupMeta::storage_prefix)))?;
             // Just after a restore, the present incarnation has no backup yet, so fall back to the incarnation of the
             // newest local backup.
             if let Some(newest) = newest.filter(|_| !backups.iter().any(|backup| backup.verified)) {
-                backups = remote.list(Some(&newest.storage_key()))?;
+                backups = remote.list(Some(newest.storage_prefix()))?;
             }
             let Some(backup) = backups.iter().rev().find(|backup| backup.verified) else {
                 return Err(BackupError::NoBackup(remote.display_url()));
@@ -187,8 +187,8 @@ fn test_point_in_time_restore(
         &arguments.test_paths,
         output,
     )?;
-    let id = meta.storage_key();
-    let incarnation = recovery.repository.incarnation(&id)?;
+    let id = meta.storage_prefix();
+    let incarnation = recovery.repository.incarnation(id)?;
     if let Some(Err(why)) = incarnation.plan_to_end() {
         return Ok(Err(format!("the newest data cannot be restored: {why}")));
     }

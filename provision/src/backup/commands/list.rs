@@ -94,7 +94,7 @@ fn incarnations(recovery: &Recovery<'_>, is_remote: bool) -> Result<Vec<Incarnat
     }
     let mut all = Lineage::default();
     for id in recovery.repository.ids()? {
-        all.incarnations.push(recovery.repository.incarnation(&id)?);
+        all.incarnations.push(recovery.repository.incarnation(id)?);
     }
     all.retain_bases(|base| base.remote.is_some());
     all.incarnations.sort_by_key(Incarnation::start);

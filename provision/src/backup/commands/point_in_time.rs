@@ -11,7 +11,7 @@ use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage
 use crate::backup::{self, BackupError, BackupMeta, ScratchDir, archive, catalog};
 use crate::clock::{self, Deadline};
 use crate::command::CommandError;
-use crate::config::{ByteSize, Spec};
+use crate::config::{ByteSize, Spec, StoragePrefix};
 use crate::host::arguments::TestPaths;
 use crate::host::{LogSources, ReplaySummary, ServerTool, file_error};
 use crate::output::{Output, StepStatus};
@@ -50,14 +50,14 @@ pub(crate) struct BackupSelection<'a> {
     /// The name of the base backup.
     pub(crate) backup: Option<&'a str>,
     /// The cluster, as `backup list --remote` prints it.
-    pub(crate) cluster: Option<&'a str>,
+    pub(crate) cluster: Option<StoragePrefix>,
     pub(crate) is_remote_only: bool,
 }
 
 impl BackupSelection<'_> {
     /// Whether the operator has said what to restore.
     pub(crate) fn is_named(&self) -> bool {
-        self.cluster.or(self.backup).is_some()
+        self.cluster.is_some() || self.backup.is_some()
     }
 }
 
@@ -135,7 +135,7 @@ impl<'a> Recovery<'a> {
         if !selection.is_named() && !suffices(&lineage) && !self.has_data(&lineage) {
             match &catalog::candidates(&repository.incarnations()?, self.name)[..] {
                 [] => {}
-                [only] => lineage = repository.lineage_of(&only.id)?,
+                [only] => lineage = repository.lineage_of(only.id)?,
                 several => {
                     return Err(CommandError::Usage(format!(
                         "the remote has backups of several clusters; name the backup, or the cluster with --cluster.{}",
@@ -154,12 +154,12 @@ impl<'a> Recovery<'a> {
     fn named_lineage(&self, selection: BackupSelection<'_>) -> Result<Lineage, CommandError> {
         let mut ids = Vec::from_iter(self.repository.ids()?);
         if let Some(cluster) = selection.cluster {
-            ids.retain(|id| id == cluster);
+            ids.retain(|id| *id == cluster);
         }
         if let Some(name) = selection.backup {
             let mut with_backup = Vec::new();
             for id in ids {
-                let bases = self.repository.incarnation(&id)?.bases;
+                let bases = self.repository.incarnation(id)?.bases;
                 with_backup.extend(bases.iter().any(|it| it.meta.name == name).then_some(id));
             }
             ids = with_backup;
@@ -168,19 +168,23 @@ impl<'a> Recovery<'a> {
         // In that case, prefer the cluster in this host's own lineage.
         if ids.len() > 1 {
             let own = self.repository.lineage(&self.host)?;
-            if let [only] = &Vec::from_iter(ids.iter().filter(|id| own.get(id).is_some()))[..] {
-                return Ok(self.repository.lineage_of(only)?);
+            if let [only] = &Vec::from_iter(ids.iter().filter(|id| own.get(**id).is_some()))[..] {
+                return Ok(self.repository.lineage_of(**only)?);
             }
         }
-        let wanted = selection.backup.or(selection.cluster).unwrap_or_default();
+        let wanted = selection
+            .backup
+            .map(str::to_owned)
+            .or(selection.cluster.map(String::from))
+            .unwrap_or_default();
         match &ids[..] {
-            [only] => Ok(self.repository.lineage_of(only)?),
+            [only] => Ok(self.repository.lineage_of(*only)?),
             [] => Err(CommandError::Usage(format!(
                 "there is no verified backup for {wanted:?}; see: provision backup list, also with --remote"
             ))),
             several => Err(CommandError::Usage(format!(
                 "several clusters have a backup {wanted}; choose one with --cluster: {}",
-                several.join(", ")
+                Vec::from_iter(several.iter().map(ToString::to_string)).join(", ")
             ))),
         }
     }
@@ -188,7 +192,7 @@ impl<'a> Recovery<'a> {
     /// The error for a lineage without a suitable backup. It lists the other clusters that have backups.
     pub(crate) fn no_backup_error(&self, mut text: String, lineage: &Lineage) -> CommandError {
         let mut others = self.repository.incarnations().unwrap_or_default();
-        others.retain(|it| lineage.get(&it.id).is_none());
+        others.retain(|it| lineage.get(it.id).is_none());
         if !others.is_empty() {
             text.push_str(
                 ". Check cluster.token. Other clusters are restored only with --cluster or the name of a backup.",
@@ -210,7 +214,7 @@ impl<'a> Recovery<'a> {
     /// Refuses a backup of a cluster with another name, unless this host's member belongs to that cluster.
     fn check_name(&self, base: &BackupMeta) -> Result<(), CommandError> {
         match &base.cluster_name {
-            Some(name) if name != self.name && !self.host.is_member_of(&base.storage_key()) => {
+            Some(name) if name != self.name && !self.host.is_member_of(base.storage_prefix()) => {
                 Err(self.ambiguous(&format!("{} is a backup of {name}, not of {}", base.name, self.name)))
             }
             _ => Ok(()),
@@ -221,7 +225,7 @@ impl<'a> Recovery<'a> {
     pub(crate) fn check_newest(&self, lineage: &Lineage, base: &BackupMeta, has_log: bool) -> Result<(), CommandError> {
         self.check_name(base)?;
         let all = self.repository.incarnations()?;
-        let Some(chosen) = all.iter().find(|it| it.id == base.storage_key()) else {
+        let Some(chosen) = all.iter().find(|it| it.id == base.storage_prefix()) else {
             return Err(self.ambiguous(&format!("{} was removed meanwhile", base.name)));
         };
         if let Some(rival) = catalog::rivals(&all, self.name, lineage, chosen).last() {

@@ -14,7 +14,7 @@ use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupInfo, RemoteBackups};
 use crate::command::CommandError;
-use crate::config::Spec;
+use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
 use crate::host::maintenance;
@@ -54,7 +54,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     let needed = needed_by_archive(spec, dir, None, output)?;
     let removed = backup::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
     let removed_remotely = match own_incarnation(spec, dir, &arguments.test_paths)? {
-        Some(id) if remote.is_some() => prune_remote(spec, dir, &id, arguments.plan, output)?,
+        Some(id) if remote.is_some() => prune_remote(spec, dir, id, arguments.plan, output)?,
         _ => Vec::new(),
     };
     let (status, word) = if arguments.plan {
@@ -79,7 +79,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
 
 /// The incarnation of this host's newest backup, unless the host has left it: a cloned machine has the backups of its
 /// source.
-fn own_incarnation(spec: &Spec, dir: &Path, test_paths: &TestPaths) -> Result<Option<String>, BackupError> {
+fn own_incarnation(spec: &Spec, dir: &Path, test_paths: &TestPaths) -> Result<Option<StoragePrefix>, BackupError> {
     let host = HostIdentity::query(spec, spec.data_dir.as_path(), &test_paths.state_dir);
     let backups = backup::list(dir)?;
     Ok(backups
@@ -91,15 +91,15 @@ fn own_incarnation(spec: &Spec, dir: &Path, test_paths: &TestPaths) -> Result<Op
                 .as_ref()
                 .is_none_or(|name| name == spec.token.as_str())
         })
-        .map(BackupMeta::storage_key)
-        .filter(|id| host.incarnation.is_none() || host.is_member_of(id)))
+        .map(BackupMeta::storage_prefix)
+        .filter(|id| host.incarnation.is_none() || host.is_member_of(*id)))
 }
 
 /// Prunes the backups of the incarnation `id` in the bucket, and returns their names.
 pub(super) fn prune_remote(
     spec: &Spec,
     dir: &Path,
-    id: &str,
+    id: StoragePrefix,
     dry_run: bool,
     output: &Output,
 ) -> Result<Vec<String>, BackupError> {
@@ -151,7 +151,7 @@ pub(super) fn remove_old(dir: &Path, spec: &Spec, output: &Output) -> Result<usi
 fn needed_by_archive(
     spec: &Spec,
     dir: &Path,
-    in_remote: Option<&str>,
+    in_remote: Option<StoragePrefix>,
     output: &Output,
 ) -> Result<BTreeSet<String>, BackupError> {
     let mut needed = BTreeSet::new();
@@ -160,11 +160,11 @@ fn needed_by_archive(
     }
     let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?;
     let ids = match in_remote {
-        Some(id) => BTreeSet::from([id.to_owned()]),
+        Some(id) => BTreeSet::from([id]),
         None => repository.ids()?,
     };
     for id in ids {
-        let mut incarnation = repository.incarnation(&id)?;
+        let mut incarnation = repository.incarnation(id)?;
         incarnation
             .bases
             .retain(|base| base.remote.is_some() == in_remote.is_some());

@@ -24,7 +24,7 @@ use crate::clock;
 use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::command::confirm::{confirm, finish_plan_only};
-use crate::config::{ByteSize, Spec};
+use crate::config::{ByteSize, ClusterId, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
@@ -135,7 +135,13 @@ pub(crate) fn run(
     let status = backup::force_new_cluster(dirs, &own.name, before, &log, &tool, deadline)?;
     // Record the incarnation that has just ended: its log archive may have writes that this member missed.
     if let Some(ended) = ended
-        && let Err(error) = record_incarnation(state, &format!("{:x}-{ended:016x}", status.cluster_id))
+        && let Err(error) = record_incarnation(
+            state,
+            StoragePrefix {
+                cluster: ClusterId(status.cluster_id),
+                incarnation: Some(ended),
+            },
+        )
     {
         output.log(StepStatus::Warning, PHASE, &error.to_string(), json!({}));
     }

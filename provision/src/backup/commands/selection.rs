@@ -10,7 +10,7 @@ use crate::backup::{self, ScratchDir, catalog};
 use crate::backup::{BackupError, BackupMeta};
 use crate::clock::Deadline;
 use crate::command::CommandError;
-use crate::config::Spec;
+use crate::config::{Spec, StoragePrefix};
 use crate::host::ServerTool;
 
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub(super) struct SourceArguments {
     at: Option<String>,
     /// Restore this cluster instead of this host's, as `provision backup list --remote` names it
     #[arg(long, value_name = "ID", conflicts_with = "file")]
-    cluster: Option<String>,
+    cluster: Option<StoragePrefix>,
 }
 
 /// A verified snapshot.
@@ -80,7 +80,7 @@ impl SourceArguments {
         let is_local = !self.needs_bucket(dir);
         let selection = BackupSelection {
             backup: self.name.as_deref(),
-            cluster: self.cluster.as_deref(),
+            cluster: self.cluster,
             is_remote_only: self.remote,
         };
         let mut selected = match (&self.file, &self.at, &self.name) {
@@ -158,7 +158,7 @@ fn at_time(
     deadline: Deadline,
 ) -> Result<SelectedSnapshot, CommandError> {
     let restored = recovery.restore(target, selection, deadline)?;
-    let (origin, replayed) = (restored.base.storage_key(), restored.replayed);
+    let (origin, replayed) = (restored.base.storage_prefix(), restored.replayed);
     let entries = match replayed.entries {
         1 => "1 entry".to_owned(),
         count => format!("{count} entries"),
@@ -203,12 +203,7 @@ fn newest(
             Some(remote) => remote,
             None => local,
         };
-        if is_local
-            || repository
-                .incarnations()?
-                .iter()
-                .all(|it| lineage.get(&it.id).is_some())
-        {
+        if is_local || repository.incarnations()?.iter().all(|it| lineage.get(it.id).is_some()) {
             return Err(BackupError::NoBackup(location).into());
         }
         let text = format!("{location} has no verified backup of this host's cluster");
@@ -224,7 +219,7 @@ fn newest(
     };
     if !is_local {
         let location = remote.filter(|_| base.remote.is_some()).unwrap_or(local);
-        selected.description += &format!(" of cluster {} from {location}", base.meta.storage_key());
+        selected.description += &format!(" of cluster {} from {location}", base.meta.storage_prefix());
     }
     Ok(selected)
 }
@@ -245,6 +240,6 @@ pub(super) fn record_lineage(
     own.incarnations
         .into_iter()
         .map(|it| it.id)
-        .chain(source.map(BackupMeta::storage_key))
-        .try_for_each(|id| catalog::record_incarnation(state, &id))
+        .chain(source.map(BackupMeta::storage_prefix))
+        .try_for_each(|id| catalog::record_incarnation(state, id))
 }

@@ -8,7 +8,7 @@ use crate::backup::commands::common::BackupDirArguments;
 use crate::client::MemberAddress;
 use crate::clock::Deadline;
 use crate::command::CommandError;
-use crate::config::Spec;
+use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
@@ -36,7 +36,7 @@ pub(crate) struct UndoArguments {
     plan_revision: Option<u64>,
     /// Take the keys from this cluster's archive, as `provision backup list --remote` names it
     #[arg(long, value_name = "ID")]
-    cluster: Option<String>,
+    cluster: Option<StoragePrefix>,
     /// Make the changes without asking
     #[arg(long)]
     yes: bool,
@@ -61,11 +61,12 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     let own = recovery
         .host
         .running
-        .as_deref()
         .ok_or_else(|| BackupError::Refused(format!("no member responds at {}", spec.local_client())))?;
     let lineage = recovery.repository.lineage(&recovery.host)?;
     let choice = BackupSelection {
-        cluster: (arguments.cluster.as_deref()).or(Some(own).filter(|_| lineage.restore_plan(second).is_none())),
+        cluster: arguments
+            .cluster
+            .or(Some(own).filter(|_| lineage.restore_plan(second).is_none())),
         ..BackupSelection::default()
     };
     let deadline = Deadline::within(spec.backup.timeout.as_duration());

@@ -112,7 +112,7 @@ fn report_verification(
                 let text = format!(
                     "{name} is intact, revision {}, of cluster {}",
                     meta.revision,
-                    meta.storage_key()
+                    meta.storage_prefix()
                 );
                 (StepStatus::Ok, text)
             }

@@ -18,6 +18,7 @@ use super::{CONFIG, META, PART, SNAPSHOT, SUMS, check_free_space, list, new_file
 use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberClient};
 use crate::clock::{self, Deadline};
+use crate::config::{ClusterId, IncarnationId, MemberId, StoragePrefix};
 use crate::host::state::Sha256Hex;
 use crate::host::{ServerTool, chown_like, file_error, sync_parent};
 use crate::progress::ProgressLine;
@@ -37,7 +38,7 @@ pub(crate) struct BackupOptions<'a> {
     pub(crate) config: &'a str,
     pub(crate) cluster_name: &'a str,
     /// The incarnations that the host has been part of, in addition to the ones recorded in its backups.
-    pub(crate) incarnations: &'a [String],
+    pub(crate) incarnations: &'a [StoragePrefix],
     pub(crate) deadline: Deadline,
     pub(crate) bar: &'a ProgressLine,
 }
@@ -66,13 +67,13 @@ pub(crate) fn create(
     let has_quorum = client.status()?.leader_id.is_some() && client.check_linearizable_read().is_ok();
     let before = client.position()?;
     let status = client.status()?;
-    let mut predecessors: BTreeSet<String> = list(dir)?
+    let mut predecessors: BTreeSet<StoragePrefix> = list(dir)?
         .iter()
         .filter_map(BackupInfo::verified_meta)
-        .map(BackupMeta::storage_key)
+        .map(BackupMeta::storage_prefix)
         .collect();
-    predecessors.extend(options.incarnations.iter().cloned());
-    predecessors.remove(&before.storage_key());
+    predecessors.extend(options.incarnations);
+    predecessors.remove(&before.storage_prefix());
     remove_leftovers(dir)?;
     check_free_space(dir, status.size)?;
     let mut name = BackupName {
@@ -92,7 +93,7 @@ pub(crate) fn create(
         let snapshot = part.join(SNAPSHOT);
         let (size, sha256) = download_snapshot(client, &snapshot, options)?;
         let after = client.position()?;
-        if after.storage_key() != before.storage_key() {
+        if after.storage_prefix() != before.storage_prefix() {
             let why = "the cluster was replaced while the snapshot was being saved".to_owned();
             return Err(BackupError::InvalidSnapshot(why));
         }
@@ -116,15 +117,15 @@ pub(crate) fn create(
             schema: META_SCHEMA,
             name: name.to_string(),
             time: timespec::format_utc(name.unix_seconds),
-            cluster_id: format!("{:x}", status.cluster_id),
-            incarnation: before.incarnation.map(|it| format!("{it:016x}")),
+            cluster_id: ClusterId(status.cluster_id),
+            incarnation: before.incarnation.map(IncarnationId),
             predecessors: Vec::from_iter(predecessors),
             completed: Some(after.now),
             cluster_name: Some(options.cluster_name.to_owned()),
             keys: client.count_keys_at(summary.revision).ok(),
             has_quorum: Some(has_quorum),
             is_confirmed,
-            member_id: format!("{:x}", status.member_id),
+            member_id: MemberId(status.member_id),
             server_version: status.version.clone(),
             size,
             sha256,

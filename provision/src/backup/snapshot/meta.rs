@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::name::BackupName;
 use crate::client::KeyHash;
-use crate::config::ByteSize;
+use crate::config::{ByteSize, ClusterId, IncarnationId, MemberId, StoragePrefix};
 use crate::host::state::Sha256Hex;
 
 /// The format version of `meta.json`. It is increased when a key changes its meaning.
@@ -20,13 +20,13 @@ pub(crate) struct BackupMeta {
     pub(crate) name: String,
     /// RFC 3339, UTC.
     pub(crate) time: String,
-    pub(crate) cluster_id: String,
-    /// The member's incarnation as 16 hexadecimal digits; absent if the member had none.
+    pub(crate) cluster_id: ClusterId,
+    /// The member's incarnation; absent if the member had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) incarnation: Option<String>,
+    pub(crate) incarnation: Option<IncarnationId>,
     /// The storage prefixes of this host's earlier incarnations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) predecessors: Vec<String>,
+    pub(crate) predecessors: Vec<StoragePrefix>,
     /// Completion time, in Unix seconds on the cluster's clock. The snapshot contains no entry with a later timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) completed: Option<u64>,
@@ -42,7 +42,7 @@ pub(crate) struct BackupMeta {
     /// Whether another member had the same hash; absent for a single member, and from earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) is_confirmed: Option<bool>,
-    pub(crate) member_id: String,
+    pub(crate) member_id: MemberId,
     pub(crate) server_version: String,
     /// Size of the snapshot file, including its trailer.
     pub(crate) size: u64,
@@ -97,10 +97,10 @@ impl BackupMeta {
     }
 
     /// The storage prefix, which names the backup's parent directory in a bucket and the directory of its log archive.
-    pub(crate) fn storage_key(&self) -> String {
-        match &self.incarnation {
-            Some(incarnation) => format!("{}-{incarnation}", self.cluster_id),
-            None => self.cluster_id.clone(),
+    pub(crate) fn storage_prefix(&self) -> StoragePrefix {
+        StoragePrefix {
+            cluster: self.cluster_id,
+            incarnation: self.incarnation.map(|it| it.0),
         }
     }
 

@@ -26,7 +26,7 @@ use std::path::Path;
 use super::BackupError;
 use super::name::BackupName;
 use crate::clock;
-use crate::config::ByteSize;
+use crate::config::{ByteSize, StoragePrefix};
 use crate::host::state::Sha256Hex;
 use crate::host::{Ownership, file_error, replace_file};
 pub(crate) use create::{BackupOptions, CreatedBackup, create};
@@ -60,10 +60,10 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, BackupError> {
 }
 
 /// The storage prefix of the newest verified backup in `dir`.
-pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<String>, BackupError> {
+pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<StoragePrefix>, BackupError> {
     let backups = list(dir)?;
     let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);
-    Ok(newest.map(BackupMeta::storage_key))
+    Ok(newest.map(BackupMeta::storage_prefix))
 }
 
 fn info(dir: &Path, name: BackupName) -> BackupInfo {

@@ -31,7 +31,7 @@ pub(crate) fn prune(
     // Keep the last backup of each cluster, because this host's present cluster may have been created by mistake.
     let mut last_per_cluster = BTreeMap::new();
     for meta in existing.iter().filter_map(BackupInfo::verified_meta) {
-        last_per_cluster.insert(meta.storage_key(), meta.name.as_str());
+        last_per_cluster.insert(meta.storage_prefix(), meta.name.as_str());
     }
     let now = clock::unix_seconds();
     let mut removed = Vec::new();

@@ -24,7 +24,7 @@ use super::*;
 use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::Deadline;
-use crate::config::Retention;
+use crate::config::{MemberId, Retention};
 use crate::host::server_tool_built as built;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -181,11 +181,11 @@ pub(in crate::backup) fn meta(cluster: &str, name: &str) -> BackupMeta {
         schema: META_SCHEMA,
         name: name.to_owned(),
         time: String::new(),
-        cluster_id: cluster.to_owned(),
+        cluster_id: cluster.parse().expect("an ID"),
         incarnation: None,
         predecessors: Vec::new(),
         completed: None,
-        member_id: "m".to_owned(),
+        member_id: MemberId(1),
         server_version: "3.6.0".to_owned(),
         size: 1,
         sha256: Sha256Hex::of(b"x"),

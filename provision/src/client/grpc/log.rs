@@ -7,6 +7,7 @@ use proto::holdfastpb::{PastLogRequest, PastLogResponse, PastPositionRequest};
 use tonic::{Code, Streaming};
 
 use super::{MemberClient, MemberError, status_error};
+use crate::config::{ClusterId, StoragePrefix};
 
 const CALL: &str = "Past.Log";
 
@@ -30,10 +31,10 @@ pub(crate) struct LogPosition {
 
 impl LogPosition {
     /// The storage prefix, which names the directories of this log's backups and archive.
-    pub(crate) fn storage_key(&self) -> String {
-        match self.incarnation {
-            Some(incarnation) => format!("{:x}-{incarnation:016x}", self.cluster_id),
-            None => format!("{:x}", self.cluster_id),
+    pub(crate) fn storage_prefix(&self) -> StoragePrefix {
+        StoragePrefix {
+            cluster: ClusterId(self.cluster_id),
+            incarnation: self.incarnation,
         }
     }
 }

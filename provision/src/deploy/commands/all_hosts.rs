@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 
 use crate::client::parallel_map;
 use crate::command::CommandError;
-use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT, SHORT_LIMIT, read_file};
-use crate::deploy::outcome::exit_for;
-use crate::deploy::{DeployError, HostState, Reply};
+use crate::deploy::DeployError;
+use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, read_file};
+use crate::deploy::observe::{HostState, inspect};
+use crate::deploy::remote::{Reply, SHORT_LIMIT, exit_for};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments};
 use crate::output::Output;
@@ -33,11 +34,10 @@ pub(crate) fn collect(
     limit: Duration,
     output: &Output,
 ) -> Result<Vec<HostReply>, CommandError> {
-    let file = read_file(global, path)?;
-    let mut fleet = Fleet::new(&file, None)?.with_time_limit(limit);
+    let context = Context::new(read_file(global, path)?, reading_within(limit), output)?;
     let bar = output.bar(PHASE);
     bar.message(WAITING_FOR_ALL);
-    Ok(parallel_map(&mut fleet.hosts, |host| {
+    Ok(parallel_map(&context.remotes, |host| {
         let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments, &|_| {}));
         (host.entry.name.to_string(), reply)
     }))
@@ -79,23 +79,29 @@ pub(crate) fn run_in_turn(
     scope: Scope,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let mut file = read_file(global, call.file)?;
-    file.packages.clear();
-    let mut fleet = match scope {
-        Scope::Rolling => Fleet::connect(&file, LOCK_TIMEOUT, output)?,
-        Scope::Any(limit) => Fleet::new(&file, None)?.with_time_limit(limit),
-        Scope::Each => Fleet::new(&file, None)?.with_time_limit(SHORT_LIMIT),
+    let file = read_file(global, call.file)?;
+    let context = match scope {
+        Scope::Rolling => Context::open(
+            file,
+            Options {
+                wait: LOCK_TIMEOUT,
+                ..Options::changing()
+            },
+            output,
+        )?,
+        Scope::Any(limit) => Context::new(file, reading_within(limit), output)?,
+        Scope::Each => Context::new(file, reading_within(SHORT_LIMIT), output)?,
     };
     let bar = output.bar(PHASE);
     bar.message(WAITING_FOR_ALL);
-    let states = parallel_map(&mut fleet.hosts, |host| {
+    let states = parallel_map(&context.remotes, |host| {
         host.probe(&[])?;
         // Without an answer, only the order of the hosts suffers.
-        let state = (scope != Scope::Each).then(|| host.inspect(&|_| {}).ok());
+        let state = (scope != Scope::Each).then(|| inspect(host, &|_| {}).ok());
         Ok::<_, DeployError>(state.flatten().unwrap_or_default())
     });
     bar.clear();
-    let mut hosts: Vec<_> = fleet.hosts.iter().zip(states).collect();
+    let mut hosts: Vec<_> = context.remotes.iter().zip(states).collect();
     match scope {
         Scope::Any(_) => {
             hosts.sort_by_key(|(_, state)| Reverse(state.as_ref().ok().map(|it| it.member.is_some())));
@@ -127,6 +133,13 @@ pub(crate) fn run_in_turn(
         output.line(&summary(&results.exits));
     }
     Ok(results.finish(output))
+}
+
+fn reading_within(time_limit: Duration) -> Options {
+    Options {
+        time_limit,
+        ..Options::reading()
+    }
 }
 
 fn command_line<'a>(call: &'a ClusterCall<'_>, output: &Output) -> Vec<&'a str> {

@@ -9,8 +9,9 @@ use serde_json::json;
 use crate::backup::commands::create::{CreateArguments, SavedBackup};
 use crate::backup::hash_file;
 use crate::command::CommandError;
-use crate::deploy::fleet::{Fleet, Remote, read_file, show};
-use crate::deploy::{DeployError, Input};
+use crate::deploy::DeployError;
+use crate::deploy::context::{Context, Options, read_file};
+use crate::deploy::remote::{Remote, Request};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::{file_error, remove_if_present, sync_parent};
@@ -30,7 +31,8 @@ pub(crate) fn run(
     }
     let mut problems = Vec::new();
     let bar = output.bar(PHASE);
-    for host in &mut Fleet::new(&file, None)?.hosts {
+    let context = Context::new(file, Options::reading(), output)?;
+    for host in &context.remotes {
         bar.message(&format!("making a backup on {}", host.entry.name));
         let created = create(host, arguments);
         bar.clear();
@@ -42,28 +44,24 @@ pub(crate) fn run(
             }
         };
         for problem in &problems {
-            output.log(StepStatus::Warning, PHASE, problem, json!({}));
+            context.warn(PHASE, problem);
         }
         let name = host.entry.name.as_str();
-        show(
-            output,
+        context.show(
             StepStatus::Changed,
             name,
             PHASE,
             &format!("saved {}", saved.backup.describe()),
-            None,
         );
         if let Some(out) = &arguments.out {
             bar.message(&format!("fetching the backup from {name}"));
             fetch(host, &saved, out)?;
             bar.clear();
-            show(
-                output,
+            context.show(
                 StepStatus::Changed,
                 name,
                 PHASE,
                 &format!("fetched {}, and compared its hash", out.display()),
-                None,
             );
         }
         output.result(json!({ "host": name, "backup": saved.backup, "file": arguments.out }));
@@ -76,11 +74,12 @@ pub(crate) fn run(
     .into())
 }
 
-fn create(host: &mut Remote<'_>, arguments: &CreateArguments) -> Result<SavedBackup, DeployError> {
+fn create(host: &Remote, arguments: &CreateArguments) -> Result<SavedBackup, DeployError> {
     host.probe(&[])?;
-    let line = [&["backup", "create"], arguments.local.then_some("--local").as_slice()].concat();
     let saved: SavedBackup = host
-        .provision_as_configured(&line, Input::None, &|_| {})?
+        .send(Request::CreateBackup {
+            is_local: arguments.local,
+        })?
         .success()?
         .result()?;
     if saved.backup.lacks_quorum() {
@@ -96,7 +95,7 @@ fn create(host: &mut Remote<'_>, arguments: &CreateArguments) -> Result<SavedBac
 }
 
 /// The file gets its name only when it is complete and verified.
-fn fetch(host: &Remote<'_>, saved: &SavedBackup, out: &Path) -> Result<(), CommandError> {
+fn fetch(host: &Remote, saved: &SavedBackup, out: &Path) -> Result<(), CommandError> {
     let part = out.with_added_extension("part");
     remove_if_present(&part)?;
     let download = || {

@@ -10,8 +10,9 @@ use crate::client::access::AccessState;
 use crate::client::contact::contact_any;
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
 use crate::command::CommandError;
-use crate::config::{self, Spec};
-use crate::deploy::{ClusterMember, ConfigFile, HostState, MemberState};
+use crate::config::{self, ClusterId, MemberId, Spec};
+use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, MemberState};
+use crate::deploy::remote::PROTOCOL;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
@@ -47,6 +48,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let etcd = etcd_config.as_ref().map(|text| config::parse(text, None));
     let name = |spec: &Spec| spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
     let mut state = HostState {
+        protocol: PROTOCOL,
         config_files: config_files()?,
         name: etcd.and_then(Result::ok).or(present.clone()).map(|it| name(&it)),
         etcd_config,
@@ -94,19 +96,19 @@ fn rejection(spec: &Spec) -> Result<Option<String>, CommandError> {
         .without_variables("ETCD_")
         .input(variables)
         .run_unchecked();
-    // A server that cannot run at all fails its trial, and one of an earlier release lacks the flag.
+    // A server that cannot run at all fails its trial.
     Ok(checked
         .ok()
         .filter(|it| it.status.code() == Some(INVALID_SETTINGS))
-        .and_then(|it| Some(it.message().split_once("holdfast settings: ")?.1.to_owned())))
+        .map(|it| it.message().replacen("holdfast settings: ", "", 1)))
 }
 
 /// Adds the member and its cluster to `state`, if the member has a leader.
 fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
     let status = MemberClient::status_at(&MemberAddress::local(spec)).ok()?;
     state.member = Some(MemberState {
-        id: format!("{:x}", status.member_id),
-        cluster_id: format!("{:x}", status.cluster_id),
+        id: MemberId(status.member_id),
+        cluster_id: ClusterId(status.cluster_id),
         is_leader: status.leader_id? == status.member_id,
         database_bytes: status.size.bytes(),
         revision: Some(status.revision.cast_unsigned()),
@@ -116,7 +118,7 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
     }
     let view = contact_any(spec, state.record.as_ref(), None).ok()?.view;
     let member = |member: &MemberView| ClusterMember {
-        id: format!("{:x}", member.listed.id),
+        id: MemberId(member.listed.id),
         name: member.listed.name.clone(),
         peer_urls: member.listed.peer_urls.clone(),
         client_urls: member.listed.client_urls.clone(),

@@ -1,24 +1,16 @@
 //! `provision set-clients`: converges users, roles and renewals on a host, for `provision deploy`.
 
-use serde::{Deserialize, Serialize};
-
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::CommandError;
 use crate::deploy::DeployError;
-use crate::deploy::clients::{ManagedUser, access_changes};
+use crate::deploy::file::clients::access_changes;
+use crate::deploy::plan::applications::WantedClients;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 use crate::pki::commands::token::start_signing;
 use crate::pki::{Applications, CertDir};
-
-/// The command's standard input, as JSON.
-#[derive(Serialize, Deserialize)]
-pub(super) struct WantedClients {
-    pub(super) users: Vec<ManagedUser>,
-    pub(super) applications: Applications,
-}
 
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     let wanted: WantedClients = serde_json::from_reader(std::io::stdin())

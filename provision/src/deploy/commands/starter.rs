@@ -6,8 +6,11 @@ use clap::Args;
 
 use crate::command::CommandError;
 use crate::config::Profile;
-use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT};
-use crate::deploy::{ClusterFile, HostArgument, KubernetesSize, PresentConfig, Starter};
+use crate::deploy::ClusterFile;
+use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, PackageUse};
+use crate::deploy::kubernetes_size::KubernetesSize;
+use crate::deploy::observe::{PresentConfig, inspect};
+use crate::deploy::starter::{HostArgument, Starter};
 use crate::exit_code::Exit;
 use crate::host::file_error;
 use crate::output::Output;
@@ -53,15 +56,20 @@ pub(crate) fn text(
     let parse = |starter: &Starter| ClusterFile::parse(Path::new("--hosts"), &starter.text());
     let file = parse(&starter)?;
     if arguments.import {
-        let mut fleet = Fleet::connect(&file, LOCK_TIMEOUT, output)?;
-        let members = fleet.on_all("inspect", output, |host, progress| {
+        let options = Options {
+            packages: PackageUse::Install,
+            wait: LOCK_TIMEOUT,
+            ..Options::changing()
+        };
+        let context = Context::open(file, options, output)?;
+        let members = context.on_all("inspect", |host, progress| {
             host.stage_package(progress)?;
-            let state = host.inspect(progress)?;
+            let state = inspect(host, progress)?;
             let present = PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why))?;
             let is_member = state.has_data || state.etcd_config.is_some();
             Ok(state.name.filter(|_| is_member).map(|name| (name, present)))
         })?;
-        fleet.remove_staged_files();
+        context.remove_staged_files();
         if members.iter().all(Option::is_none) {
             let text = "--import: none of these hosts runs etcd or has the data of a member";
             return Err(CommandError::Usage(text.to_owned()));

@@ -8,8 +8,10 @@ use serde_json::json;
 use crate::clock::{self, Deadline};
 use crate::cluster::commands::update_os::UpdateResult;
 use crate::command::CommandError;
-use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT, Progress, Remote, read_file, show};
-use crate::deploy::{ClusterFile, DeployError, HostState, Input};
+use crate::deploy::DeployError;
+use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, read_file};
+use crate::deploy::observe::{HostState, inspect};
+use crate::deploy::remote::{Progress, Remote, Request};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments};
 use crate::output::{Output, StepStatus};
@@ -25,14 +27,13 @@ pub(crate) fn run(
     is_plan: bool,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    // The hosts keep their version of Holdfast.
-    let file = ClusterFile {
-        packages: Vec::new(),
-        ..read_file(global, call.file)?
+    let options = Options {
+        takes_locks: !is_plan,
+        wait: LOCK_TIMEOUT,
+        ..Options::changing()
     };
-    let mut fleet = Fleet::new(&file, (!is_plan).then_some(LOCK_TIMEOUT))?.log_in(output)?;
-    let states = fleet.on_all("inspect", output, |host, progress| host.inspect(progress))?;
-    let mut hosts: Vec<(&mut Remote<'_>, HostState)> = fleet.hosts.iter_mut().zip(states).collect();
+    let context = Context::open(read_file(global, call.file)?, options, output)?;
+    let mut hosts = context.on_all("inspect", |host, progress| Ok((host.clone(), inspect(host, progress)?)))?;
     let health = hosts.iter().map(|(host, state)| match unhealthy(state) {
         Some(why) if !is_plan => Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated"))),
         _ => Ok(()),
@@ -40,7 +41,6 @@ pub(crate) fn run(
     DeployError::collect(health)?;
     hosts.sort_by_key(|(_, state)| state.is_leader());
 
-    let arguments: Vec<&str> = call.arguments.iter().map(String::as_str).collect();
     let (mut results, mut exit, mut has_changed) = (BTreeMap::new(), Exit::Done, false);
     for (host, before) in hosts {
         let name = host.entry.name.as_str();
@@ -54,13 +54,13 @@ pub(crate) fn run(
         };
         let table = output.progress_table(PHASE);
         let row = table.row(name);
-        let outcome = host.provision(&arguments, Input::None, &|text| row.show(text));
+        let outcome = host.send_with_progress(Request::Forwarded(&call.arguments), &|text| row.show(text));
         drop(row);
         let outcome = outcome.map_err(|error| stop(has_changed, error))?;
         for step in outcome.steps().map_err(|error| stop(has_changed, error))? {
             has_changed |= step.status == StepStatus::Changed;
             if !matches!(step.status, StepStatus::Skipped | StepStatus::Failed) {
-                show(output, step.status, name, PHASE, &step.detail, None);
+                context.show(step.status, name, PHASE, &step.detail);
             }
         }
         if outcome.exit == Exit::ChangesPending {
@@ -72,14 +72,14 @@ pub(crate) fn run(
             .map_err(|error| stop(has_changed, error))?;
         if result.rebooting && !is_plan {
             let (start_time, row) = (clock::now(), table.row(name));
-            let after = wait_for_reboot(host, &|text| row.show(text)).map_err(|error| stop(true, error))?;
+            let after = wait_for_reboot(&host, &|text| row.show(text)).map_err(|error| stop(true, error))?;
             drop(row);
             // A host that has fallen back earlier must not block all later updates.
             if let Some(problem) = after.kernel_problem.filter(|_| before.kernel_problem.is_none()) {
                 return Err(stop(true, host.error(Exit::Unhealthy, &problem)).into());
             }
             let text = "rebooted, and all members are healthy";
-            show(output, StepStatus::Ok, name, PHASE, text, Some(start_time.elapsed()));
+            context.show_timed(StepStatus::Ok, name, PHASE, text, Some(start_time.elapsed()));
         }
         results.insert(name.to_owned(), result);
     }
@@ -98,18 +98,18 @@ fn unhealthy(state: &HostState) -> Option<String> {
 }
 
 /// Waits until the host has another boot id, and all members are healthy.
-fn wait_for_reboot(host: &mut Remote<'_>, progress: Progress<'_>) -> Result<HostState, DeployError> {
-    let (old_boot, deadline) = (host.boot.clone(), Deadline::within(REBOOT_TIMEOUT));
+fn wait_for_reboot(host: &Remote, progress: Progress<'_>) -> Result<HostState, DeployError> {
+    let (old_boot, deadline) = (host.machine().boot, Deadline::within(REBOOT_TIMEOUT));
     progress("waiting for the reboot");
     loop {
         std::thread::sleep(POLL_INTERVAL);
         // A shared connection would not notice that the host is gone.
         host.disconnect();
         let why = match host.refresh() {
-            Ok(()) if host.boot == old_boot => "it is still running".to_owned(),
+            Ok(()) if host.machine().boot == old_boot => "it is still running".to_owned(),
             Ok(()) => {
                 progress("waiting for the members");
-                match host.inspect(progress).map(|state| (unhealthy(&state), state)) {
+                match inspect(host, progress).map(|state| (unhealthy(&state), state)) {
                     Ok((None, state)) => return Ok(state),
                     Ok((Some(why), _)) => why,
                     Err(error) => error.to_string(),

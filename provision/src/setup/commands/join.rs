@@ -16,7 +16,7 @@ use crate::client::{
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
-use crate::config::{ClusterRecord, HttpUrl, MemberName, RecordedMember, Stage, size_warning};
+use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, RecordedMember, Stage, size_warning};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
@@ -368,8 +368,8 @@ impl<'a> HostJoinEnvironment<'a> {
         }
         let record = ClusterRecord {
             stage,
-            cluster_id: Some(format!("{:x}", list.cluster_id)),
-            member_id: Some(format!("{id:x}")),
+            cluster_id: Some(ClusterId(list.cluster_id)),
+            member_id: Some(MemberId(id)),
             members,
         };
         record_cluster(&mut self.prepared.host, Some(record))?;

@@ -52,8 +52,8 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         .filter(|lock| matches!(lock, ClusterLock::Cluster(_)))
         .ok_or_else(|| refusal("the cluster is out of space or has one member, so it grants no lock"))?;
     let view = inspect_cluster(spec, &via)?;
-    let recorded = prepared.record().and_then(|record| record.cluster_id.as_ref());
-    if recorded.is_some_and(|id| *id != format!("{:x}", view.cluster_id)) {
+    let recorded = prepared.record().and_then(|record| record.cluster_id);
+    if recorded.is_some_and(|id| id.0 != view.cluster_id) {
         return Err(refusal("the other hosts belong to another cluster now"));
     }
     let mut repair = match resumed {

@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::{BootstrapRefusal, ClusterError};
 use crate::client::PeerMember;
-use crate::config::{ClusterRecord, HttpUrl, Stage, quorum};
+use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, Stage, quorum};
 
 /// A step limit above the length of any valid sequence; reaching it means that the steps loop.
 const STEPS_MAX: usize = 20;
@@ -128,7 +128,7 @@ pub(crate) fn plan_steps(state: &JoinState, mode: JoinMode) -> Result<Vec<JoinSt
 fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError> {
     let recorded = |stage| {
         let record = state.record.as_ref()?;
-        let id = u64::from_str_radix(record.member_id.as_deref()?, 16).ok()?;
+        let id = record.member_id?.0;
         (record.stage == stage).then_some(id)
     };
     // 1. This host's member already serves: only the promotion is left.
@@ -326,8 +326,8 @@ impl JoinState {
     fn record(&mut self, stage: Stage, id: u64) {
         self.record = Some(ClusterRecord {
             stage,
-            cluster_id: Some(format!("{:x}", self.cluster_id)),
-            member_id: Some(format!("{id:x}")),
+            cluster_id: Some(ClusterId(self.cluster_id)),
+            member_id: Some(MemberId(id)),
             members: Vec::new(),
         });
     }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::client::{BootstrapReady, MemberAddress, PeerMember, ProbeResult};
 use crate::command::Failure;
-use crate::config::{self, Cluster, ClusterRecord, StartMode, initial_cluster_id};
+use crate::config::{self, Cluster, ClusterId, ClusterRecord, MemberId, StartMode, initial_cluster_id};
 use crate::config::{RecordedMember, Stage};
 use crate::exit_code::Exit;
 use crate::host::facts::{Facts, recorded_state};
@@ -269,8 +269,8 @@ impl FakeEnvironment {
         };
         let record = ClusterRecord {
             stage,
-            cluster_id: Some("5".to_owned()),
-            member_id: Some(format!("{id:x}")),
+            cluster_id: Some(ClusterId(5)),
+            member_id: Some(MemberId(id)),
             members: self
                 .members
                 .iter()

@@ -14,6 +14,7 @@ use crate::backup::{self, BackupError, BackupMeta};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::clock;
 use crate::command::CommandError;
+use crate::config::StoragePrefix;
 use crate::output::StepStatus;
 
 /// Timeout for the next message of the log stream. A member sends one every second or two.
@@ -47,7 +48,7 @@ struct ArchiveSession<'a, 'c> {
     position: &'a LogPosition,
     storage: &'a ArchiveStore<'c>,
     /// Segments to remove, oldest last, each with the id of its incarnation.
-    obsolete: Vec<(String, Segment)>,
+    obsolete: Vec<(StoragePrefix, Segment)>,
     upkeep_due: Instant,
     /// The number of consecutive checks that found new segments written by another host.
     contested: u32,
@@ -61,7 +62,7 @@ pub(super) fn run(
 ) -> Result<(), CommandError> {
     let spec = &archiver.configuration.spec;
     let directory = archiver.arguments.backup_dir.dir(spec);
-    let storage = archive::open(&spec.backup, directory, &position.storage_key())?;
+    let storage = archive::open(&spec.backup, directory, position.storage_prefix())?;
     let mut session = ArchiveSession {
         archiver,
         member,
@@ -136,7 +137,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let repository = BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
         let keep = spec.backup.archive.keep.as_duration().as_secs();
         let after = end.max(self.position.now.saturating_sub(keep));
-        for base in repository.incarnation(&self.position.storage_key())?.bases {
+        for base in repository.incarnation(self.position.storage_prefix())?.bases {
             let BaseBackup { meta, remote } = base;
             let is_candidate = remote.is_some() == spec.backup.remote.is_some() && meta.usable_from() > after + 1;
             let Some(index @ 1..) = meta.log_index.filter(|_| is_candidate) else {
@@ -337,7 +338,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let position = self.member.position().map_err(BackupError::from)?;
         let since = position.now.saturating_sub(keep.as_secs());
         let lineage = self.find_obsolete(&position)?;
-        let own = lineage.get(&position.storage_key());
+        let own = lineage.get(position.storage_prefix());
         let newest = own.and_then(|own| own.bases_of(own.chains.last()?).pop());
         if newest.is_some_and(|(base, _)| base.meta.usable_from() > since) {
             self.archiver.backup_failed = None;
@@ -384,9 +385,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         // as the archive count as base backups.
         lineage.retain_bases(|base| base.remote.is_some() == spec.backup.remote.is_some());
 
-        let own = position.storage_key();
+        let own = position.storage_prefix();
         let since = lineage
-            .get(&own)
+            .get(own)
             .map_or(0, |own| own.retained_since(&spec.backup.archive, position.now));
         self.obsolete.clear();
         // In a bucket, a predecessor may be the source of a clone, which still runs and has its own retention.
@@ -395,9 +396,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             .iter()
             .filter(|it| it.id == own || spec.backup.remote.is_none())
         {
-            let all = repository.storage(&incarnation.id)?.list()?;
+            let all = repository.storage(incarnation.id)?.list()?;
             let obsolete = incarnation.obsolete_segments(&all, since).into_iter();
-            self.obsolete.extend(obsolete.map(|it| (incarnation.id.clone(), it)));
+            self.obsolete.extend(obsolete.map(|it| (incarnation.id, it)));
         }
         self.obsolete.reverse();
         Ok(lineage)
@@ -415,10 +416,10 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         };
         let now = self.obsolete.split_off(self.obsolete.len().saturating_sub(count));
         let removed = now.iter().rev().try_for_each(|(id, segment)| {
-            if *id == self.position.storage_key() {
+            if *id == self.position.storage_prefix() {
                 self.storage.remove(*segment)
             } else {
-                archive::open(&spec.backup, directory, id)?.remove(*segment)
+                archive::open(&spec.backup, directory, *id)?.remove(*segment)
             }
         });
         if let Err(error) = removed {

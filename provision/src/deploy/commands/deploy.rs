@@ -1,0 +1,149 @@
+//! `provision deploy`: makes the hosts of a cluster's file match it, by running their own commands over ssh.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::recovery::{self, RestoreRequest, Source};
+use crate::command::CommandError;
+use crate::config::{ClusterId, StoragePrefix, TimeSpan};
+use crate::deploy::context::{Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions, read_file};
+use crate::deploy::converge::{Run, converge};
+use crate::deploy::plan::Intent;
+use crate::deploy::{ClusterFile, DeployError};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::output::Output;
+
+#[derive(Debug, Args)]
+pub(crate) struct DeployArguments {
+    /// The cluster's file; provision init-config --hosts writes one
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Print the plan and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    plan: bool,
+    /// Remove this member, which is no longer in the file; can be repeated
+    #[arg(long, value_name = "NAME")]
+    remove: Vec<String>,
+    /// Replace this host's member although the host has data, unless the member is healthy; the data is moved aside
+    #[arg(long, value_name = "NAME")]
+    replace: Vec<String>,
+    /// Leave this host and its member alone, for example while it is unreachable; can be repeated
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["restore", "adopt"])]
+    skip: Vec<String>,
+    /// Confirm that the cluster with this id is the file's, although another one was deployed from it
+    #[arg(long, value_name = "ID")]
+    accept_cluster: Option<ClusterId>,
+    /// Replace etcd with holdfast on the hosts that run it, as provision adopt does
+    #[arg(long)]
+    adopt: bool,
+    /// With --adopt: confirm that no configuration management tool controls etcd any more
+    #[arg(long, requires = "adopt")]
+    unmanaged: bool,
+    /// Create an empty cluster although one was deployed from this file before
+    #[arg(long)]
+    recreate: bool,
+    /// Restore the cluster: "latest", a time such as "10 minutes ago", the name of a backup, or a snapshot file on this
+    /// machine
+    #[arg(long, value_name = "WHAT", conflicts_with_all = ["recreate", "adopt", "replace", "remove"])]
+    restore: Option<String>,
+    /// With --restore: the cluster in the bucket, if there is more than one candidate
+    #[arg(long, value_name = "ID", requires = "restore")]
+    cluster: Option<StoragePrefix>,
+    /// With --restore: the cluster's name (cluster.token), to replace existing data without a prompt
+    #[arg(long, value_name = "NAME", requires = "restore")]
+    confirm: Option<String>,
+    /// Overwrite settings and files that were changed on a host; a copy is kept as NAME.orig-TIME
+    #[arg(long)]
+    overwrite_drift: bool,
+    /// Install a package that is older than the running version
+    #[arg(long)]
+    downgrade: bool,
+    /// Try a version again that was rolled back before
+    #[arg(long)]
+    again: bool,
+    /// How long a new version may take to become healthy on a host before it is rolled back
+    #[arg(long, value_name = "TIME", default_value_t = DEFAULT_TRIAL)]
+    trial: TimeSpan,
+    /// How long each step waits for the cluster's lock and for healthy members
+    #[arg(long, value_name = "TIME", default_value_t = DEFAULT_WAIT)]
+    wait: TimeSpan,
+}
+
+impl DeployArguments {
+    fn options(&self) -> Options {
+        Options {
+            // The plan of a restore fetches and verifies the data on the hosts.
+            takes_locks: !self.plan || self.restore.is_some(),
+            packages: PackageUse::Install,
+            skip: self.skip.clone(),
+            wait: self.wait,
+            upgrade: UpgradeOptions {
+                trial: self.trial,
+                may_downgrade: self.downgrade,
+                may_repeat: self.again,
+            },
+            is_unmanaged: self.unmanaged,
+            ..Options::changing()
+        }
+    }
+
+    fn intent(&self) -> Intent {
+        Intent {
+            remove: self.remove.clone(),
+            replace: self.replace.clone(),
+            adopt: self.adopt,
+            recreate: self.recreate,
+            overwrite_drift: self.overwrite_drift,
+            accepted_cluster: self.accept_cluster,
+            ..Intent::default()
+        }
+    }
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &DeployArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let file = read_file(global, &arguments.file)?;
+    check_names(&file, arguments)?;
+    let source = arguments.restore.as_deref().map(Source::parse).transpose()?;
+    let context = Context::open(file, arguments.options(), output).map_err(DeployError::before_any_change)?;
+    let mut run = Run {
+        intent: arguments.intent(),
+        is_preview: arguments.plan,
+        recovered_on: None,
+    };
+    let result = match &source {
+        Some(source) => {
+            let request = RestoreRequest {
+                source,
+                storage_prefix: arguments.cluster,
+                confirmation: arguments.confirm.as_deref(),
+            };
+            recovery::restore(&context, &mut run, &request)
+        }
+        None => converge(&context, &mut run),
+    };
+    if arguments.plan {
+        context.remove_staged_files();
+    }
+    result.map_err(|error| run.with_next_step(&context, error, source.is_some()))
+}
+
+fn check_names(file: &ClusterFile, arguments: &DeployArguments) -> Result<(), CommandError> {
+    let is_listed = |name: &&String| file.hosts.iter().any(|host| host.name.as_str() == *name);
+    let path = file.path.display();
+    if let Some(name) = arguments.remove.iter().find(is_listed) {
+        let text = format!("--remove {name}: delete this host from {path} first");
+        return Err(CommandError::Usage(text));
+    }
+    for (flag, names) in [("--replace", &arguments.replace), ("--skip", &arguments.skip)] {
+        if let Some(name) = names.iter().find(|name| !is_listed(name)) {
+            return Err(CommandError::Usage(format!("{flag} {name}: {path} has no such host")));
+        }
+    }
+    Ok(())
+}

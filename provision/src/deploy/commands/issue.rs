@@ -1,0 +1,69 @@
+//! `provision pki issue --cluster`: has the CA's host issue certificates, and stores them on the operator's machine.
+//!
+//! The copy of the CA on the operator's machine is not used, because it may be missing or of an earlier CA.
+
+use std::path::Path;
+
+use crate::client::parallel_map;
+use crate::command::CommandError;
+use crate::config::{LeafRole, TlsMode};
+use crate::deploy::DeployError;
+use crate::deploy::context::{Context, Options, read_file};
+use crate::deploy::converge::Run;
+use crate::deploy::execute::sign;
+use crate::deploy::observe::{Host, observe};
+use crate::deploy::plan::{refuse_foreign, signing_host};
+use crate::deploy::remote::SHORT_LIMIT;
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::output::Output;
+use crate::pki::FileOwner;
+use crate::pki::commands::issue::{self, IssueArguments};
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    path: &Path,
+    request: &IssueArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let file = read_file(global, path)?;
+    let spec = &file.hosts[0].spec;
+    if spec.tls.mode != TlsMode::ClusterCa {
+        let text = format!(
+            "{}: the cluster has no CA of its own, because tls.mode is not \"cluster-ca\"",
+            path.display()
+        );
+        return Err(CommandError::Usage(text));
+    }
+    issue::issue(spec, request, FileOwner::private(), output, |requests| {
+        let options = Options {
+            time_limit: SHORT_LIMIT,
+            ..Options::reading()
+        };
+        let signer = find_signer(Context::new(file.clone(), options, output)?)?;
+        let roles: Vec<LeafRole> = requests.iter().map(|it| it.role).collect();
+        let flags = request.for_signer();
+        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+        Ok(sign(&signer.remote, &roles, &flags)?)
+    })
+}
+
+/// The other hosts may be down.
+fn find_signer(mut context: Context<'_>) -> Result<Host, CommandError> {
+    let probes = parallel_map(std::mem::take(&mut context.remotes), |remote| {
+        remote.probe(&[]).map(|()| remote)
+    });
+    for probe in probes {
+        match probe {
+            Ok(remote) => context.remotes.push(remote),
+            Err(error) => context.warn("connect", &error.to_string()),
+        }
+    }
+    let hosts = observe(&context)?;
+    refuse_foreign(&hosts, &Run::default().intent(&context)?)?;
+    signing_host(&hosts).cloned().ok_or_else(|| {
+        let text =
+            "no reachable host has the cluster's CA. If its host is lost, provision deploy installs the CA on another";
+        DeployError::new(Exit::Failed, text).into()
+    })
+}

@@ -1,0 +1,329 @@
+//! `provision deploy --restore` and `provision recover-quorum --cluster`.
+//!
+//! Both find the best data before they stop anything, make its host a cluster of one, and let an ordinary deployment
+//! add the others. So no server ever runs with an empty store.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use crate::backup::BackupName;
+use crate::backup::commands::recover_quorum::{RecoverArguments, SurvivorState};
+use crate::backup::commands::restore::RestorePreview;
+use crate::client::parallel_map;
+use crate::clock;
+use crate::command::CommandError;
+use crate::command::confirm::{confirm, finish_plan_only};
+use crate::config::StoragePrefix;
+use crate::deploy::context::{Context, Options, PackageUse, STAGING_DIR, read_file};
+use crate::deploy::converge::{Run, converge};
+use crate::deploy::observe::{Host, observe};
+use crate::deploy::plan::{self, Action, Step};
+use crate::deploy::remote::{Execution, Outcome, Request, Script};
+use crate::deploy::{ClusterFile, DeployError, confirm, execute};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::output::{Output, StepStatus};
+
+const RESTORE: &str = "restore";
+const RECOVER: &str = "recover";
+
+/// What `--restore` names.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Latest,
+    /// A Unix time, resolved once so that the restore does what its preview has shown.
+    Time(u64),
+    Backup(String),
+    File(PathBuf),
+}
+
+impl Source {
+    pub(super) fn parse(text: &str) -> Result<Source, CommandError> {
+        if text == "latest" {
+            Ok(Source::Latest)
+        } else if Path::new(text).is_file() {
+            Ok(Source::File(text.into()))
+        } else if BackupName::parse(text).is_some() {
+            Ok(Source::Backup(text.to_owned()))
+        } else {
+            timespec::parse(text, clock::unix_seconds())
+                .map(Source::Time)
+                .map_err(|why| {
+                    CommandError::Usage(format!("--restore {text}: there is no such file, and as a time: {why}"))
+                })
+        }
+    }
+
+    /// The argument of `provision restore` on a host.
+    fn argument(&self) -> String {
+        match self {
+            Source::Latest => "--at=latest".to_owned(),
+            Source::Time(second) => format!("--at=@{second}"),
+            Source::Backup(name) => name.clone(),
+            Source::File(_) => format!("--file={}", uploaded_snapshot()),
+        }
+    }
+}
+
+fn uploaded_snapshot() -> String {
+    format!("{STAGING_DIR}/restored.db")
+}
+
+pub(super) struct RestoreRequest<'a> {
+    pub(super) source: &'a Source,
+    pub(super) storage_prefix: Option<StoragePrefix>,
+    pub(super) confirmation: Option<&'a str>,
+}
+
+pub(super) fn restore(
+    context: &Context<'_>,
+    run: &mut Run,
+    request: &RestoreRequest<'_>,
+) -> Result<Exit, CommandError> {
+    let hosts = observe(context)?;
+    let plan = plan::before_restore(&hosts, &run.intent(context)?)?;
+    if run.is_preview && plan.steps.iter().any(|step| step.action != Action::Check) {
+        context
+            .output
+            .line("The backup is chosen and verified after these steps, which start no server.");
+        return Ok(confirm::show_plan(context, &hosts, &plan, &[]));
+    }
+    if !run.is_preview {
+        context.secrets.create()?;
+        execute::steps(context, &plan.steps)?;
+    }
+
+    let source = request.source.argument();
+    let restore = |execution| Request::Restore {
+        source: &source,
+        storage_prefix: request.storage_prefix,
+        execution,
+    };
+    let (best, preview) = preview(context, &hosts, request.source, restore(Execution::Preview))?;
+    context.show(StepStatus::Pending, best.name(), RESTORE, &preview.summary);
+    let running = hosts
+        .iter()
+        .filter_map(|host| host.state.member.as_ref()?.revision)
+        .max();
+    if let Some(revision) = running.filter(|revision| *revision > preview.revision) {
+        let lost = if *request.source == Source::Latest {
+            "changes that are not archived"
+        } else {
+            "later changes"
+        };
+        let text = format!("the running cluster is ahead, at revision {revision}; its {lost} will be undone");
+        context.show(StepStatus::Warning, best.name(), RESTORE, &text);
+    }
+    show_rebuilt_hosts(context, &hosts, best, RESTORE);
+    if run.is_preview {
+        return Ok(finish_plan_only(Exit::ChangesPending, context.output));
+    }
+    let name = context.file.name.as_str();
+    if hosts.iter().any(|host| host.state.has_data) || request.confirmation.is_some() {
+        confirm(
+            name,
+            request.confirmation,
+            "replacing the cluster's data",
+            context.output,
+        )?;
+    }
+    continue_alone(context, run, &hosts, best, restore(Execution::Confirmed(name)), RESTORE)?;
+    converge(context, run)
+}
+
+/// Runs `provision recover-quorum --cluster PATH`.
+pub(crate) fn recover_quorum(
+    global: &GlobalArguments,
+    path: &Path,
+    request: &RecoverArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let mut file = read_file(global, path)?;
+    let lost = drop_unreachable_hosts(&mut file, output)?;
+    let options = Options {
+        packages: PackageUse::Install,
+        ..Options::changing()
+    };
+    let context = Context::open(file, options, output)?;
+    let mut run = Run::default();
+    let exit = recover(&context, &mut run, request).map_err(|error| run.with_next_step(&context, error, true))?;
+    if exit != Exit::Done || run.recovered_on.is_none() || lost.is_empty() {
+        return Ok(exit);
+    }
+    output.line(&format!(
+        "Still missing: {}. With their old data these hosts may form a second cluster, so do not boot them. Reinstall or replace them, then run: provision deploy {}",
+        lost.join(", "),
+        path.display()
+    ));
+    Ok(Exit::PartlyDone)
+}
+
+/// Returns the names of the hosts that were dropped.
+fn drop_unreachable_hosts(file: &mut ClusterFile, output: &Output) -> Result<Vec<String>, DeployError> {
+    let mut lost = Vec::new();
+    for (name, login) in parallel_map(
+        &Context::new(file.clone(), Options::reading(), output)?.remotes,
+        |remote| (remote.name().to_owned(), remote.run(&Script::Nothing)),
+    ) {
+        if let Err(error) = login {
+            output.log(
+                StepStatus::Warning,
+                RECOVER,
+                &format!("{error}. Its data is not considered"),
+                json!({ "host": name }),
+            );
+            lost.push(name);
+        }
+    }
+    file.hosts.retain(|host| !lost.contains(&host.name.to_string()));
+    if file.hosts.is_empty() {
+        return Err(DeployError::new(Exit::Failed, "no host is reachable"));
+    }
+    Ok(lost)
+}
+
+fn recover(context: &Context<'_>, run: &mut Run, request: &RecoverArguments) -> Result<Exit, CommandError> {
+    let hosts = observe(context)?;
+    // The same refusals apply: a wrong address must not cost another cluster its member.
+    plan::before_restore(&hosts, &run.intent(context)?)?;
+    let best = best_survivor(context, &hosts)?;
+    let text = "continue with this member's data, which is the newest";
+    context.show(StepStatus::Pending, best.name(), RECOVER, text);
+    if request.look {
+        context.output.result(json!({ "best": best.name() }));
+        return Ok(Exit::Done);
+    }
+    // This refuses if a member that ssh does not reach still has a leader.
+    send(context, best, Request::RecoverQuorum(Execution::Preview), RECOVER)?;
+    show_rebuilt_hosts(context, &hosts, best, RECOVER);
+    if request.plan {
+        return Ok(finish_plan_only(Exit::ChangesPending, context.output));
+    }
+    let name = context.file.name.as_str();
+    confirm(
+        name,
+        request.confirm.as_deref(),
+        "continuing without the other members",
+        context.output,
+    )?;
+    let recovery = Request::RecoverQuorum(Execution::Confirmed(name));
+    continue_alone(context, run, &hosts, best, recovery, RECOVER)?;
+    converge(context, run)
+}
+
+/// Runs a command, or its preview.
+fn send(context: &Context<'_>, host: &Host, request: Request<'_>, phase: &str) -> Result<Outcome, DeployError> {
+    let table = context.output.progress_table(phase);
+    let row = table.row(host.name());
+    row.show(&request.to_string());
+    // The host's progress has advice on the next steps, which does not apply here.
+    execute::send_until_unlocked(context, &host.remote, request, &|_| {})?.success_or(Exit::ChangesPending)
+}
+
+/// Has the hosts fetch and verify the data, and returns the one with the newest. Each host may have backups of its own,
+/// but those that never were members see the same.
+fn preview<'a>(
+    context: &Context<'_>,
+    hosts: &'a [Host],
+    source: &Source,
+    request: Request<'_>,
+) -> Result<(&'a Host, RestorePreview), DeployError> {
+    let (first, others) = hosts.split_first().expect("a run has hosts");
+    let mut asked = vec![first];
+    if let Source::File(path) = source {
+        first.remote.upload(path, &uploaded_snapshot())?;
+    } else {
+        asked.extend(others.iter().filter(|host| host.state.record.is_some()));
+    }
+    let (mut previews, mut failure) = (Vec::new(), None);
+    for host in asked {
+        match send(context, host, request, RESTORE).and_then(|outcome| outcome.result::<RestorePreview>()) {
+            Ok(preview) if *source == Source::Latest => previews.push((host, preview)),
+            Ok(preview) => return Ok((host, preview)),
+            // A host that has backups and cannot decide may have the newest ones.
+            Err(error) if *source == Source::Latest && has_backups(host) => return Err(error),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    previews
+        .into_iter()
+        .rev()
+        .max_by_key(|(_, preview)| preview.revision)
+        .ok_or_else(|| failure.expect("a host was asked"))
+}
+
+fn has_backups(host: &Host) -> bool {
+    let listed = host.remote.send(Request::ListLocalBackups);
+    !listed.is_ok_and(|outcome| outcome.lists_no_backup())
+}
+
+/// The host whose member has the most committed data.
+fn best_survivor<'a>(context: &Context<'_>, hosts: &'a [Host]) -> Result<&'a Host, DeployError> {
+    let mut survivors = Vec::new();
+    for host in hosts.iter().filter(|host| host.state.has_data) {
+        let state: SurvivorState = send(context, host, Request::InspectSurvivor, RECOVER)
+            .and_then(|outcome| outcome.result())
+            .map_err(|error| match error.exit {
+                Exit::RefusedForSafety => error,
+                _ => error.and("It may have the newest data. To recover without it, move its data directory away."),
+            })?;
+        context.show(StepStatus::Ok, host.name(), RECOVER, &state.to_string());
+        survivors.push((host, state));
+    }
+    let best = survivors
+        .iter()
+        .max_by_key(|(_, state)| (state.revision, state.applied));
+    best.map(|(host, _)| *host).ok_or_else(|| {
+        let text = "no host has data; restore a backup with provision deploy --restore latest";
+        DeployError::new(Exit::RefusedForSafety, text)
+    })
+}
+
+fn show_rebuilt_hosts(context: &Context<'_>, hosts: &[Host], best: &Host, phase: &str) {
+    for host in hosts {
+        let text = match (host == best, host.state.has_data) {
+            (true, true) => "stop the member, keep a copy of its data, start as a cluster of one",
+            (true, false) => "start as a cluster of one",
+            (false, true) => "stop the member, move its data aside, join",
+            (false, false) => "join",
+        };
+        context.show(StepStatus::Pending, host.name(), phase, text);
+    }
+}
+
+/// Stops all members, and makes `best` a cluster of one with `request`.
+fn continue_alone(
+    context: &Context<'_>,
+    run: &mut Run,
+    hosts: &[Host],
+    best: &Host,
+    request: Request<'_>,
+    phase: &str,
+) -> Result<(), DeployError> {
+    context.count_change();
+    DeployError::collect(parallel_map(hosts, |host| host.remote.run(&Script::StopMember)))?;
+    let outcome = send(context, best, request, phase).map_err(|error| DeployError {
+        exit: Exit::PartlyDone,
+        ..error.and("The members are stopped, and keep their data.")
+    })?;
+    run.recovered_on = Some(best.name().to_owned());
+    let others = hosts.iter().filter(|host| *host != best && host.state.has_data);
+    run.intent.replace = others.map(|host| host.name().to_owned()).collect();
+    for step in outcome
+        .steps()?
+        .iter()
+        .filter(|step| step.status != StepStatus::Pending)
+    {
+        context.show(step.status, best.name(), phase, &step.detail);
+    }
+    let resume = run.resume_command(context);
+    context.output.line(&format!(
+        "If this run is interrupted from here on, continue with: {resume}"
+    ));
+    let finish = Step {
+        action: Action::FinishRecovery,
+        hosts: vec![best],
+    };
+    execute::steps(context, &[finish])
+}

@@ -1,0 +1,156 @@
+//! The certificates and settings that the operator's machine keeps, for itself and for the applications.
+
+use super::{save_ca, sign};
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::LeafRole;
+use crate::deploy::DeployError;
+use crate::deploy::context::Context;
+use crate::deploy::file::clients::ClientEntry;
+use crate::deploy::observe::Host;
+use crate::host::file_error;
+use crate::output::StepStatus;
+use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, PkiInventory, SIGNER_PORT, TrustedCas};
+
+/// The certificates that [`Credentials::update`] has issued.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Issued {
+    pub(crate) for_operator: bool,
+    pub(crate) for_applications: usize,
+}
+
+pub(crate) struct Credentials<'a> {
+    context: &'a Context<'a>,
+    /// The host with the CA.
+    signer: &'a Host,
+}
+
+impl<'a> Credentials<'a> {
+    /// `None` without a CA that all members trust, as at the start of a rotation.
+    pub(crate) fn new(context: &'a Context<'a>, hosts: &[Host], signer: Option<&'a Host>) -> Option<Credentials<'a>> {
+        let credentials = Credentials {
+            context,
+            signer: signer?,
+        };
+        let is_trusted = hosts
+            .iter()
+            .all(|host| host.state.pki.trusted.iter().any(|ca| ca == credentials.ca()));
+        is_trusted.then_some(credentials)
+    }
+
+    fn pki(&self) -> &PkiInventory {
+        &self.signer.state.pki
+    }
+
+    /// The fingerprint of the CA that stays.
+    fn ca(&self) -> &str {
+        let pki = self.pki();
+        pki.rotation
+            .as_ref()
+            .map(|rotation| &rotation.new)
+            .or(pki.authority.as_ref())
+            .map_or("", String::as_str)
+    }
+
+    fn is_operator_due(&self) -> bool {
+        !self
+            .context
+            .secrets
+            .has_current_client(self.ca(), self.context.file.tls.renew_at)
+    }
+
+    fn is_due(&self, client: &ClientEntry, dir: &ApplicationDir) -> bool {
+        let (Ok(leaf), Ok(trust)) = (dir.leaf(), TrustedCas::read(&self.pki().bundle)) else {
+            return true;
+        };
+        let now = clock::unix_seconds();
+        dir.is_due(&leaf, now)
+            || !leaf.has_validity(client.validity(&self.context.file.tls))
+            || leaf
+                .verify(LeafRole::Client, &trust.only(self.ca()), leaf.clamp_to_validity(now))
+                .is_err()
+    }
+
+    /// Whose certificates [`Credentials::update`] would replace. Those that this machine has never had are no
+    /// difference between the cluster and its file.
+    pub(crate) fn due(&self) -> Vec<&str> {
+        let has_client = self.context.secrets.client_env_path().exists();
+        let is_due = |client: &&ClientEntry| {
+            self.dir(client)
+                .is_ok_and(|dir| dir.path().exists() && self.is_due(client, &dir))
+        };
+        let clients = self.context.file.clients.iter().filter(is_due);
+        clients
+            .map(|client| client.name.as_str())
+            .chain((has_client && self.is_operator_due()).then_some("this machine"))
+            .collect()
+    }
+
+    /// Issues the certificates that are due.
+    pub(crate) fn update(&self) -> Result<Issued, CommandError> {
+        let Context { secrets, file, .. } = self.context;
+        let show = |text: &str| self.context.show(StepStatus::Changed, self.signer.name(), "pki", text);
+        let bundle = &self.pki().bundle;
+        if secrets.ca()?.map(|saved| saved.fingerprint()) != self.pki().authority {
+            save_ca(self.context, self.signer)?;
+        }
+        let mut issued = Issued {
+            for_operator: self.is_operator_due(),
+            for_applications: 0,
+        };
+        if issued.for_operator {
+            secrets.save_client(self.issue(&[])?.each_ref().map(String::as_str))?;
+            show("issued a client certificate for this machine");
+        }
+        // A host of an earlier release does not report it.
+        if !bundle.is_empty() {
+            secrets.save_client_bundle(bundle)?;
+        }
+        for client in &file.clients {
+            let dir = self.dir(client)?;
+            dir.write_settings(bundle)?;
+            if self.is_due(client, &dir) {
+                let validity = client.validity(&file.tls).to_string();
+                let [_, certificate, key] = self.issue(&["--common-name", &client.name, "--validity", &validity])?;
+                dir.write_pair(&certificate, &key)?;
+                show(&format!(
+                    "issued a certificate for {validity} into {}",
+                    dir.path().display()
+                ));
+                issued.for_applications += 1;
+            }
+        }
+        for entry in std::fs::read_dir(secrets.applications_path())
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let path = entry.path();
+            let is_listed = file.clients.iter().any(|client| entry.file_name() == *client.name);
+            if !is_listed && ApplicationDir::open(&path).is_ok_and(|dir| entry.file_name() == *dir.settings.name) {
+                std::fs::remove_dir_all(&path).map_err(file_error("remove", path.display()))?;
+            }
+        }
+        Ok(issued)
+    }
+
+    fn dir(&self, client: &ClientEntry) -> Result<ApplicationDir, PkiError> {
+        let settings = ApplicationSettings {
+            name: client.name.clone(),
+            kubernetes: client.kubernetes,
+            endpoints: self.context.file.endpoints(),
+            signer_port: SIGNER_PORT,
+            renew_at: self.context.file.tls.renew_at,
+        };
+        ApplicationDir::new(&self.context.secrets.applications_path().join(&client.name), settings)
+    }
+
+    /// Returns the trusted CAs, a new certificate and its key.
+    fn issue(&self, flags: &[&str]) -> Result<[String; 3], DeployError> {
+        let next_ca = (self.pki().authority.as_deref() != Some(self.ca())).then_some("--next-ca");
+        let flags = [&["--role=client"], flags, next_ca.as_slice()].concat();
+        let mut signed = sign(&self.signer.remote, &[LeafRole::Client], &flags)?;
+        let (certificate, key) = signed.pairs.remove(0);
+        Ok([signed.bundle, certificate, key])
+    }
+}

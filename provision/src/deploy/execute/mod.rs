@@ -1,0 +1,250 @@
+//! The fourth step: executes the steps of a plan, each with requests to its hosts.
+
+mod certificates;
+mod check;
+mod credentials;
+mod describe;
+mod finish;
+mod retirement;
+
+pub(crate) use certificates::{save_ca, sign};
+pub(crate) use credentials::Credentials;
+pub(crate) use describe::describe;
+pub(crate) use finish::{make_first_backup, save_secrets, set_clients, show_result, write_and_read_key};
+pub(crate) use retirement::retire;
+
+use std::time::Duration;
+
+use super::DeployError;
+use super::context::Context;
+use super::observe::Host;
+use super::plan::{Action, Step};
+use super::remote::{Input, Outcome, Package, Progress, Readers, Remote, Request, Script};
+use crate::client::parallel_map;
+use crate::clock::{self, Deadline};
+use crate::config::SecretSource;
+use crate::exit_code::Exit;
+use crate::output::StepStatus;
+use crate::{paths, version};
+
+/// The pause before a command is repeated that found a lock held.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Earlier releases of `provision upgrade` have no `--downgrade`, and go back without it.
+const DOWNGRADE_FLAG_SINCE: &str = "0.2.0";
+
+/// The work of one step on one host.
+struct Task<'a> {
+    context: &'a Context<'a>,
+    host: &'a Host,
+    progress: Progress<'a>,
+}
+
+/// Runs the steps in order, and counts those that may have changed a host.
+pub(crate) fn steps(context: &Context<'_>, steps: &[Step<'_>]) -> Result<(), DeployError> {
+    for step in steps {
+        let result = execute_step(context, step);
+        let is_refused = |error: &DeployError| error.exit == Exit::RefusedForSafety;
+        let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
+        if step.action != Action::Check && !is_unchanged {
+            context.count_change();
+        }
+        result?;
+    }
+    Ok(())
+}
+
+/// Runs the step on its hosts in parallel, and waits for all of them.
+fn execute_step(context: &Context<'_>, Step { action, hosts }: &Step<'_>) -> Result<(), DeployError> {
+    let (phase, _) = describe(context, action, hosts[0]);
+    let table = context.output.progress_table(phase);
+    let results = parallel_map(hosts, |host| {
+        let (start_time, row) = (clock::now(), table.row(host.name()));
+        row.show(&describe(context, action, host).1);
+        let task = Task {
+            context,
+            host,
+            progress: &|text| row.show(text),
+        };
+        (host, task.run(action), start_time.elapsed())
+    });
+    drop(table);
+    let mut errors = Vec::new();
+    for (host, warnings, elapsed) in results {
+        let (phase, text) = describe(context, action, host);
+        let status = match (&warnings, action) {
+            (Err(_), _) => StepStatus::Failed,
+            (Ok(_), Action::Check) => StepStatus::Ok,
+            (Ok(_), _) => StepStatus::Changed,
+        };
+        context.show_timed(status, host.name(), phase, &text, Some(elapsed));
+        for warning in warnings.iter().flatten() {
+            context.show(StepStatus::Warning, host.name(), phase, warning);
+        }
+        errors.push(warnings.map(drop));
+    }
+    DeployError::collect(errors).map(drop)
+}
+
+/// Sends a request until no lock defers it. A timer may hold one, or a host that has just died.
+pub(crate) fn send_until_unlocked(
+    context: &Context<'_>,
+    remote: &Remote,
+    request: Request<'_>,
+    progress: Progress<'_>,
+) -> Result<Outcome, DeployError> {
+    let deadline = Deadline::within(context.options.wait.as_duration());
+    loop {
+        let outcome = remote.send_with_progress(request, progress)?;
+        if outcome.exit != Exit::Deferred || deadline.remaining().is_zero() {
+            return Ok(outcome);
+        }
+        progress(&outcome.error);
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+impl Task<'_> {
+    /// Returns the warnings of the action.
+    fn run(&self, action: &Action<'_>) -> Result<Vec<String>, DeployError> {
+        let Task { context, host, .. } = *self;
+        let wait = context.options.wait;
+        let overwrites = self.overwrites();
+        match action {
+            Action::Check => return check::run(host, self.progress),
+            Action::Install => self.install()?,
+            Action::InstallSecrets => self.install_secrets()?,
+            Action::Adopt => self.send(Request::Adopt {
+                wait,
+                // The host may run an earlier release. One that accepts this key also has the flag.
+                pause: host
+                    .entry()
+                    .settings
+                    .get("rolling.pause")
+                    .map(|_| host.spec().rolling_pause),
+                is_unmanaged: context.options.is_unmanaged,
+            })?,
+            Action::DiscardCertificates => self.run_script(&Script::MoveAside(host.spec().tls.dir.as_str()))?,
+            Action::RestoreCa => self.restore_ca()?,
+            Action::InitCa => {
+                self.send(Request::InitCa)?;
+                save_ca(context, host)?;
+            }
+            Action::GetCertificates(signer) => self.get_certificates(signer)?,
+            Action::Bootstrap => self.configure(Request::Bootstrap {
+                wait,
+                is_checked: self.is_checked(),
+                overwrites,
+            })?,
+            Action::FinishRecovery => self.configure(Request::Bootstrap {
+                wait,
+                is_checked: true,
+                overwrites,
+            })?,
+            Action::Apply { now } => self.configure(Request::Apply {
+                wait: (!now).then_some(wait),
+                overwrites,
+            })?,
+            Action::RemoveLost(name) => self.send(Request::RemoveLost(name))?,
+            Action::Remove(name) => self.send(Request::Remove(name))?,
+            Action::Join => self.join(Request::Join {
+                is_checked: self.is_checked(),
+            })?,
+            Action::Replace => self.join(Request::Replace {
+                name: host.name(),
+                is_checked: self.is_checked(),
+            })?,
+            Action::Upgrade => self.upgrade()?,
+        }
+        Ok(Vec::new())
+    }
+
+    /// The planner has refused any drift that the operator did not give up.
+    fn overwrites(&self) -> bool {
+        !self.host.drifted.is_empty()
+    }
+
+    /// The plan has checked the empty hosts, and the running members whose settings change. A second check could fail
+    /// after other hosts were changed.
+    fn is_checked(&self) -> bool {
+        !self.host.state.has_data || self.host.state.member.is_some()
+    }
+
+    fn send(&self, request: Request<'_>) -> Result<(), DeployError> {
+        let outcome = send_until_unlocked(self.context, &self.host.remote, request, self.progress)?;
+        check::require_success(self.host, outcome)
+    }
+
+    fn run_script(&self, script: &Script<'_>) -> Result<(), DeployError> {
+        self.host.remote.run_with_progress(script, self.progress).map(drop)
+    }
+
+    /// Sends a request that replaces the host's configuration, and keeps what `deploy` did not write.
+    fn configure(&self, request: Request<'_>) -> Result<(), DeployError> {
+        if self.host.has_manual_config && !self.overwrites() {
+            self.run_script(&Script::KeepCopy(paths::CONFIG_FILE))?;
+        }
+        self.send(request)?;
+        self.run_script(&Script::MoveDropInsAside)
+    }
+
+    fn join(&self, request: Request<'_>) -> Result<(), DeployError> {
+        // The commands for joining cannot overwrite files.
+        if self.overwrites() {
+            self.configure(Request::Apply {
+                wait: None,
+                overwrites: true,
+            })?;
+        }
+        self.send(request)?;
+        self.run_script(&Script::MoveDropInsAside)
+    }
+
+    fn install(&self) -> Result<(), DeployError> {
+        let dir = self.host.remote.staged_package().unwrap_or_default();
+        self.run_script(&Script::InstallPackage { dir: &dir })
+    }
+
+    fn install_secrets(&self) -> Result<(), DeployError> {
+        for file in &self.host.entry().secret_files {
+            self.run_script(&Script::WriteFile {
+                path: &file.destination(),
+                content: Input::File(&file.from),
+                hash: &file.hash()?,
+                readers: match file.to {
+                    SecretSource::Credential(_) => Readers::None,
+                    SecretSource::File(_) => Readers::Service,
+                },
+            })?;
+        }
+        // systemd passes a credential to the archiver only when it starts.
+        self.run_script(&Script::RestartArchiver)
+    }
+
+    /// The package is installed last, so that a restart never starts a server that has not been tried.
+    fn upgrade(&self) -> Result<(), DeployError> {
+        let (remote, options) = (&self.host.remote, &self.context.options);
+        // The package's own `provision` runs the request.
+        let has_flag = |package: Package| !version::is_older(&package.version, DOWNGRADE_FLAG_SINCE);
+        self.send(Request::TryServer {
+            binary: &remote.packaged(paths::SERVER_BINARY),
+            wait: options.wait,
+            trial: options.upgrade.trial,
+            is_downgrade: options.upgrade.may_downgrade && remote.machine().package.is_some_and(has_flag),
+            is_repeated: options.upgrade.may_repeat,
+        })
+        .map_err(suggest_old_package)?;
+        if remote.staged_package().is_some() {
+            self.install()?;
+            self.send(Request::UseInstalledServer)?;
+        }
+        Ok(())
+    }
+}
+
+fn suggest_old_package(error: DeployError) -> DeployError {
+    if matches!(error.exit, Exit::VerificationFailed | Exit::RefusedForSafety) {
+        error.and("To keep the previous version, name its package in deploy.packages.")
+    } else {
+        error
+    }
+}

@@ -1,0 +1,294 @@
+//! `[[clients]]`: the applications of a cluster's file, and the changes of users and roles that they need. Does no I/O.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::client::access::{AccessChange, AccessState, Grant, MANAGED_ROLE_PREFIX, ROOT};
+use crate::config::{ByteSize, LeafRole, TimeSpan, Tls, VALIDITY_MAX, is_certificate_name};
+use crate::pki::common_name;
+
+/// The timer on a client's host runs every hour.
+const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(24);
+/// The limit of a common name.
+const NAME_BYTES_MAX: usize = 64;
+const KUBERNETES_PREFIX: &str = "/registry/";
+
+/// One table.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClientEntry {
+    pub(crate) name: String,
+    #[serde(default)]
+    read: Vec<String>,
+    #[serde(default)]
+    write: Vec<String>,
+    #[serde(default)]
+    pub(crate) kubernetes: bool,
+    validity: Option<TimeSpan>,
+    budget: Option<ByteSize>,
+}
+
+/// The user of a client.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ManagedUser {
+    name: String,
+    grants: BTreeSet<Grant>,
+    is_root: bool,
+}
+
+impl ClientEntry {
+    pub(super) fn problem(&self) -> Option<String> {
+        let name = &self.name;
+        let has_prefixes = !self.read.is_empty() || !self.write.is_empty();
+        let why = if !is_certificate_name(name) || name.contains(['*', ':']) || name.len() > NAME_BYTES_MAX {
+            format!("a name has up to {NAME_BYTES_MAX} letters, digits, hyphens and dots")
+        } else if LeafRole::ALL.iter().any(|role| common_name(*role, &[]) == *name) {
+            "the hosts' own certificates have this name".to_owned()
+        } else if self.kubernetes && has_prefixes {
+            "kubernetes = true gives access to all keys; remove read and write".to_owned()
+        } else if !self.kubernetes && !has_prefixes {
+            "it needs read, write or kubernetes = true".to_owned()
+        } else if self.budget.is_some() && self.budgets().next().is_none() {
+            "a budget needs a prefix in write".to_owned()
+        } else if self.budgets().any(|(prefix, _)| prefix.is_empty()) {
+            "a budget cannot cover all keys; storage.quota does".to_owned()
+        } else if self
+            .validity
+            .is_some_and(|it| !(VALIDITY_MIN..=VALIDITY_MAX).contains(&it))
+        {
+            format!("validity must be {VALIDITY_MIN} to {VALIDITY_MAX}")
+        } else {
+            return None;
+        };
+        Some(format!("client {name:?}: {why}"))
+    }
+
+    pub(super) fn budgets(&self) -> impl Iterator<Item = (&str, ByteSize)> {
+        self.write
+            .iter()
+            .map(String::as_str)
+            .chain(self.kubernetes.then_some(KUBERNETES_PREFIX))
+            .filter_map(|prefix| Some((prefix, self.budget?)))
+    }
+
+    pub(crate) fn validity(&self, tls: &Tls) -> TimeSpan {
+        self.validity.unwrap_or(tls.validity.max(VALIDITY_MIN))
+    }
+
+    pub(crate) fn user(&self) -> ManagedUser {
+        ManagedUser {
+            name: self.name.clone(),
+            grants: self
+                .read
+                .iter()
+                .chain(&self.write)
+                .map(|prefix| Grant::for_prefix(prefix, self.write.contains(prefix)))
+                .collect(),
+            // The API server compacts, which only root may.
+            is_root: self.kubernetes,
+        }
+    }
+}
+
+/// The changes after which exactly the `wanted` users are managed. A user's role is added first and deleted last, so
+/// that an interrupted run still recognises the user.
+///
+/// # Errors
+/// When a user that was made by hand has the name of a wanted one.
+pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Result<Vec<AccessChange>, String> {
+    let mut changes = Vec::new();
+    for name in state
+        .managed
+        .keys()
+        .filter(|name| wanted.iter().all(|user| user.name != **name))
+    {
+        if state.users.contains_key(name) {
+            changes.push(AccessChange::DeleteUser(name.clone()));
+        }
+        changes.push(AccessChange::DeleteRole(role_of(name)));
+    }
+    for user in wanted {
+        let name = &user.name;
+        if state.users.contains_key(name) && !state.managed.contains_key(name) {
+            return Err(format!(
+                "the user {name} was made by hand; rename the client, or let deploy replace that user's roles, but not its password: holdfast role add {}",
+                role_of(name)
+            ));
+        }
+        changes.extend(changes_of_user(state, user));
+    }
+    if !wanted.is_empty() && !state.is_enabled {
+        changes.extend(add_with_roles(state, ROOT, &BTreeSet::from([ROOT.to_owned()])));
+        changes.push(AccessChange::Enable);
+    }
+    Ok(changes)
+}
+
+fn role_of(user: &str) -> String {
+    format!("{MANAGED_ROLE_PREFIX}{user}")
+}
+
+/// Grants come before revocations, so that the user never lacks what it has both before and after.
+fn changes_of_user(state: &AccessState, user: &ManagedUser) -> Vec<AccessChange> {
+    let role = || role_of(&user.name);
+    let present = state.managed.get(&user.name);
+    let mut changes = Vec::from_iter(present.is_none().then(|| AccessChange::AddRole(role())));
+    let present = present.cloned().unwrap_or_default();
+    for grant in user.grants.difference(&present).cloned() {
+        changes.push(AccessChange::Permit { role: role(), grant });
+    }
+    let roles = [role()]
+        .into_iter()
+        .chain(user.is_root.then(|| ROOT.to_owned()))
+        .collect();
+    changes.extend(add_with_roles(state, &user.name, &roles));
+    // A permission replaces the one for the same range.
+    for grant in present
+        .into_iter()
+        .filter(|old| !user.grants.iter().any(|new| new.has_range_of(old)))
+    {
+        changes.push(AccessChange::Forbid { role: role(), grant });
+    }
+    for surplus in state
+        .users
+        .get(&user.name)
+        .into_iter()
+        .flat_map(|present| present.difference(&roles))
+    {
+        changes.push(AccessChange::RevokeRole {
+            user: user.name.clone(),
+            role: surplus.clone(),
+        });
+    }
+    changes
+}
+
+fn add_with_roles(state: &AccessState, user: &str, roles: &BTreeSet<String>) -> Vec<AccessChange> {
+    let present = state.users.get(user);
+    let missing = roles
+        .iter()
+        .filter(|role| present.is_none_or(|present| !present.contains(*role)));
+    let mut changes = Vec::from_iter(present.is_none().then(|| AccessChange::AddUser(user.to_owned())));
+    changes.extend(missing.map(|role| AccessChange::GrantRole {
+        user: user.to_owned(),
+        role: role.clone(),
+    }));
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::deploy::ClusterFile;
+
+    fn parse(clients: &str, more: &str) -> Result<ClusterFile, String> {
+        let text = format!("hosts = [{{ name = 'a', address = 'a.test' }}]\nclients = [{clients}]\n{more}");
+        ClusterFile::parse(Path::new("c.toml"), &text).map_err(|error| error.to_string())
+    }
+
+    fn plan(state: &AccessState, clients: &str) -> Result<Vec<String>, String> {
+        let wanted: Vec<_> = parse(clients, "")?.clients.iter().map(ClientEntry::user).collect();
+        Ok(access_changes(state, &wanted)?
+            .iter()
+            .map(ToString::to_string)
+            .collect())
+    }
+
+    /// `web` is managed and may write `/a/` and `/b/`; `ann` was made by hand.
+    fn deployed() -> AccessState {
+        AccessState {
+            is_enabled: true,
+            users: [
+                ("web".to_owned(), [role_of("web")].into()),
+                ("ann".to_owned(), [].into()),
+            ]
+            .into(),
+            managed: [(
+                "web".to_owned(),
+                ["/a/", "/b/"].map(|prefix| Grant::for_prefix(prefix, true)).into(),
+            )]
+            .into(),
+        }
+    }
+
+    #[test]
+    fn authentication_is_enabled_last_and_only_for_clients() {
+        let fresh = AccessState::default();
+        assert_eq!(plan(&fresh, ""), Ok(Vec::new()));
+        assert_eq!(
+            plan(&fresh, "{ name = 'k', kubernetes = true }").unwrap(),
+            [
+                "add the role provision:k",
+                "add the user k",
+                "grant provision:k to k",
+                "grant root to k",
+                "add the user root",
+                "grant root to root",
+                "enable authentication"
+            ]
+        );
+    }
+
+    #[test]
+    fn only_managed_users_change() {
+        let state = deployed();
+        assert_eq!(
+            plan(&state, "{ name = 'web', read = ['/a/'], write = ['/b/', '/a/'] }"),
+            Ok(Vec::new())
+        );
+        assert_eq!(
+            plan(&state, "{ name = 'web', read = ['/a/'] }").unwrap(),
+            ["let provision:web read /a/", "no longer let provision:web write /b/"]
+        );
+        assert_eq!(
+            plan(&state, "").unwrap(),
+            ["delete the user web", "delete the role provision:web"]
+        );
+        assert!(
+            plan(&state, "{ name = 'ann', read = [''] }")
+                .unwrap_err()
+                .contains("made by hand")
+        );
+    }
+
+    #[test]
+    fn budgets_join_those_of_the_file() {
+        let file = parse(
+            "{ name = 'a', write = ['/a.b/'], budget = '1MiB' }",
+            "storage.budgets = { '/c/' = '2MiB' }",
+        )
+        .unwrap();
+        assert_eq!(file.hosts[0].spec.space.budgets_flag(), "/a.b/=1048576,/c/=2097152");
+    }
+
+    #[test]
+    fn invalid_clients_are_refused() {
+        for (clients, more, words) in [
+            ("{ name = '../a', read = [''] }", "", "letters, digits"),
+            ("{ name = 'root', read = [''] }", "", "own certificates"),
+            ("{ name = 'holdfast-peer', read = [''] }", "", "own certificates"),
+            ("{ name = 'a' }", "", "needs read"),
+            ("{ name = 'a', writes = [''] }", "", "writes"),
+            ("{ name = 'a', kubernetes = true, read = ['a'] }", "", "all keys"),
+            ("{ name = 'a', read = ['a'], budget = '1MiB' }", "", "needs a prefix"),
+            ("{ name = 'a', read = ['a'], validity = '1h' }", "", "validity must"),
+            (
+                "{ name = 'a', read = ['a'] }, { name = 'a', read = ['b'] }",
+                "",
+                "twice",
+            ),
+            (
+                "{ name = 'a', write = ['a'], budget = '1MiB' }",
+                "storage.budgets.a = '2MiB'",
+                "already has a budget",
+            ),
+            ("{ name = 'a', read = ['a'] }", "tls.mode = 'off'", "needs TLS"),
+        ] {
+            let error = parse(clients, more).unwrap_err();
+            assert!(error.contains(words), "{error}");
+        }
+    }
+}

@@ -1,0 +1,575 @@
+//! The cluster's file: the keys of `provision.toml`, shared by all hosts, plus `[deploy]`, `[seed]`, `[[hosts]]` and
+//! `[[clients]]`.
+
+pub(super) mod clients;
+pub(super) mod settings;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use toml::de::{DeTable, DeValue, Deserializer};
+use toml::{Spanned, Table, Value};
+
+use self::clients::ClientEntry;
+use self::settings::Settings;
+use super::DeployError;
+use crate::config::{
+    self, AdvertisedUrl, ClusterToken, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, KeySource, MemberName,
+    RawSpec, SecretSource, Spec, Tls,
+};
+use crate::exit_code::Exit;
+use crate::host::state::Sha256Hex;
+use crate::pki::SIGNER_PORT;
+
+/// The keys that are derived from `[[hosts]]`.
+pub(super) const DERIVED_KEYS: [&str; 6] = [
+    "node.name",
+    "cluster.mode",
+    "cluster.members",
+    "cluster.size",
+    "cluster.expect",
+    "cluster.srv_domain",
+];
+/// The keys of the file, and of one host, that are not part of `provision.toml`.
+const FILE_KEYS: [&str; 4] = ["deploy", "seed", "hosts", "clients"];
+const HOST_KEYS: [&str; 4] = ["name", "address", "ssh", "seed"];
+
+/// A validated cluster file.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterFile {
+    pub(crate) path: PathBuf,
+    /// `cluster.token`, which all hosts share.
+    pub(crate) name: ClusterToken,
+    /// The settings for the certificates of clients. They are those of the first host; all hosts have the same mode.
+    pub(crate) tls: Tls,
+    /// The Debian packages for the hosts, one for each architecture. Without any, hosts keep their version.
+    pub(crate) packages: Vec<PathBuf>,
+    pub(crate) ssh_config: Option<PathBuf>,
+    /// Whether the operator's machine keeps a copy of the CA's key.
+    pub(crate) keep_ca_copy: bool,
+    /// Never empty.
+    pub(crate) hosts: Vec<HostEntry>,
+    pub(crate) clients: Vec<ClientEntry>,
+}
+
+/// One host, with its complete configuration.
+#[derive(Clone, Debug)]
+pub(crate) struct HostEntry {
+    pub(crate) name: MemberName,
+    /// Where members and clients reach the host.
+    pub(crate) address: Host,
+    /// The destination for `ssh`.
+    pub(crate) ssh: String,
+    /// `[seed]`, with this host's overrides; not validated.
+    pub(crate) seed: Table,
+    pub(crate) settings: Settings,
+    pub(crate) spec: Spec,
+    pub(crate) secret_files: Vec<SecretFile>,
+}
+
+/// A file of the operator's machine that a host needs for its bucket.
+#[derive(Clone, Debug)]
+pub(crate) struct SecretFile {
+    pub(crate) from: PathBuf,
+    pub(crate) to: SecretSource,
+}
+
+#[derive(Deserialize)]
+struct RawFile {
+    #[serde(default)]
+    deploy: RawDeploy,
+    #[serde(default)]
+    seed: Table,
+    #[serde(default)]
+    hosts: Vec<RawHost>,
+    #[serde(default)]
+    clients: Vec<Spanned<ClientEntry>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawDeploy {
+    #[serde(default)]
+    packages: Vec<PathBuf>,
+    ssh_config: Option<PathBuf>,
+    keep_ca_copy: Option<bool>,
+    backup_credentials: Option<PathBuf>,
+    backup_identity: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "a table such as { name = \"db-1\", address = \"10.0.0.1\" }")]
+struct RawHost {
+    name: Spanned<MemberName>,
+    address: Spanned<Address>,
+    ssh: Option<Spanned<Destination>>,
+    #[serde(default)]
+    seed: Table,
+}
+
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct Address(Host);
+
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct Destination(String);
+
+impl TryFrom<String> for Address {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Address, String> {
+        text.to_ascii_lowercase().parse().map(Address)
+    }
+}
+
+impl TryFrom<String> for Destination {
+    type Error = String;
+
+    /// `ssh` may pass the destination to a shell, in a `ProxyCommand`.
+    fn try_from(text: String) -> Result<Destination, String> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "@.:/_-+[]".contains(c);
+        let is_option = text.split(['@', '/']).any(|part| part.starts_with('-'));
+        if text.is_empty() || is_option || !text.chars().all(is_allowed) {
+            return Err(format!(
+                "{text:?} is not a destination for ssh; write HOST, USER@HOST or ssh://USER@HOST:PORT, and put options into ~/.ssh/config"
+            ));
+        }
+        Ok(Destination(text))
+    }
+}
+
+impl HostEntry {
+    /// The host's `provision.toml`.
+    pub(crate) fn config_text(&self) -> String {
+        self.settings.to_config()
+    }
+
+    /// The URL at which clients on other hosts reach the member.
+    pub(crate) fn client_url(&self) -> HttpUrl {
+        first_url(&self.spec.listen.advertise_client).unwrap_or_else(|| self.spec.local_client())
+    }
+
+    pub(crate) fn peer_url(&self) -> Option<String> {
+        first_url(&self.spec.listen.advertise_peer).map(|url| url.to_string())
+    }
+
+    /// Where other hosts get their certificates if this one has the CA, as `HOST:PORT`.
+    pub(crate) fn signer_address(&self) -> String {
+        self.client_url().with_port(SIGNER_PORT).authority()
+    }
+}
+
+fn first_url(urls: &[AdvertisedUrl]) -> Option<HttpUrl> {
+    urls.iter()
+        .filter_map(|url| match url {
+            AdvertisedUrl::Fixed(url) => Some(url),
+            AdvertisedUrl::HostName { .. } => None,
+        })
+        .min_by_key(|url| url.is_loopback())
+        .cloned()
+}
+
+impl SecretFile {
+    pub(crate) fn destination(&self) -> String {
+        match &self.to {
+            SecretSource::Credential(name) => format!("/etc/credstore/{name}"),
+            SecretSource::File(path) => path.to_string(),
+        }
+    }
+
+    pub(crate) fn hash(&self) -> Result<Sha256Hex, DeployError> {
+        let content = std::fs::read(&self.from).map_err(|error| {
+            DeployError::new(
+                Exit::BadConfiguration,
+                format!("cannot read {}: {error}", self.from.display()),
+            )
+        })?;
+        Ok(Sha256Hex::of(&content))
+    }
+}
+
+impl RawHost {
+    fn destination(&self) -> String {
+        self.ssh
+            .as_ref()
+            .map(|ssh| ssh.get_ref().0.clone())
+            .unwrap_or_else(|| self.address.get_ref().0.bare())
+    }
+}
+
+impl ClusterFile {
+    /// The client URLs of all hosts.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.hosts.iter().map(|it| it.client_url().to_string()).collect()
+    }
+
+    /// Reads and validates the file.
+    pub(crate) fn read(path: &Path) -> Result<ClusterFile, ConfigError> {
+        let source_name = path.display().to_string();
+        let bytes = std::fs::read(path).map_err(|error| ConfigError {
+            source_name: source_name.clone(),
+            issues: vec![issue(format!(
+                "{error}; to write such a file: provision init-config --hosts HOST..."
+            ))],
+        })?;
+        let text = config::text(&ConfigSource::File(source_name), &bytes)?;
+        ClusterFile::parse(path, text)
+    }
+
+    /// Validates `text`. Relative paths in it start at the directory of `path`.
+    pub(crate) fn parse(path: &Path, text: &str) -> Result<ClusterFile, ConfigError> {
+        parse(path, text).map_err(|issues| ConfigError {
+            source_name: path.display().to_string(),
+            issues,
+        })
+    }
+}
+
+fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
+    let syntax = |error| vec![config::syntax_issue(text, &error)];
+    // A misspelled `address` is reported as missing, which helps more than a list of the keys of `provision.toml`.
+    let raw: RawFile = toml::from_str(text).map_err(syntax)?;
+    check_setting_types(text).map_err(|issue| vec![issue])?;
+    let table: Table = text.parse().map_err(syntax)?;
+    let mut shared = without(&table, &FILE_KEYS);
+    let own: Vec<Settings> = table
+        .get("hosts")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_table)
+        .map(|host| without(host, &HOST_KEYS))
+        .collect();
+
+    let mut issues = duplicates(text, &raw.hosts);
+    issues.extend(add_clients(text, &raw.clients, &mut shared));
+    if raw.hosts.is_empty() || own.len() != raw.hosts.len() {
+        let message = "no host is listed; add for each one a table [[hosts]] with name and address";
+        issues.push(issue(message.to_owned()));
+    }
+    let is_set = |key: &&str| own.iter().chain([&shared]).any(|it| it.get(key).is_some());
+    let derived = DERIVED_KEYS.into_iter().filter(is_set);
+    issues.extend(derived.map(|key| issue(format!("{key} follows from [[hosts]]; remove it"))));
+    if !issues.is_empty() {
+        return Err(issues);
+    }
+
+    let complete =
+        |(host, own): (&RawHost, &Settings)| with_defaults(&host.address.get_ref().0, &shared.clone().merged(own));
+    let all: Vec<Settings> = raw.hosts.iter().zip(&own).map(complete).collect();
+    let members: Vec<Value> = raw
+        .hosts
+        .iter()
+        .zip(&all)
+        .map(|(host, settings)| member(host, settings))
+        .collect();
+    let mut hosts = Vec::new();
+    for (host, mut settings) in raw.hosts.iter().zip(all) {
+        let name = host.name.get_ref().clone();
+        settings.set("node.name", name.as_str());
+        settings.set("cluster.mode", "static");
+        settings.set("cluster.members", members.clone());
+        let spec = settings.spec().map_err(|issues| {
+            let for_host = |found: ConfigIssue| issue(format!("{name}: {}", found.message));
+            issues.into_iter().map(for_host).collect::<Vec<_>>()
+        })?;
+        let mut seed = raw.seed.clone();
+        seed.extend(host.seed.clone());
+        hosts.push(HostEntry {
+            name,
+            address: host.address.get_ref().0.clone(),
+            secret_files: Vec::new(),
+            ssh: host.destination(),
+            seed,
+            settings,
+            spec,
+        });
+    }
+    let first = &hosts[0].spec;
+    let differs = |host: &&HostEntry| (&host.spec.token, host.spec.tls.mode) != (&first.token, first.tls.mode);
+    if let Some(host) = hosts.iter().find(differs) {
+        return Err(vec![issue(format!(
+            "{} and {} differ in cluster.token or tls.mode, which must be the same on all hosts",
+            hosts[0].name, host.name
+        ))]);
+    }
+    let names_users = |spec: &Spec| spec.tls.client_auth && spec.tls.names_users && spec.local_client().is_https();
+    if !raw.clients.is_empty() && !hosts.iter().all(|host| names_users(&host.spec)) {
+        let message = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users";
+        return Err(vec![issue(message.to_owned())]);
+    }
+    let resolve = |given: &PathBuf| match given.strip_prefix("~").ok().zip(std::env::home_dir()) {
+        Some((rest, home)) => home.join(rest),
+        None => path.parent().unwrap_or(Path::new("")).join(given),
+    };
+    for host in &mut hosts {
+        let remote = host.spec.backup.remote.as_ref();
+        let credentials = remote.and_then(|remote| match &remote.credentials {
+            KeySource::Secret(source) => Some(source),
+            KeySource::Instance => None,
+        });
+        let identity = remote.and_then(|remote| remote.identity.as_ref());
+        for (key, from, to) in [
+            ("credentials", &raw.deploy.backup_credentials, credentials),
+            ("identity", &raw.deploy.backup_identity, identity),
+        ] {
+            let Some(from) = from else {
+                continue;
+            };
+            let Some(to) = to.cloned() else {
+                return Err(vec![issue(format!(
+                    "deploy.backup_{key} needs backup.remote.{key}, which says where {} keeps the file",
+                    host.name
+                ))]);
+            };
+            host.secret_files.push(SecretFile {
+                from: resolve(from),
+                to,
+            });
+        }
+    }
+    Ok(ClusterFile {
+        path: path.to_owned(),
+        name: hosts[0].spec.token.clone(),
+        tls: hosts[0].spec.tls.clone(),
+        packages: raw.deploy.packages.iter().map(resolve).collect(),
+        ssh_config: raw.deploy.ssh_config.as_ref().map(resolve),
+        keep_ca_copy: raw.deploy.keep_ca_copy.unwrap_or(true),
+        hosts,
+        clients: raw.clients.into_iter().map(Spanned::into_inner).collect(),
+    })
+}
+
+/// Checks the clients, and adds their budgets to the `shared` settings.
+fn add_clients(text: &str, clients: &[Spanned<ClientEntry>], shared: &mut Settings) -> Vec<ConfigIssue> {
+    let mut issues = Vec::new();
+    let mut names = BTreeSet::new();
+    for table in clients {
+        let client = table.get_ref();
+        let mut problems = Vec::from_iter(client.problem());
+        if !names.insert(&client.name) {
+            problems.push(format!("the client {} is listed twice", client.name));
+        }
+        for (prefix, size) in client.budgets() {
+            let key = ["storage", "budgets", prefix].map(str::to_owned).to_vec();
+            if shared.0.insert(key, size.to_string().into()).is_some() {
+                problems.push(format!("the prefix {prefix:?} already has a budget"));
+            }
+        }
+        let line = Some(config::line_of(text, table.span().start));
+        issues.extend(problems.into_iter().map(|message| ConfigIssue { line, message }));
+    }
+    issues
+}
+
+/// Checks the keys of `provision.toml` where they stand in the text, so that an error has its line number.
+fn check_setting_types(text: &str) -> Result<(), ConfigIssue> {
+    let check = |mut table: DeTable<'_>, span: Range<usize>, own: &[&str]| {
+        for key in own {
+            table.remove(*key);
+        }
+        let keys: Vec<Range<usize>> = table.keys().map(Spanned::span).collect();
+        RawSpec::deserialize(Deserializer::from(Spanned::new(span, table)))
+            .map(drop)
+            .map_err(|error| {
+                let is_in_this_table = error.span().is_some_and(|span| keys.contains(&span));
+                config::syntax_issue_with_keys(text, &error, if is_in_this_table { own } else { &[] })
+            })
+    };
+    let root = DeTable::parse(text).map_err(|error| config::syntax_issue(text, &error))?;
+    check(root.get_ref().clone(), root.span(), &FILE_KEYS)?;
+    let hosts = root.get_ref().get("hosts").map(Spanned::get_ref);
+    for host in hosts.and_then(DeValue::as_array).into_iter().flatten() {
+        if let Some(table) = host.get_ref().as_table() {
+            check(table.clone(), host.span(), &HOST_KEYS)?;
+        }
+    }
+    Ok(())
+}
+
+fn without(table: &Table, keys: &[&str]) -> Settings {
+    let mut table = table.clone();
+    table.retain(|key, _| !keys.contains(&key));
+    Settings::from_table(table)
+}
+
+fn issue(message: String) -> ConfigIssue {
+    ConfigIssue { line: None, message }
+}
+
+fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
+    let mut issues = Vec::new();
+    for (position, host) in hosts.iter().enumerate() {
+        for other in &hosts[..position] {
+            let (name, address) = (host.name.get_ref(), &host.address.get_ref().0);
+            let same = |what: &str| format!("{name} and {} have the same {what}", other.name.get_ref());
+            let (span, what) = if name == other.name.get_ref() {
+                let line = config::line_of(text, other.name.span().start);
+                (
+                    host.name.span(),
+                    format!("{name} is also the name of the host in line {line}"),
+                )
+            } else if *address == other.address.get_ref().0 {
+                (host.address.span(), same(&format!("address, {address}")))
+            } else if host.destination() == other.destination() {
+                let span = host.ssh.as_ref().map_or(host.address.span(), Spanned::span);
+                (span, same(&format!("ssh destination, {}", host.destination())))
+            } else {
+                continue;
+            };
+            issues.push(ConfigIssue {
+                line: Some(config::line_of(text, span.start)),
+                message: format!("{what}; give each host its own"),
+            });
+        }
+    }
+    issues
+}
+
+/// Adds the defaults in which a cluster differs from a single host: TLS is on, and members listen on all addresses.
+fn with_defaults(address: &Host, given: &Settings) -> Settings {
+    let mut defaults = Settings::default();
+    defaults.set("tls.mode", "cluster-ca");
+    let is_off = given.get("tls.mode").and_then(Value::as_str) == Some("off");
+    let plain = given.get("tls.plain").and_then(Value::as_array);
+    let any = match address {
+        Host::Ip(ip) if ip.is_ipv6() => "[::]",
+        _ => "0.0.0.0",
+    };
+    for (kind, port) in [("client", 2379), ("peer", 2380)] {
+        let is_plain = is_off || plain.is_some_and(|plain| plain.contains(&kind.into()));
+        let scheme = if is_plain { "http" } else { "https" };
+        let urls = vec![format!("{scheme}://{any}:{port}")];
+        defaults.set(&format!("listen.{kind}"), urls);
+    }
+    defaults.set("listen.metrics", vec![format!("http://{any}:2381")]);
+    defaults.merged(given)
+}
+
+/// The host's entry in `cluster.members`.
+fn member(host: &RawHost, settings: &Settings) -> Value {
+    let first = |key| settings.get(key)?.get(0)?.as_str()?.parse::<HttpUrl>().ok();
+    let peer = match first("listen.advertise_peer") {
+        Some(url) => url.to_string(),
+        None => {
+            // Validation reports an empty `listen.peer`.
+            let listen = first("listen.peer").unwrap_or(HttpUrl::on_loopback(2380));
+            let address = &host.address.get_ref().0;
+            format!("{}://{address}:{}", listen.scheme(), listen.port())
+        }
+    };
+    let name = host.name.get_ref().as_str();
+    Value::Table(toml::toml! {
+        name = name
+        peer = peer
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::TlsMode;
+
+    const HOSTS: &str = "[[hosts]]\nname = \"a\"\naddress = \"10.0.0.1\"\n\
+                         [[hosts]]\nname = \"b\"\naddress = \"10.0.0.2\"\n";
+
+    fn parse(text: &str) -> Result<ClusterFile, String> {
+        ClusterFile::parse(Path::new("dir/c.toml"), text).map_err(|error| error.to_string())
+    }
+
+    fn members(host: &HostEntry) -> Vec<String> {
+        host.spec.cluster.listed().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn hosts_get_shared_settings_own_overrides_and_tls() {
+        let file = parse(&format!(
+            "[storage]\nquota = \"4GiB\"\n[deploy]\npackages = [\"h.deb\"]\n{HOSTS}\
+             ssh = \"admin@b.example\"\nnode.wal_dir = \"/srv/wal\"\nlisten.peer = [\"https://0.0.0.0:7\"]\n"
+        ))
+        .expect("valid");
+        assert_eq!(file.packages, [Path::new("dir/h.deb")]);
+        let [a, b] = &file.hosts[..] else { panic!() };
+        assert_eq!((&*a.ssh, &*b.ssh), ("10.0.0.1", "admin@b.example"));
+        assert!(a.spec.wal_dir.is_none() && b.spec.wal_dir.is_some());
+        for host in [a, b] {
+            assert_eq!(host.spec.quota.to_string(), "4GiB");
+            assert_eq!(host.spec.tls.mode, TlsMode::ClusterCa);
+            assert_eq!(host.spec.fixed_name(), Some(host.name.as_str()));
+            let expected = ["a=https://10.0.0.1:2380", "b=https://10.0.0.2:7"];
+            assert_eq!(members(host), expected);
+            assert_eq!(config::parse(&host.config_text(), None), Ok(host.spec.clone()));
+        }
+    }
+
+    #[test]
+    fn urls_follow_tls_mode_and_address_family() {
+        let text = "[tls]\nmode = \"off\"\n[[hosts]]\nname = \"a\"\naddress = \"fd00::1\"\n";
+        let host = &parse(text).expect("valid").hosts[0];
+        assert_eq!(members(host), ["a=http://[fd00::1]:2380"]);
+        assert_eq!(host.spec.listen.client[0].to_string(), "http://[::]:2379");
+        assert_eq!(host.ssh, "fd00::1");
+    }
+
+    #[test]
+    fn mistakes_are_reported_with_line_or_host() {
+        let third = |rest: &str| format!("{HOSTS}[[hosts]]\n{rest}\n");
+        for (text, expected) in [
+            (String::new(), ": no host is listed"),
+            (
+                format!("[storage]\nquotaa = \"1GiB\"\n{HOSTS}"),
+                ":2: unknown key \"quotaa\"; did you mean \"quota\"?",
+            ),
+            (format!("{HOSTS}node.waldir = \"/x\""), ":7: unknown key"),
+            (format!("[deploy]\npackage = []\n{HOSTS}"), ":2: unknown key"),
+            (
+                HOSTS.replace("hosts", "host"),
+                "unknown key \"host\"; did you mean \"hosts\"?",
+            ),
+            (
+                format!("{HOSTS}user = \"admin\""),
+                "known here: name, address, ssh, seed, ",
+            ),
+            (format!("{HOSTS}log.colour = \"x\""), "known here: level, format"),
+            (third("name = \"c\""), "address"),
+            (
+                third("name = \"c\"\naddress = \"10.0.0.1\""),
+                ":9: c and a have the same address, 10.0.0.1",
+            ),
+            (
+                third("name = \"a\"\naddress = \"10.0.0.3\""),
+                ":8: a is also the name of the host in line 2",
+            ),
+            (format!("{HOSTS}ssh = \"10.0.0.1\""), "same ssh destination"),
+            (
+                third("name = \"c\"\naddress = \"root@c\""),
+                ":9: \"root@c\" is not an IP address or a host name",
+            ),
+            (format!("{HOSTS}ssh = \"-oProxyCommand=x\""), "not a destination"),
+            (format!("{HOSTS}ssh = \"a@$(id)\""), "not a destination"),
+            (
+                format!("[cluster]\nmode = \"join\"\n{HOSTS}"),
+                "cluster.mode follows from [[hosts]]",
+            ),
+            (format!("{HOSTS}timing.election = \"1ms\""), ": b: timing.election"),
+            (format!("{HOSTS}cluster.token = \"x\""), "a and b differ"),
+        ] {
+            let error = parse(&text).expect_err(&text);
+            assert!(error.contains(expected), "{text}\n{error}");
+        }
+    }
+
+    #[test]
+    fn tilde_is_the_home_directory() {
+        let file = parse(&format!(
+            "[deploy]\npackages = [\"~/h.deb\"]\nssh_config = \"~/c\"\n{HOSTS}"
+        ))
+        .expect("valid");
+        let home = std::env::home_dir().expect("a home directory");
+        assert_eq!(file.packages, [home.join("h.deb")]);
+        assert_eq!(file.ssh_config, Some(home.join("c")));
+    }
+}

@@ -1,0 +1,125 @@
+//! The state of one host, as `provision inspect` reports it to `provision deploy`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::client::access::AccessState;
+use crate::config::{ClusterId, ClusterRecord, MemberId, Stage};
+use crate::pki::PkiInventory;
+
+/// The two commands may be of different versions, so keep the keys, and add new ones with a default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct HostState {
+    /// The host's [`PROTOCOL`](crate::deploy::remote::PROTOCOL).
+    #[serde(default = "first_protocol")]
+    pub(crate) protocol: u32,
+    /// The files of the present configuration; later ones override earlier ones.
+    pub(crate) config_files: Vec<ConfigFile>,
+    /// The configuration that `provision adopt` derives, if an etcd runs on the host.
+    pub(crate) etcd_config: Option<String>,
+    /// Whether `provision adopt` was interrupted.
+    pub(crate) is_adopting: bool,
+    pub(crate) addresses: BTreeSet<IpAddr>,
+    /// The member's name in the present configuration, if there is one.
+    pub(crate) name: Option<String>,
+    /// Whether there is data, or a data disk that is not mounted yet.
+    pub(crate) has_data: bool,
+    pub(crate) record: Option<ClusterRecord>,
+    /// The version of the server's process, if it runs.
+    pub(crate) running_version: Option<String>,
+    /// The version that the server would start with, if it has data and does not run.
+    #[serde(default)]
+    pub(crate) stopped_version: Option<String>,
+    /// Whether the process is of another binary than the installed one, or on trial.
+    pub(crate) is_binary_stale: bool,
+    /// The host's member, if it responds and has a leader.
+    pub(crate) member: Option<MemberState>,
+    /// The members of its cluster; empty without a quorum.
+    pub(crate) members: Vec<ClusterMember>,
+    pub(crate) pki: PkiInventory,
+    /// Why the server would reject the intended configuration.
+    #[serde(default)]
+    pub(crate) rejection: Option<String>,
+    /// The users and roles, or why they are unknown; absent without a quorum, and from earlier releases.
+    #[serde(default)]
+    pub(crate) access: Option<Result<AccessState, String>>,
+    /// The common names with which clients have lately connected to the member.
+    #[serde(default)]
+    pub(crate) connecting: Vec<String>,
+    /// Why the host runs its previous kernel, if it does.
+    #[serde(default)]
+    pub(crate) kernel_problem: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ConfigFile {
+    pub(crate) path: String,
+    pub(crate) text: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct MemberState {
+    pub(crate) id: MemberId,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) is_leader: bool,
+    pub(crate) database_bytes: u64,
+    #[serde(default)]
+    pub(crate) revision: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ClusterMember {
+    pub(crate) id: MemberId,
+    /// Empty for an added member that has not started.
+    pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
+    /// Empty before the member's first start.
+    pub(crate) client_urls: Vec<String>,
+    pub(crate) is_learner: bool,
+    /// Whether the member counts towards the quorum.
+    pub(crate) is_serving: bool,
+    pub(crate) is_out_of_space: bool,
+}
+
+fn first_protocol() -> u32 {
+    1
+}
+
+impl HostState {
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        self.record.as_ref().map(|record| record.stage)
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.is_leader)
+    }
+
+    /// The id of the cluster of the host's data, even if the member does not run.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.member
+            .as_ref()
+            .map(|member| member.cluster_id)
+            .or_else(|| self.record.as_ref()?.cluster_id)
+    }
+
+    /// The id of the host's member, even if it does not run.
+    pub(crate) fn member_id(&self) -> Option<MemberId> {
+        self.member
+            .as_ref()
+            .map(|member| member.id)
+            .or_else(|| self.record.as_ref()?.member_id)
+    }
+}
+
+impl ClusterMember {
+    /// The name, or the id of a member without one.
+    pub(crate) fn label(&self) -> String {
+        if self.name.is_empty() {
+            self.id.to_string()
+        } else {
+            self.name.clone()
+        }
+    }
+}

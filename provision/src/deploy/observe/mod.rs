@@ -1,0 +1,161 @@
+//! The first step: finds out how each host differs from the cluster's file, without changing it.
+
+mod host_state;
+mod present_config;
+
+pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, MemberState};
+pub(crate) use present_config::{PresentConfig, SettingChange};
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::context::Context;
+use super::remote::{Progress, Remote, Request, Script};
+use super::{DeployError, HostEntry};
+use crate::config::Spec;
+use crate::exit_code::Exit;
+use crate::host::UnitAction;
+use crate::paths::SERVER_UNIT;
+use crate::setup::plan::UnitStepFacts;
+use crate::version;
+
+/// A host of the file: its description, its connection, its state, and how that differs from its description.
+#[derive(Clone)]
+pub(crate) struct Host {
+    pub(crate) remote: Arc<Remote>,
+    pub(crate) state: HostState,
+    /// The configuration that is in effect.
+    pub(crate) present: Option<Spec>,
+    pub(crate) changes: Vec<SettingChange>,
+    /// Whether `deploy` did not write the present `provision.toml`.
+    pub(crate) has_manual_config: bool,
+    /// Whether the file names a package for this host, and whether another one is installed.
+    pub(crate) has_package: bool,
+    pub(crate) needs_install: bool,
+    /// Whether `apt-mark hold` keeps the installed package.
+    pub(crate) is_package_held: bool,
+    /// Whether the host lacks the bucket's credentials or key, as the file names them.
+    pub(crate) needs_secrets: bool,
+    /// What `provision plan` says about the new configuration.
+    pub(crate) needs_apply: bool,
+    pub(crate) needs_restart: bool,
+    /// The files that were edited by hand, and the conflicts that no flag resolves.
+    pub(crate) drifted: Vec<String>,
+    pub(crate) conflicts: Vec<String>,
+}
+
+impl Host {
+    pub(crate) fn name(&self) -> &str {
+        self.remote.name()
+    }
+
+    pub(crate) fn entry(&self) -> &HostEntry {
+        &self.remote.entry
+    }
+
+    /// The configuration that the file gives the host.
+    pub(crate) fn spec(&self) -> &Spec {
+        &self.remote.entry.spec
+    }
+
+    pub(crate) fn runs_etcd(&self) -> bool {
+        self.state.etcd_config.is_some() || self.state.is_adopting
+    }
+}
+
+/// A file has each name once.
+impl PartialEq for Host {
+    fn eq(&self, other: &Host) -> bool {
+        self.name() == other.name()
+    }
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.name())
+    }
+}
+
+pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, DeployError> {
+    context.on_all("inspect", |remote, progress| {
+        let host = observe_host(remote, progress)?;
+        if !context.options.upgrade.may_downgrade {
+            refuse_downgrade(&host)?;
+        }
+        Ok(host)
+    })
+}
+
+/// Only the host's own report, without the comparison with the file.
+pub(crate) fn inspect(remote: &Remote, progress: Progress<'_>) -> Result<HostState, DeployError> {
+    remote
+        .send_with_progress(Request::Inspect, progress)?
+        .success()?
+        .result()
+}
+
+fn refuse_downgrade(host: &Host) -> Result<(), DeployError> {
+    let present = host.state.running_version.as_ref();
+    let present = present.or(host.state.stopped_version.as_ref());
+    match (host.remote.machine().package, present) {
+        (Some(package), Some(present)) if version::is_older(&package.version, present) => {
+            let text = format!(
+                "its server is version {present}, but {} is version {}; name the newer package, or add --downgrade",
+                package.path.display(),
+                package.version
+            );
+            Err(host.remote.error(Exit::RefusedForSafety, &text))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, DeployError> {
+    let entry = &remote.entry;
+    // The first script waits for the commands of an earlier run, which may install the package.
+    remote.run_with_progress(&Script::Nothing, progress)?;
+    if remote.machine().needs_install {
+        remote.refresh()?;
+    }
+    remote.stage_package(progress)?;
+    remote.stage_config(&entry.config_text())?;
+    let state = inspect(remote, progress)?;
+    let present = PresentConfig::of(&state)
+        .map_err(|why| remote.error(Exit::BadConfiguration, &format!("{why}; correct or remove it")))?;
+    remote.stage_config(&present.complete(&entry.settings).to_config())?;
+
+    let plan = remote
+        .send_with_progress(Request::Plan, progress)?
+        .success_or(Exit::ChangesPending)?;
+    let (drifted, conflicts): (Vec<_>, Vec<_>) = plan
+        .conflicts()?
+        .into_iter()
+        .partition(|conflict| conflict.facts.can_be_overwritten);
+    let restarts = |step: &UnitStepFacts| step.unit == SERVER_UNIT && step.action == UnitAction::Restart;
+    let machine = remote.machine();
+    Ok(Host {
+        remote: remote.clone(),
+        present: present.spec(),
+        changes: present.changes(&entry.settings),
+        has_manual_config: present.is_manual,
+        has_package: machine.package.is_some(),
+        needs_install: machine.needs_install,
+        is_package_held: machine.is_package_held,
+        needs_secrets: needs_secrets(remote)?,
+        needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
+        needs_restart: plan.unit_steps()?.iter().any(restarts),
+        drifted: drifted.into_iter().map(|conflict| conflict.facts.path).collect(),
+        conflicts: conflicts.into_iter().map(|conflict| conflict.detail).collect(),
+        state,
+    })
+}
+
+/// Whether a file with credentials or with a key is missing on the host, or differs.
+fn needs_secrets(remote: &Remote) -> Result<bool, DeployError> {
+    let mut differs = false;
+    for file in &remote.entry.secret_files {
+        let present = remote.run(&Script::HashFile(&file.destination()))?;
+        differs |= !present.starts_with(file.hash()?.as_str());
+    }
+    Ok(differs)
+}

@@ -1,0 +1,202 @@
+//! Compares a host's present configuration with the one from the cluster's file.
+//!
+//! `deploy` replaces all configuration files in `/etc/holdfast`. A value that someone set there by hand must not be
+//! lost in this way, so it is reported unless the new configuration has the same effect.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use toml::Value;
+
+use super::host_state::{ConfigFile, HostState};
+use crate::config::Spec;
+use crate::deploy::file::DERIVED_KEYS;
+use crate::deploy::file::settings::{Key, Settings, is_from_deploy};
+use crate::paths;
+use crate::setup::plan::redact;
+
+/// The configuration that is in effect on a host.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PresentConfig {
+    /// The defaults of an image, which stay in effect.
+    image: Settings,
+    /// The settings that `deploy` replaces.
+    pub(crate) own: Settings,
+    /// The source of each of these settings that `deploy` did not write.
+    manual: BTreeMap<Key, String>,
+    /// Whether there are files in `provision.d`.
+    pub(crate) has_drop_ins: bool,
+    /// Whether there is a `provision.toml` that `deploy` did not write.
+    pub(crate) is_manual: bool,
+    /// Whether the host has any configuration.
+    pub(crate) exists: bool,
+}
+
+/// A setting whose effect changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SettingChange {
+    pub(crate) key: String,
+    /// The values as TOML, without secrets.
+    pub(crate) old: String,
+    pub(crate) new: String,
+    /// Where the old value was set, if not by `deploy`.
+    pub(crate) set_in: Option<String>,
+}
+
+impl PresentConfig {
+    /// # Errors
+    /// When a file is not TOML.
+    pub(crate) fn of(state: &HostState) -> Result<PresentConfig, String> {
+        let etcd = state.etcd_config.clone().map(|text| ConfigFile {
+            path: "the running etcd".to_owned(),
+            text,
+        });
+        let mut present = PresentConfig::default();
+        for file in state.config_files.iter().chain(&etcd) {
+            let table = file
+                .text
+                .parse()
+                .map_err(|error: toml::de::Error| format!("{} is not TOML: {}", file.path, error.message()))?;
+            let settings = Settings::from_table(table);
+            if file.path.starts_with(paths::IMAGE_LAYERS) {
+                present.image.0.extend(settings.0);
+                continue;
+            }
+            present.exists = true;
+            present.has_drop_ins |= file.path.starts_with(paths::CONFIG_LAYERS);
+            let is_manual = !is_from_deploy(&file.text);
+            present.is_manual |= is_manual && file.path == paths::CONFIG_FILE;
+            for (key, value) in settings.0 {
+                present.manual.remove(&key);
+                if is_manual {
+                    present.manual.insert(key.clone(), file.path.clone());
+                }
+                present.own.0.insert(key, value);
+            }
+        }
+        Ok(present)
+    }
+
+    /// The present configuration, if there is a valid one.
+    pub(crate) fn spec(&self) -> Option<Spec> {
+        let all = self.image.clone().merged(&self.own);
+        all.spec().ok().filter(|_| self.exists)
+    }
+
+    /// `wanted` with the image's defaults, which a command does not read if it gets `--config`.
+    pub(crate) fn complete(&self, wanted: &Settings) -> Settings {
+        self.image.clone().merged(wanted)
+    }
+
+    /// The settings that have another effect in `wanted`, apart from the list of members.
+    pub(crate) fn changes(&self, wanted: &Settings) -> Vec<SettingChange> {
+        if !self.exists {
+            return Vec::new();
+        }
+        let (present, wanted) = (self.complete(&self.own), self.complete(wanted));
+        let wanted_spec = wanted.spec().ok();
+        let keys: BTreeSet<&Key> = present.0.keys().chain(wanted.0.keys()).collect();
+        // Whether the present values below `prefix` would change the wanted configuration.
+        let has_effect = |prefix: &[String]| {
+            let mut reverted = wanted.clone();
+            reverted.0.retain(|key, _| !key.starts_with(prefix));
+            let old = present.0.iter().filter(|(key, _)| key.starts_with(prefix));
+            reverted.0.extend(old.map(|(key, value)| (key.clone(), value.clone())));
+            reverted.spec().ok() != wanted_spec
+        };
+        let change = |key: &Key| {
+            let (name, old, new) = (key.join("."), present.0.get(key), wanted.0.get(key));
+            if old == new || DERIVED_KEYS.contains(&name.as_str()) {
+                return None;
+            }
+            // In a table such as `retention`, the defaults of some keys depend on the others.
+            let table = &key[..key.len() - 1];
+            (has_effect(key) && (table.len() < 2 || has_effect(table))).then(|| SettingChange {
+                old: show(key, old),
+                new: show(key, new),
+                set_in: self.manual.get(key).cloned(),
+                key: name,
+            })
+        };
+        keys.into_iter().filter_map(change).collect()
+    }
+}
+
+fn show(key: &Key, value: Option<&Value>) -> String {
+    let Some(value) = value else {
+        return "the default".to_owned();
+    };
+    let name = key.join("_");
+    let line = redact(&format!("{name}={value}"));
+    line.strip_prefix(&format!("{name}=")).unwrap_or(&line).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::config::Profile;
+    use crate::deploy::ClusterFile;
+    use crate::host::render;
+
+    const DROP_IN: &str = "/etc/holdfast/provision.d/50-user-data.toml";
+
+    fn wanted(settings: &str) -> Settings {
+        let text = format!("{settings}\n[[hosts]]\nname = \"a\"\naddress = \"10.0.0.1\"\n");
+        let mut file = ClusterFile::parse(Path::new("c.toml"), &text).expect("valid");
+        file.hosts.remove(0).settings
+    }
+
+    fn changes(files: &[(&str, &str)], settings: &str) -> Vec<String> {
+        let file = |(path, text): &(&str, &str)| ConfigFile {
+            path: (*path).to_owned(),
+            text: (*text).to_owned(),
+        };
+        let state = HostState {
+            config_files: files.iter().map(file).collect(),
+            ..HostState::default()
+        };
+        let present = PresentConfig::of(&state).expect("TOML");
+        let line = |it: SettingChange| {
+            let source = it.set_in.as_deref().unwrap_or("deploy");
+            format!("{} {} -> {} ({source})", it.key, it.old, it.new)
+        };
+        let changes = present.changes(&wanted(settings));
+        changes.into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn own_file_changes_freely_but_edited_file_names_its_source() {
+        let own = wanted("storage.quota = \"3GiB\"").to_config();
+        assert_eq!(
+            changes(&[(paths::CONFIG_FILE, &own)], ""),
+            ["storage.quota \"3GiB\" -> the default (deploy)"]
+        );
+        let edited = own.replace("3GiB", "4GiB");
+        assert_eq!(
+            changes(&[(paths::CONFIG_FILE, &edited)], "storage.quota = \"3GiB\""),
+            ["storage.quota \"4GiB\" -> \"3GiB\" (/etc/holdfast/provision.toml)"]
+        );
+    }
+
+    #[test]
+    fn spelled_out_defaults_and_overridden_values_are_no_changes() {
+        let defaults = render::init_config(Profile::Prod).expect("rendered");
+        let seed = wanted("").to_config();
+        let files = [(paths::CONFIG_FILE, &*defaults), (DROP_IN, &*seed)];
+        assert_eq!(changes(&files, ""), [""; 0]);
+    }
+
+    #[test]
+    fn image_defaults_stay_and_secrets_are_not_shown() {
+        let image = format!("{}/00-machine.toml", paths::IMAGE_LAYERS);
+        let own = wanted("").to_config();
+        let files = [
+            (&*image, "storage.quota = \"1GiB\""),
+            (paths::CONFIG_FILE, &*own),
+            (DROP_IN, "server.flags.discovery-password = \"hunter2\""),
+        ];
+        let expected = format!("server.flags.discovery-password (not shown) -> the default ({DROP_IN})");
+        assert_eq!(changes(&files, ""), [expected]);
+    }
+}

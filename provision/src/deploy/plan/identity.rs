@@ -1,0 +1,122 @@
+//! Detects hosts that are not the ones the file means: after a wrong address, or after a recovery that former members
+//! have missed.
+
+use std::collections::BTreeMap;
+
+use super::{Intent, Plan};
+use crate::config::{self, CheckId, ClusterId};
+use crate::deploy::DeployError;
+use crate::deploy::observe::Host;
+use crate::exit_code::Exit;
+
+pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
+    for host in hosts {
+        plan.refusals.extend(describe_foreign(host, intent));
+        check_address(plan, host, hosts);
+        if let Some(name) = &host.state.name
+            && (intent.keeps_data(host) || host.state.etcd_config.is_some())
+            && name != host.name()
+        {
+            let text = format!(
+                "{} has the data of member {name}; use that name in the file, or correct the host's address",
+                host.entry().ssh
+            );
+            plan.refuse(host, &text);
+        }
+    }
+}
+
+/// For commands that make no plan.
+pub(crate) fn refuse_foreign(hosts: &[Host], intent: &Intent) -> Result<(), DeployError> {
+    match hosts.iter().find_map(|host| describe_foreign(host, intent)) {
+        Some(problem) => Err(DeployError::new(Exit::RefusedForSafety, problem)),
+        None => Ok(()),
+    }
+}
+
+fn check_address(plan: &mut Plan<'_>, host: &Host, hosts: &[Host]) {
+    let config::Host::Ip(ip) = &host.entry().address else {
+        return;
+    };
+    for other in hosts.iter().filter(|it| *it != host && it.state.addresses.contains(ip)) {
+        let text = format!(
+            "its address {ip} is assigned to {}; correct the file or that host's network configuration",
+            other.name()
+        );
+        plan.refuse(host, &text);
+    }
+    let skipped = &host.spec().skipped_checks;
+    let is_behind_nat = skipped.iter().any(|check| check.id == CheckId::NameResolve);
+    if !host.state.addresses.contains(ip) && !is_behind_nat {
+        let text = format!(
+            "no interface of {} has the address {ip}; correct it. Behind NAT, override the check name.resolve in \
+             [preflight] skip",
+            host.entry().ssh
+        );
+        plan.refuse(host, &text);
+    }
+}
+
+/// The refusal, if the hosts serve or keep the data of several clusters. It favours none of them: neither the majority
+/// nor the one that runs need have the right data.
+pub(super) fn describe_split(hosts: &[Host], intent: &Intent) -> Option<String> {
+    let mut clusters: BTreeMap<ClusterId, Vec<&Host>> = BTreeMap::new();
+    for host in hosts {
+        if let Some(id) = host.state.cluster_id()
+            && (intent.keeps_data(host) || host.state.member.is_some())
+        {
+            clusters.entry(id).or_default().push(host);
+        }
+    }
+    if clusters.len() < 2 {
+        return None;
+    }
+    let mut text = "the hosts have the data of different clusters. A restored or recovered cluster has a much higher \
+                    revision than its former members. It is not the last deployed one if its recovery was interrupted, \
+                    or run on a host."
+        .to_owned();
+    for (id, hosts) in clusters {
+        let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
+        let members = hosts.iter().filter_map(|host| host.state.member.as_ref());
+        let state = match members.map(|member| member.revision).max() {
+            Some(Some(revision)) => format!("running at revision {revision}"),
+            Some(None) => "running".to_owned(),
+            None => "not serving".to_owned(),
+        };
+        let mark = if intent.known_cluster == Some(id) {
+            ", last deployed from this file"
+        } else {
+            ""
+        };
+        text += &format!("\n  cluster {id} on {}: {state}{mark}", names.join(", "));
+    }
+    Some(text + "\nStop holdfast.service on each host whose data you give up, and add --replace with its name")
+}
+
+/// The refusal, if the host has data of a cluster that is not this file's. A restore changes the id, but keeps the name
+/// and the CA.
+fn describe_foreign(host: &Host, intent: &Intent) -> Option<String> {
+    let is_given_up = intent.replaces(host) && host.state.member.is_none();
+    let id = host
+        .state
+        .cluster_id()
+        .filter(|_| host.state.has_data && !is_given_up && !intent.has_begun)?;
+    if [intent.known_cluster, intent.accepted_cluster].contains(&Some(id)) {
+        return None;
+    }
+    let wanted = &host.spec().token;
+    let name = host.present.as_ref().map_or(wanted, |present| &present.token);
+    let has_our_ca = intent
+        .saved_ca
+        .as_ref()
+        .is_some_and(|ca| host.state.pki.trusted.contains(ca));
+    if name == wanted && (intent.known_cluster.is_none() || has_our_ca) {
+        return None;
+    }
+    let known = intent.known_cluster.map(|id| format!(" ({id})")).unwrap_or_default();
+    Some(format!(
+        "{}: it belongs to the cluster {name} ({id}), but this file is for {wanted}{known}. Check the addresses. If that \
+         is this cluster after a restore, deploy with --accept-cluster {id}",
+        host.name()
+    ))
+}

@@ -1,0 +1,339 @@
+//! Plans which hosts start, join, leave and restart, and in which order.
+
+use std::collections::BTreeSet;
+
+use super::{Action, Intent, Plan, certificates, identity, leader_last, running_cluster, select};
+use crate::config::{Stage, quorum};
+use crate::deploy::observe::{ClusterMember, Host};
+
+/// How a host relates to the running cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    Serving,
+    /// A member with its data, or a first member that never started.
+    Stopped,
+    /// Added to the cluster, but not promoted.
+    Joining,
+    /// The cluster lists a member of this name, whose data is lost or given up.
+    Rebuilt,
+    New,
+}
+
+struct Planner<'a, 'p> {
+    plan: &'p mut Plan<'a>,
+    hosts: &'a [Host],
+    intent: &'p Intent,
+}
+
+pub(super) fn converge<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Intent) {
+    let mut planner = Planner { plan, hosts, intent };
+    let etcd = select(hosts, Host::runs_etcd);
+    if !etcd.is_empty() {
+        planner.adopt(&etcd);
+    } else if let Some(problem) = identity::describe_split(hosts, intent) {
+        plan.refusals.push(problem);
+    } else if let Some(members) = running_cluster(hosts) {
+        planner.change(members);
+    } else if !intent.skipped.is_empty() {
+        let text = "--skip needs a running cluster; see provision status --cluster";
+        plan.refusals.push(text.to_owned());
+    } else if is_new_cluster(hosts) {
+        planner.create();
+    } else {
+        planner.restart();
+    }
+}
+
+pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Intent) {
+    for host in select(hosts, Host::runs_etcd) {
+        let text = "etcd runs on this host; first deploy with --adopt and without --restore";
+        plan.refuse(host, text);
+    }
+    let (running, stopped): (Vec<_>, Vec<_>) = hosts.iter().partition(|host| host.state.running_version.is_some());
+    Planner { plan, hosts, intent }.prepare(&stopped, &running);
+    let is_applied = |host: &Host| {
+        let mut steps = plan.steps.iter();
+        steps.any(|step| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(&host))
+    };
+    // Applying enables the server. An interrupted restore has disabled it, so that old members form no second cluster.
+    let is_member = |host: &Host| host.state.has_data && host.state.record.is_some();
+    let unconfigured = select(stopped, |host| {
+        host.needs_apply && !is_applied(host) && !is_member(host)
+    });
+    plan.together(Action::Apply { now: true }, &unconfigured);
+}
+
+/// The members that no host of the file accounts for.
+pub(super) fn surplus<'m>(
+    plan: &mut Plan<'_>,
+    hosts: &[Host],
+    members: &'m [ClusterMember],
+    intent: &Intent,
+) -> Vec<&'m ClusterMember> {
+    let is_listed = |member: &ClusterMember, host: &Host| {
+        let has_peer = host
+            .entry()
+            .peer_url()
+            .is_some_and(|peer| member.peer_urls.contains(&peer));
+        member.name == host.name() || (member.name.is_empty() && has_peer)
+    };
+    let surplus: Vec<&ClusterMember> = members
+        .iter()
+        .filter(|member| !hosts.iter().any(|host| is_listed(member, host)))
+        .filter(|member| !intent.skipped.contains(&member.name))
+        .collect();
+    for name in surplus.iter().map(|member| member.label()) {
+        if !intent.remove.contains(&name) {
+            plan.refusals.push(format!(
+                "{name}: this member is not in the file; add its host, or remove it from the cluster with --remove {name}"
+            ));
+        }
+    }
+    let is_unknown = |name: &&String| !members.iter().any(|member| member.label() == **name);
+    for name in intent.remove.iter().filter(is_unknown) {
+        plan.notes
+            .push(format!("{name} is not a member, so there is nothing to remove"));
+    }
+    surplus
+}
+
+/// Whether no host has been a member so far. The creation of the cluster may have been interrupted.
+fn is_new_cluster(hosts: &[Host]) -> bool {
+    let stages: Vec<Stage> = hosts.iter().filter_map(|host| host.state.stage()).collect();
+    let has_data = hosts.iter().any(|host| host.state.has_data);
+    stages.iter().all(|stage| *stage == Stage::Founding) && (!has_data || !stages.is_empty())
+}
+
+fn needs_upgrade(host: &Host) -> bool {
+    host.needs_install || (host.has_package && host.state.is_binary_stale)
+}
+
+impl<'a> Planner<'a, '_> {
+    fn adopt(&mut self, etcd: &[&'a Host]) {
+        for host in etcd {
+            if !self.intent.adopt && !host.state.is_adopting {
+                let text = "etcd runs on this host; to replace it with holdfast on the same data, add --adopt";
+                self.plan.refuse(host, text);
+            }
+            let listed = host.present.iter().flat_map(|spec| spec.cluster.listed());
+            let is_in_file = |name: &str| self.hosts.iter().any(|it| it.name() == name);
+            for member in listed.filter(|member| !is_in_file(member.name.as_str())) {
+                let text = format!(
+                    "its cluster has the member {}, which the file does not list; add that host",
+                    member.name
+                );
+                self.plan.refuse(host, &text);
+            }
+        }
+        self.install(etcd);
+        self.plan.one_by_one(&Action::Adopt, etcd);
+        self.plan.is_partial = true;
+    }
+
+    fn create(&mut self) {
+        if let Some(id) = &self.intent.known_cluster
+            && self.hosts.iter().all(|host| !host.state.has_data)
+            && !self.intent.recreate
+        {
+            self.plan.refusals.push(format!(
+                "no host has data, but cluster {id} was deployed from this file. Check the addresses. To bring it back \
+                 from its backups, add --restore latest. To create an empty cluster in its place, add --recreate"
+            ));
+        }
+        let all = Vec::from_iter(self.hosts);
+        self.prepare(&all, &[]);
+        self.plan.together(Action::Bootstrap, &all);
+    }
+
+    /// Starts the stopped members of a cluster without a quorum.
+    fn restart(&mut self) {
+        let Planner { hosts, intent, .. } = *self;
+        let with_data = select(hosts, |host| host.state.has_data);
+        let records = hosts.iter().filter_map(|it| it.state.record.as_ref());
+        let size = records.map(|record| record.members.len()).max();
+        let needed = quorum(size.unwrap_or(1).min(hosts.len()));
+        let (running, stopped): (Vec<_>, Vec<_>) = select(hosts, |host| intent.keeps_data(host))
+            .into_iter()
+            .partition(|host| host.state.running_version.is_some());
+        // Members with expired certificates run, but reject each other.
+        let expired = select(running, |host| host.state.pki.is_incomplete);
+        if with_data.is_empty() {
+            let text = "the hosts were members, but none has its data; mount their disks, or restore a backup with \
+                        --restore latest. To start empty, reinstall the hosts and add --recreate";
+            self.plan.refusals.push(text.to_owned());
+        } else if with_data.len() < needed {
+            let names: Vec<&str> = with_data.iter().map(|host| host.name()).collect();
+            self.plan.refusals.push(format!(
+                "the cluster has no quorum; hosts with data: {}. See provision status --cluster. If most members are \
+                 lost for good, run provision recover-quorum --cluster with this file",
+                names.join(", ")
+            ));
+        } else if stopped.is_empty() && expired.is_empty() {
+            let text = "the servers run, but none responds with a leader; see provision status --cluster, and \
+                        journalctl -u holdfast on the hosts";
+            self.plan.refusals.push(text.to_owned());
+        }
+        self.install(&stopped);
+        certificates::provide(self.plan, hosts, &[&stopped[..], &expired].concat(), intent);
+        self.plan.together(Action::Bootstrap, &stopped);
+        self.plan.is_partial = true;
+    }
+
+    /// Plans for a running cluster. Members that are down are started or removed first, because neither a restart nor
+    /// an addition is allowed while one is down.
+    fn change(&mut self, members: &[ClusterMember]) {
+        let Planner { hosts, intent, .. } = *self;
+        let standings: Vec<(&Host, Standing)> = hosts.iter().map(|it| (it, self.standing(it, members))).collect();
+        let having = |wanted: &[Standing]| -> Vec<&'a Host> {
+            let found = standings.iter().filter(|(_, standing)| wanted.contains(standing));
+            found.map(|(host, _)| *host).collect()
+        };
+        let serving = leader_last(having(&[Standing::Serving]));
+        let Some(&via) = serving.first() else {
+            let text = "no host has a healthy voting member; see provision status --cluster";
+            return self.plan.refusals.push(text.to_owned());
+        };
+        let (healthy_surplus, dead_surplus): (Vec<_>, Vec<_>) = surplus(self.plan, hosts, members, intent)
+            .into_iter()
+            .partition(|member| member.is_serving && !member.is_learner);
+        for host in serving.iter().filter(|host| intent.replaces(host)) {
+            let note = format!("{} is healthy, so it is not replaced", host.name());
+            self.plan.notes.push(note);
+        }
+        let is_full = members.iter().any(|member| member.is_out_of_space);
+
+        // The disk probes would slow down a quorum if they ran on all members at once.
+        let changed = select(serving.iter().copied(), |host| !is_full && !host.changes.is_empty());
+        self.plan.one_by_one(&Action::Check, &changed);
+        let stopped = having(&[Standing::Stopped]);
+        let newcomers = having(&[Standing::Joining, Standing::Rebuilt, Standing::New]);
+        self.prepare(&[&stopped[..], &newcomers].concat(), &serving);
+        self.plan.together(Action::Bootstrap, &stopped);
+        certificates::keep_only_copy(self.plan, hosts, &healthy_surplus);
+        for member in dead_surplus {
+            self.plan.together(Action::Remove(member.label()), &[via]);
+        }
+        let rebuilt = having(&[Standing::Rebuilt]);
+        for host in &rebuilt {
+            self.plan.together(Action::RemoveLost(host.name().to_owned()), &[via]);
+        }
+        // A single member may have to listen on another address, or enable TLS, before others can join.
+        if members.len() == 1 {
+            self.roll(&serving, is_full);
+        }
+        self.plan.one_by_one(&Action::Join, &having(&[Standing::Joining]));
+        for host in having(&[Standing::Rebuilt, Standing::New]) {
+            let is_new = !rebuilt.contains(&host) && !host.state.has_data;
+            self.plan
+                .together(if is_new { Action::Join } else { Action::Replace }, &[host]);
+        }
+        for member in healthy_surplus {
+            self.plan.together(Action::Remove(member.label()), &[via]);
+        }
+        if members.len() > 1 {
+            let restarts = serving.iter().any(|host| host.needs_restart || needs_upgrade(host));
+            if restarts && hosts.len() + intent.skipped.len() == 2 {
+                let text = "two members lose their quorum while one restarts; add a third host, or remove one";
+                self.plan.refusals.push(text.to_owned());
+            }
+            let is_whole = members.iter().all(|member| member.is_serving);
+            self.roll(&serving, is_full && is_whole);
+        }
+    }
+
+    fn standing(&mut self, host: &Host, members: &[ClusterMember]) -> Standing {
+        let state = &host.state;
+        let keeps_data = self.intent.keeps_data(host);
+        let by_name = members.iter().find(|member| member.name == host.name());
+        let own = match state.member_id() {
+            Some(id) => members.iter().find(|member| member.id == id),
+            None => by_name.filter(|_| state.has_data),
+        };
+        let peer = host.entry().peer_url();
+        let is_added = |member: &ClusterMember| member.name.is_empty() && member.peer_urls.first() == peer.as_ref();
+        let is_joining = state.stage() == Some(Stage::Joining);
+        // The other members would reject the new certificate before the member could tell them its new address.
+        if let Some((own, peer)) = own.zip(peer.as_ref())
+            && !own.peer_urls.contains(peer)
+            && members.len() > 1
+            && (own.is_serving || keeps_data)
+        {
+            let text = format!(
+                "the cluster knows it as {}, not as {peer}; correct the file. To move the member, stop holdfast.service \
+                 on the host and add --replace {}",
+                own.peer_urls.join(", "),
+                host.name()
+            );
+            self.plan.refuse(host, &text);
+        }
+        match (own, by_name) {
+            (Some(own), _) if is_joining || (own.is_learner && state.has_data) => Standing::Joining,
+            (Some(own), _) if own.is_serving && state.member.is_some() => Standing::Serving,
+            (Some(_), _) if keeps_data => Standing::Stopped,
+            (None, _) if keeps_data => {
+                let text = format!(
+                    "it has data, but is not a member of the cluster. To move the data aside and add the host: \
+                     --replace {}",
+                    host.name()
+                );
+                self.plan.refuse(host, &text);
+                Standing::New
+            }
+            _ if !state.has_data && members.iter().any(is_added) => Standing::Joining,
+            // The ids of the first members follow from the list, so a late one can start only with the same list.
+            (_, Some(member)) if member.client_urls.is_empty() && !state.has_data && self.lists_exactly(members) => {
+                Standing::Stopped
+            }
+            (_, Some(member)) if member.is_serving => {
+                let text = format!(
+                    "{} has no data, but a healthy member of this name runs at {}; correct the address, or give the new \
+                     host its own name",
+                    host.entry().ssh,
+                    member.peer_urls.join(", ")
+                );
+                self.plan.refuse(host, &text);
+                Standing::Rebuilt
+            }
+            (_, Some(_)) => Standing::Rebuilt,
+            (_, None) => Standing::New,
+        }
+    }
+
+    fn lists_exactly(&self, members: &[ClusterMember]) -> bool {
+        let names: BTreeSet<String> = members.iter().map(ClusterMember::label).collect();
+        names == self.hosts.iter().map(|host| host.name().to_owned()).collect()
+    }
+
+    /// Updates the members in order. A cluster that is out of space cannot grant its lock, so only the settings are
+    /// applied, which may raise the quota.
+    fn roll(&mut self, members: &[&'a Host], is_full: bool) {
+        for &host in members {
+            if needs_upgrade(host) && !is_full {
+                self.plan.together(Action::Upgrade, &[host]);
+            }
+            if host.state.stage() != Some(Stage::Member) && !is_full {
+                // Unlike `apply`, this records the membership, which keeps the server from starting without its data.
+                self.plan.together(Action::Bootstrap, &[host]);
+            } else if host.needs_apply || (host.needs_install && !is_full) {
+                // A package replaces the alert rules with those for the default settings.
+                self.plan.together(Action::Apply { now: is_full }, &[host]);
+            }
+        }
+    }
+
+    fn install(&mut self, hosts: &[&'a Host]) {
+        let lacking = select(hosts.iter().copied(), |host| host.needs_install);
+        self.plan.together(Action::Install, &lacking);
+    }
+
+    /// Checks the hosts that are about to start, installs their package, and gets the certificates of all hosts.
+    fn prepare(&mut self, starting: &[&'a Host], serving: &[&'a Host]) {
+        let all = [serving, starting].concat();
+        let empty = select(starting.iter().copied(), |host| !host.state.has_data);
+        self.plan.together(Action::Check, &empty);
+        self.install(starting);
+        let lacking = select(all.iter().copied(), |host| host.needs_secrets);
+        self.plan.together(Action::InstallSecrets, &lacking);
+        certificates::provide(self.plan, self.hosts, &all, self.intent);
+    }
+}

@@ -1,0 +1,92 @@
+//! Refuses settings and packages that a host cannot take, or that would undo a change made on the host.
+
+use super::{Intent, Plan};
+use crate::config::{self, Spec};
+use crate::deploy::observe::{Host, SettingChange};
+use crate::paths;
+
+pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
+    for host in hosts {
+        if host.needs_apply || host.needs_install {
+            if let Some(why) = &host.state.rejection {
+                plan.refuse(host, &format!("the server rejects its settings: {why}"));
+            }
+            check_listeners(plan, host, hosts);
+        }
+        for conflict in &host.conflicts {
+            plan.refuse(host, conflict);
+        }
+        if changes_tls_between_members(host, intent) {
+            let text = "the file changes tls.mode or TLS between members, which would cut the first changed member off \
+                        from the others; keep the host's setting. provision init-config --import writes a file with the \
+                        present settings";
+            plan.refuse(host, text);
+        } else if !intent.overwrite_drift {
+            check_drift(plan, host);
+        }
+        if host.needs_install && host.is_package_held {
+            let text = "the package holdfast is on hold, so apt would refuse to replace it; run there: apt-mark unhold holdfast";
+            plan.refuse(host, text);
+        }
+    }
+    check_quotas(plan, hosts);
+}
+
+/// A server waits for an address that its host does not have, and the address of another host never comes.
+fn check_listeners(plan: &mut Plan<'_>, host: &Host, hosts: &[Host]) {
+    let listen = &host.spec().listen;
+    for url in [&listen.client, &listen.peer, &listen.metrics].into_iter().flatten() {
+        if let config::Host::Ip(ip) = url.host()
+            && !host.state.addresses.contains(ip)
+            && let Some(owner) = hosts.iter().find(|it| it.state.addresses.contains(ip))
+        {
+            let text = format!(
+                "it cannot listen on {url}, which is an address of {}; use 0.0.0.0, or set it in that host's table",
+                owner.name()
+            );
+            plan.refuse(host, &text);
+        }
+    }
+}
+
+fn changes_tls_between_members(host: &Host, intent: &Intent) -> bool {
+    let tls = |spec: &Spec| (spec.tls.mode, spec.listen.peer[0].is_https());
+    host.present.as_ref().is_some_and(|present| {
+        (host.state.members.len() > 1 || present.cluster.listed().len() > 1)
+            && (intent.keeps_data(host) || host.state.etcd_config.is_some())
+            && tls(present) != tls(host.spec())
+    })
+}
+
+fn check_drift(plan: &mut Plan<'_>, host: &Host) {
+    for SettingChange { key, old, new, set_in } in &host.changes {
+        if let Some(source) = set_in {
+            let text = format!(
+                "{key} is {old} in {source}, but would become {new}; put it into the cluster's file, or discard it with \
+                 --overwrite-drift"
+            );
+            plan.refuse(host, &text);
+        }
+    }
+    for path in host.drifted.iter().filter(|it| *it != paths::CONFIG_FILE) {
+        let text = format!(
+            "{path} was edited by hand; move the change into the cluster's file, or discard it with --overwrite-drift"
+        );
+        plan.refuse(host, &text);
+    }
+}
+
+fn check_quotas(plan: &mut Plan<'_>, hosts: &[Host]) {
+    let quota = |host: &Host| host.spec().quota.bytes();
+    if hosts.windows(2).any(|pair| quota(&pair[0]) != quota(&pair[1])) {
+        let quotas: Vec<String> = hosts
+            .iter()
+            .map(|host| format!("{} on {}", host.spec().quota, host.name()))
+            .collect();
+        plan.notes.push(format!(
+            "storage.quota is {}, and the first member to reach its quota stops the writes of all. Set it above the first \
+             [[hosts]]; a key below one applies only to that host",
+            quotas.join(", ")
+        ));
+    }
+}

@@ -1,0 +1,297 @@
+//! The connection to one host of a cluster's file. It sends typed requests, and runs a few scripts.
+
+mod outcome;
+mod package;
+mod probe;
+mod request;
+mod script;
+mod ssh;
+
+pub(crate) use outcome::{Outcome, PROTOCOL, exit_for};
+pub(crate) use package::Package;
+use probe::Machine;
+pub(crate) use request::{Execution, Request};
+pub(crate) use script::{Readers, Script};
+pub(crate) use ssh::{ControlDir, HeldSession, Input, Reply};
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use self::ssh::{Call, Ssh};
+use super::{DeployError, HostEntry};
+use crate::backup::hash_file;
+use crate::exit_code::Exit;
+use crate::host::state::Sha256Hex;
+use crate::output::PROGRESS_VARIABLE;
+
+/// The time limit for a script that does little work, or installs the package.
+pub(crate) const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
+/// The time limit for a command that has its own timeouts, and may back up or copy a large database.
+pub(crate) const LONG_LIMIT: Duration = Duration::from_secs(6 * 3600);
+const INSTALLED_PROVISION: &str = "/usr/bin/provision";
+
+/// Receives the progress of a command.
+pub(crate) type Progress<'a> = &'a dyn Fn(&str);
+
+/// What the connections of one run have in common.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) control: ControlDir,
+    /// How long a script waits for those of other runs; `None` if this run only reads, and does not wait.
+    pub(crate) lock_timeout: Option<Duration>,
+    /// No script may take longer than this, whatever its own limit.
+    pub(crate) time_limit: Duration,
+    /// Packages are unpacked here, so that their `provision` can check a host before anything is installed.
+    pub(crate) staging_dir: String,
+}
+
+/// A host on which commands run as root.
+#[derive(Debug)]
+pub(crate) struct Remote {
+    pub(crate) entry: HostEntry,
+    ssh: Ssh,
+    /// Dropped after `ssh`, whose socket is in its directory.
+    session: Arc<Session>,
+    machine: Mutex<Machine>,
+    /// The text of the staged configuration.
+    config: Mutex<Option<String>>,
+}
+
+impl Remote {
+    /// Prepares the connection; the first request opens it.
+    pub(crate) fn new(entry: HostEntry, session: &Arc<Session>) -> Remote {
+        Remote {
+            ssh: session.control.ssh(&entry.ssh),
+            entry,
+            session: session.clone(),
+            machine: Mutex::default(),
+            config: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.entry.name.as_str()
+    }
+
+    pub(crate) fn error(&self, exit: Exit, problem: &str) -> DeployError {
+        DeployError::on(self.name(), exit, problem)
+    }
+
+    /// The result of the last probe.
+    pub(crate) fn machine(&self) -> Machine {
+        lock(&self.machine).clone()
+    }
+
+    /// Logs in, and verifies that `provision` can run as root.
+    pub(crate) fn probe(&self, packages: &[Package]) -> Result<(), DeployError> {
+        let limit = SHORT_LIMIT.min(self.session.time_limit);
+        let reply = self
+            .ssh
+            .run(&Call::script(script::PROBE, []), limit, &mut |_, _| {})
+            .map_err(|why| self.error(Exit::Failed, &why))?;
+        *lock(&self.machine) = Machine::parse(&reply.stdout, &self.entry.ssh, packages)
+            .map_err(|why| self.error(Exit::BadConfiguration, &why))?;
+        Ok(())
+    }
+
+    /// Probes the host again, which may have rebooted or got its package.
+    pub(crate) fn refresh(&self) -> Result<(), DeployError> {
+        self.probe(self.machine().package.as_slice())
+    }
+
+    /// Takes the lock of a whole run. Returns `None` if that fails, or another run keeps it for longer than `timeout`.
+    pub(crate) fn lock_run(
+        &self,
+        timeout: Duration,
+        on_wait: Progress<'_>,
+    ) -> Result<Option<HeldSession>, DeployError> {
+        let call = self.as_root(Call::script(script::LOCK_RUN, [&*timeout.as_secs().to_string()]));
+        self.ssh
+            .hold(&call, on_wait)
+            .map_err(|error| self.error(Exit::Failed, &format!("cannot run ssh: {error}")))
+    }
+
+    /// Copies the file at `path` from the host. The caller verifies the content.
+    pub(crate) fn download(&self, path: &str, to: &mut File) -> std::io::Result<()> {
+        self.ssh.download(&self.as_root(Call::program(["cat", path])), to)
+    }
+
+    pub(crate) fn disconnect(&self) {
+        self.ssh.disconnect();
+    }
+
+    /// The directory of the unpacked package, while that is not installed.
+    pub(crate) fn staged_package(&self) -> Option<String> {
+        let machine = self.machine();
+        let package = machine.package.filter(|_| machine.needs_install)?;
+        Some(format!(
+            "{}/{}",
+            self.session.staging_dir,
+            &package.sha256.as_str()[..16]
+        ))
+    }
+
+    /// Where the binary at `path` is in the package that the host is going to have.
+    pub(crate) fn packaged(&self, path: &str) -> String {
+        let root = self.staged_package().map(|dir| format!("{dir}/root"));
+        format!("{}{path}", root.unwrap_or_default())
+    }
+
+    pub(crate) fn program(&self) -> String {
+        self.packaged(INSTALLED_PROVISION)
+    }
+
+    /// Copies the package to the host and unpacks it, unless it is installed or was copied before.
+    pub(crate) fn stage_package(&self, progress: Progress<'_>) -> Result<(), DeployError> {
+        let (Some(package), Some(dir)) = (self.machine().package, self.staged_package()) else {
+            return Ok(());
+        };
+        if self.run_with_progress(&Script::FindDir(&dir), progress)?.is_empty() {
+            progress("copying the package");
+            let script = Script::StagePackage {
+                dir: &dir,
+                file: &package.path,
+                hash: &package.sha256,
+            };
+            self.run_with_progress(&script, progress)?;
+        }
+        Ok(())
+    }
+
+    /// Copies a configuration to the host's `/run`, for the requests that use it.
+    pub(crate) fn stage_config(&self, text: &str) -> Result<(), DeployError> {
+        if lock(&self.config).as_deref() != Some(text) {
+            self.write_file(&staged_config_path(text), text, Readers::None)?;
+            *lock(&self.config) = Some(text.to_owned());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn write_file(&self, path: &str, text: &str, readers: Readers) -> Result<(), DeployError> {
+        let script = Script::WriteFile {
+            path,
+            content: Input::Text(text),
+            hash: &Sha256Hex::of(text.as_bytes()),
+            readers,
+        };
+        self.run(&script).map(drop)
+    }
+
+    /// Copies a file of this machine to the host, for root only.
+    pub(crate) fn upload(&self, file: &Path, path: &str) -> Result<(), DeployError> {
+        let hash = hash_file(file)
+            .map_err(|error| self.error(Exit::Failed, &format!("cannot read {}: {error}", file.display())))?;
+        let script = Script::WriteFile {
+            path,
+            content: Input::File(file),
+            hash: &hash,
+            readers: Readers::None,
+        };
+        self.run(&script).map(drop)
+    }
+
+    /// Runs a script that must succeed, and returns its standard output, which is never shown.
+    pub(crate) fn run(&self, script: &Script<'_>) -> Result<String, DeployError> {
+        self.run_with_progress(script, &|_| {})
+    }
+
+    /// Like [`Remote::run`]. Scripts that may wait for a lock say so on their standard error, which goes to `progress`.
+    pub(crate) fn run_with_progress(&self, script: &Script<'_>, progress: Progress<'_>) -> Result<String, DeployError> {
+        let reply = self.call(script.call(), SHORT_LIMIT, &mut |line, is_stderr| {
+            if is_stderr && line.starts_with("Waiting") {
+                progress(line);
+            }
+        })?;
+        match reply.code {
+            0 => Ok(reply.stdout),
+            code => Err(self.error(exit_for(code), &outcome::failure_text(&reply))),
+        }
+    }
+
+    /// Runs the installed `provision` with its usual output. `on_line` gets each line of it as it arrives.
+    pub(crate) fn provision_text(&self, arguments: &[&str], on_line: Progress<'_>) -> Result<Reply, DeployError> {
+        let call = Call::program([INSTALLED_PROVISION]).with_arguments(arguments);
+        self.call(call, LONG_LIMIT, &mut |line, _| on_line(line))
+    }
+
+    pub(crate) fn send(&self, request: Request<'_>) -> Result<Outcome, DeployError> {
+        self.send_with_progress(request, &|_| {})
+    }
+
+    pub(crate) fn send_with_progress(
+        &self,
+        request: Request<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Outcome, DeployError> {
+        let config = lock(&self.config).clone().filter(|_| request.uses_staged_config());
+        let Some(text) = config else {
+            return self.send_with_config(request, None, progress);
+        };
+        let path = staged_config_path(&text);
+        let outcome = self.send_with_config(request, Some(&path), progress)?;
+        if !outcome.may_lack_config() {
+            return Ok(outcome);
+        }
+        // A reboot empties /run.
+        self.write_file(&path, &text, Readers::None)?;
+        self.send_with_config(request, Some(&path), progress)
+    }
+
+    fn send_with_config(
+        &self,
+        request: Request<'_>,
+        config: Option<&str>,
+        progress: Progress<'_>,
+    ) -> Result<Outcome, DeployError> {
+        let call = Call::program(["env", &format!("{PROGRESS_VARIABLE}=1"), &self.program(), "--json"])
+            .with_arguments(config.map(|path| format!("--config={path}")))
+            .with_arguments(request.arguments())
+            .with_input(request.input());
+        // The error follows the progress, and is reported with the outcome.
+        let mut has_failed = false;
+        let reply = self.call(call, LONG_LIMIT, &mut |line, is_stderr| {
+            has_failed |= is_stderr && line.starts_with("error:");
+            if is_stderr && !has_failed {
+                progress(line);
+            }
+        })?;
+        Ok(Outcome::new(self.name(), &reply))
+    }
+
+    fn as_root<'a>(&self, call: Call<'a>) -> Call<'a> {
+        Call {
+            uses_sudo: lock(&self.machine).needs_sudo,
+            ..call
+        }
+    }
+
+    fn call(
+        &self,
+        mut call: Call<'_>,
+        limit: Duration,
+        on_line: &mut dyn FnMut(&str, bool),
+    ) -> Result<Reply, DeployError> {
+        let mut limit = limit.min(self.session.time_limit);
+        if let Some(timeout) = self.session.lock_timeout {
+            call.scripts.insert(0, script::LOCK_STEP);
+            call.arguments.insert(0, timeout.as_secs().to_string());
+            limit += timeout;
+        }
+        self.ssh
+            .run(&self.as_root(call), limit, on_line)
+            .map_err(|why| self.error(Exit::Failed, &why))
+    }
+}
+
+fn staged_config_path(text: &str) -> String {
+    format!(
+        "/run/provision/deploy-{}.toml",
+        &Sha256Hex::of(text.as_bytes()).as_str()[..16]
+    )
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

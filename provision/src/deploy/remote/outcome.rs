@@ -1,0 +1,223 @@
+//! Reads the JSON output of a host's command into the structs that the command has printed.
+//!
+//! The host may run another release. So those structs keep their keys, a new key needs a default, and unknown keys and
+//! events are ignored. A missing key is an error, never a guess.
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::Reply;
+use crate::checks::FindingEvent;
+use crate::command::ErrorKind;
+use crate::deploy::DeployError;
+use crate::exit_code::Exit;
+use crate::output::StepEvent;
+use crate::setup::plan::{ConflictFacts, UnitStepFacts};
+
+/// The version of the requests and their results, which a host reports with its state. Hosts that report none have
+/// version 1: their errors have no kind.
+pub(crate) const PROTOCOL: u32 = 2;
+
+/// The output of a `provision --json` command.
+#[derive(Clone, Debug)]
+pub(crate) struct Outcome {
+    host: String,
+    pub(crate) exit: Exit,
+    /// Why the command failed.
+    pub(crate) error: String,
+    /// `None` without an error, or if the host names no kind that this release knows.
+    kind: Option<ErrorKind>,
+    events: Vec<Value>,
+}
+
+impl Outcome {
+    pub(super) fn new(host: &str, reply: &Reply) -> Outcome {
+        let events: Vec<Value> = reply
+            .stdout
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok())
+            .collect();
+        let failure = events.iter().rfind(|event| event["error"].is_string());
+        let error = failure.and_then(|event| event["error"].as_str());
+        Outcome {
+            host: host.to_owned(),
+            exit: exit_for(reply.code),
+            error: error.map_or_else(|| failure_text(reply), str::to_owned),
+            kind: failure.and_then(|event| ErrorKind::deserialize(&event["kind"]).ok()),
+            events,
+        }
+    }
+
+    /// Fails unless the command has succeeded.
+    pub(crate) fn success(self) -> Result<Outcome, DeployError> {
+        self.success_or(Exit::Done)
+    }
+
+    /// Fails unless the command has succeeded, or has ended with `accepted`.
+    pub(crate) fn success_or(self, accepted: Exit) -> Result<Outcome, DeployError> {
+        if self.exit == Exit::Done || self.exit == accepted {
+            Ok(self)
+        } else if self.is_unknown_request() {
+            Err(self.other_version("it lacks a command").and(&self.error))
+        } else {
+            Err(DeployError::on(&self.host, self.exit, &self.error))
+        }
+    }
+
+    /// Every release prints events only once it has parsed its command line.
+    fn is_unknown_request(&self) -> bool {
+        self.exit == Exit::BadConfiguration && self.events.is_empty()
+    }
+
+    /// Whether the cause may be a missing configuration. The command has then changed nothing.
+    pub(super) fn may_lack_config(&self) -> bool {
+        match self.kind {
+            Some(kind) => kind == ErrorKind::ConfigurationUnreadable,
+            None => self.exit == Exit::BadConfiguration && !self.is_unknown_request(),
+        }
+    }
+
+    pub(crate) fn result<T: DeserializeOwned>(&self) -> Result<T, DeployError> {
+        match self.events.iter().rev().find_map(|event| event.get("result")) {
+            Some(result) => self.parse(result),
+            None => Err(self.other_version("it printed no result")),
+        }
+    }
+
+    pub(crate) fn steps(&self) -> Result<Vec<StepEvent>, DeployError> {
+        self.parse_events(|event| event["phase"].is_string())
+    }
+
+    pub(crate) fn conflicts(&self) -> Result<Vec<StepEvent<ConflictFacts>>, DeployError> {
+        self.parse_events(|event| event["phase"] == ConflictFacts::PHASE)
+    }
+
+    pub(crate) fn unit_steps(&self) -> Result<Vec<UnitStepFacts>, DeployError> {
+        self.parse_events(|event| event["unit"].is_string())
+    }
+
+    /// The step of a fix also names its check, but is no finding.
+    pub(crate) fn findings(&self) -> Result<Vec<FindingEvent>, DeployError> {
+        self.parse_events(|event| event["check"].is_string() && event["phase"].is_null())
+    }
+
+    /// Whether this is the output of a `backup list` that has found nothing.
+    pub(crate) fn lists_no_backup(&self) -> bool {
+        self.exit == Exit::Done && self.events.iter().all(|event| event["backup"].is_null())
+    }
+
+    fn parse_events<T: DeserializeOwned>(&self, is_wanted: fn(&Value) -> bool) -> Result<Vec<T>, DeployError> {
+        self.events
+            .iter()
+            .filter(|event| is_wanted(event))
+            .map(|event| self.parse(event))
+            .collect()
+    }
+
+    fn parse<T: DeserializeOwned>(&self, value: &Value) -> Result<T, DeployError> {
+        T::deserialize(value).map_err(|error| self.other_version(&error.to_string()))
+    }
+
+    fn other_version(&self, why: &str) -> DeployError {
+        let text = format!(
+            "its provision is of another version ({why}); name the package of version {} in deploy.packages, and run provision deploy",
+            crate::version::current()
+        );
+        DeployError::on(&self.host, Exit::BadConfiguration, &text)
+    }
+}
+
+pub(crate) fn exit_for(code: i32) -> Exit {
+    Exit::ALL
+        .into_iter()
+        .find(|exit| i32::from(exit.code()) == code)
+        .unwrap_or(Exit::Failed)
+}
+
+/// The end of a failed command's error output.
+pub(super) fn failure_text(reply: &Reply) -> String {
+    const LINES_MAX: usize = 10;
+    let lines: Vec<&str> = reply.stderr.lines().collect();
+    let last = &lines[lines.len().saturating_sub(LINES_MAX)..];
+    format!("a command ended with exit code {}: {}", reply.code, last.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checks::Verdict;
+    use crate::cluster::commands::update_os::UpdateResult;
+    use crate::host::UnitAction;
+    use crate::output::StepStatus;
+    use crate::pki::commands::token::CreatedToken;
+
+    fn outcome(stdout: &str) -> Outcome {
+        Outcome::new(
+            "n1",
+            &Reply {
+                stdout: stdout.to_owned(),
+                ..Reply::default()
+            },
+        )
+    }
+
+    /// The lines have the keys that released versions print. Add lines, but never change one.
+    #[test]
+    fn output_of_earlier_releases_is_read() {
+        let plan = outcome(
+            r#"{"action":"restart","detail":"d","phase":"units","status":"pending","unit":"holdfast.service","v":1}
+            {"can_be_overwritten":true,"detail":"edited","path":"/etc/a","phase":"drift","status":"warn","v":1}
+            {"result":{"conflicts":1,"in_sync":false,"resumes":false,"steps":1},"v":1}"#,
+        );
+        assert_eq!(plan.unit_steps().expect("steps")[0].action, UnitAction::Restart);
+        assert!(plan.conflicts().expect("conflicts")[0].facts.can_be_overwritten);
+        assert_eq!(plan.steps().expect("steps")[1].status, StepStatus::Warning);
+
+        let check = outcome(r#"{"check":"gone","fix":"","numbers":null,"status":"fail","threshold":"","value":"1"}"#);
+        assert_eq!(check.findings().expect("findings")[0].status, Verdict::Fail);
+
+        let token = outcome(r#"{"result":{"ends":9,"id":"ab","serving":true,"token":"NT1.x"},"v":1}"#);
+        assert_eq!(token.result::<CreatedToken>().expect("a token").id, "ab");
+
+        let update = outcome(r#"{"result":{"rebooting":true,"updated":2},"v":1}"#);
+        assert!(update.result::<UpdateResult>().expect("a result").rebooting);
+    }
+
+    #[test]
+    fn errors_are_told_apart_without_their_wording() {
+        let failed = |stdout: &str| {
+            let reply = Reply {
+                code: Exit::BadConfiguration.code().into(),
+                stdout: stdout.to_owned(),
+                ..Reply::default()
+            };
+            Outcome::new("n1", &reply)
+        };
+        assert!(failed(r#"{"error":"x","kind":"configuration-unreadable"}"#).may_lack_config());
+        assert!(failed(r#"{"error":"x"}"#).may_lack_config());
+        assert!(!failed(r#"{"error":"x","kind":"usage"}"#).may_lack_config());
+        assert!(!failed("").may_lack_config());
+        let error = failed("").success().expect_err("an unknown command");
+        assert!(error.to_string().contains("another version"), "{error}");
+    }
+
+    #[test]
+    fn unknown_key_is_ignored_and_missing_key_is_an_error() {
+        let result = |stdout| outcome(stdout).result::<UpdateResult>();
+        assert!(result(r#"{"result":{"rebooting":true,"updated":2,"new":1}}"#).is_ok());
+        let error = result(r#"{"result":{"reboots":true,"updated":2}}"#).expect_err("a renamed key");
+        assert!(
+            error
+                .to_string()
+                .contains("another version (missing field `rebooting`)"),
+            "{error}"
+        );
+        assert!(result("").is_err());
+        assert!(
+            outcome(r#"{"phase":"drift","status":"warn","detail":""}"#)
+                .conflicts()
+                .is_err()
+        );
+    }
+}

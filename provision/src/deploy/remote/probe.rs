@@ -1,0 +1,65 @@
+//! What is known about a host before its `provision` can run.
+
+use std::collections::BTreeMap;
+
+use super::Package;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Machine {
+    /// Identifies the machine until its next boot.
+    pub(crate) boot: String,
+    pub(super) needs_sudo: bool,
+    /// The package for this host, if the run has any.
+    pub(crate) package: Option<Package>,
+    /// Whether the host has other binaries than those of `package`.
+    pub(crate) needs_install: bool,
+    /// Whether `apt-mark hold` keeps the installed package.
+    pub(crate) is_package_held: bool,
+}
+
+impl Machine {
+    /// Reads the output of `probe.sh` on the ssh destination `login`.
+    ///
+    /// # Errors
+    /// When `provision` cannot run there as root.
+    pub(super) fn parse(output: &str, login: &str, packages: &[Package]) -> Result<Machine, String> {
+        let facts: BTreeMap<&str, &str> = output.lines().filter_map(|it| it.split_once('=')).collect();
+        let fact = |name: &str| facts.get(name).copied().unwrap_or_default();
+        let architecture = fact("architecture");
+        let package = packages.iter().find(|it| it.architecture == architecture);
+        if fact("uid") != "0" && fact("sudo") != "ok" {
+            return Err(format!(
+                "{login} is not root and cannot use sudo without a password ({}). Log in as root, or allow the user in \
+                 /etc/sudoers.d: USER ALL=(ALL) NOPASSWD: ALL",
+                fact("sudo")
+            ));
+        }
+        if fact("systemd").is_empty() {
+            return Err("it does not run systemd; use a Debian or Ubuntu host".to_owned());
+        }
+        if packages.is_empty() && fact("provision").is_empty() {
+            let text = "Holdfast is not installed; name its package in deploy.packages, and run provision deploy";
+            return Err(text.to_owned());
+        }
+        if !packages.is_empty() && architecture.is_empty() {
+            let text = "it has no dpkg; use a Debian or Ubuntu host, or install Holdfast there yourself and leave \
+                        deploy.packages empty";
+            return Err(text.to_owned());
+        }
+        if !packages.is_empty() && package.is_none() {
+            return Err(format!(
+                "its architecture is {architecture}, which no package in deploy.packages has; run make deb on such a \
+                 machine, and add the result there"
+            ));
+        }
+        // Hosts from an image have the binaries without a package.
+        let is_broken = !["", "installed", "not-installed"].contains(&fact("package"));
+        Ok(Machine {
+            boot: fact("boot").to_owned(),
+            needs_sudo: fact("uid") != "0",
+            needs_install: package.is_some_and(|it| is_broken || it.binaries != [fact("holdfast"), fact("provision")]),
+            is_package_held: fact("selection") == "hold",
+            package: package.cloned(),
+        })
+    }
+}

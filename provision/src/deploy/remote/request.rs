@@ -1,0 +1,225 @@
+//! The requests to a host's `provision`, and their command lines.
+//!
+//! The host may run an earlier release, so a request adds a newer flag only where it needs one.
+
+use std::fmt;
+
+use super::ssh::Input;
+use crate::config::{StoragePrefix, TimeSpan};
+
+/// A token is revoked after its use; this limits it if the run is interrupted.
+const TOKEN_TTL: &str = "10m";
+
+/// Whether a command that changes data runs, or only prints its plan.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Execution<'a> {
+    Preview,
+    /// With the cluster's name.
+    Confirmed(&'a str),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Request<'a> {
+    Inspect,
+    Plan,
+    Check,
+    Adopt {
+        wait: TimeSpan,
+        pause: Option<TimeSpan>,
+        is_unmanaged: bool,
+    },
+    Bootstrap {
+        wait: TimeSpan,
+        is_checked: bool,
+        overwrites: bool,
+    },
+    /// Without `wait`, the host does not take the cluster's lock.
+    Apply {
+        wait: Option<TimeSpan>,
+        overwrites: bool,
+    },
+    Join {
+        is_checked: bool,
+    },
+    /// Replaces the host's own member.
+    Replace {
+        name: &'a str,
+        is_checked: bool,
+    },
+    /// Removes the member of another host, which has lost its data.
+    RemoveLost(&'a str),
+    Remove(&'a str),
+    TryServer {
+        binary: &'a str,
+        wait: TimeSpan,
+        trial: TimeSpan,
+        is_downgrade: bool,
+        is_repeated: bool,
+    },
+    /// Points the unit to the installed binary, without a restart.
+    UseInstalledServer,
+    /// With the wanted clients as JSON.
+    SetClients(&'a str),
+    InitCa,
+    CreateToken {
+        names: &'a [String],
+    },
+    RevokeToken(&'a str),
+    GetCertificates {
+        /// `TOKEN@HOST:PORT`
+        invitation: &'a str,
+        has_new_keys: bool,
+    },
+    RenewCertificates,
+    StartRotation,
+    AdvanceRotation,
+    CreateBackup {
+        is_local: bool,
+    },
+    ListLocalBackups,
+    ListBucket,
+    Restore {
+        /// The argument that selects the data.
+        source: &'a str,
+        storage_prefix: Option<StoragePrefix>,
+        execution: Execution<'a>,
+    },
+    InspectSurvivor,
+    RecoverQuorum(Execution<'a>),
+    /// The operator's own command line.
+    Forwarded(&'a [String]),
+}
+
+impl<'a> Request<'a> {
+    /// Whether the command gets the configuration from the cluster's file, instead of the one that the host has.
+    pub(super) fn uses_staged_config(self) -> bool {
+        !matches!(
+            self,
+            Request::Adopt { .. }
+                | Request::RemoveLost(_)
+                | Request::Remove(_)
+                | Request::TryServer { .. }
+                | Request::UseInstalledServer
+                | Request::RenewCertificates
+                | Request::StartRotation
+                | Request::AdvanceRotation
+                | Request::CreateBackup { .. }
+                | Request::ListBucket
+        )
+    }
+
+    pub(super) fn input(self) -> Input<'a> {
+        match self {
+            Request::SetClients(text) | Request::GetCertificates { invitation: text, .. } => Input::Text(text),
+            _ => Input::None,
+        }
+    }
+
+    pub(super) fn arguments(self) -> Vec<String> {
+        let line = match self {
+            Request::Inspect => Line::new("inspect"),
+            Request::Plan => Line::new("plan"),
+            Request::Check => Line::new("check"),
+            Request::Adopt {
+                wait,
+                pause,
+                is_unmanaged,
+            } => Line::new("adopt --yes")
+                .values("--wait", [wait])
+                .values("--pause", pause)
+                .switch("--unmanaged", is_unmanaged),
+            Request::Bootstrap {
+                wait,
+                is_checked,
+                overwrites,
+            } => Line::new("bootstrap")
+                .values("--wait", [wait])
+                .switch("--checked", is_checked)
+                .switch("--overwrite-drift", overwrites),
+            Request::Apply { wait, overwrites } => Line::new("apply")
+                .values("--wait", wait)
+                .switch("--now", wait.is_none())
+                .switch("--overwrite-drift", overwrites),
+            Request::Join { is_checked } => Line::new("join").switch("--checked", is_checked),
+            Request::Replace { name, is_checked } => Line::new("replace --yes")
+                .switch("--checked", is_checked)
+                .word("--")
+                .word(name),
+            Request::RemoveLost(name) => Line::new("replace --yes --").word(name),
+            Request::Remove(name) => Line::new("remove --yes --").word(name),
+            Request::TryServer {
+                binary,
+                wait,
+                trial,
+                is_downgrade,
+                is_repeated,
+            } => Line::new("upgrade --rolling")
+                .word(binary)
+                .values("--wait", [wait])
+                .values("--trial", [trial])
+                .switch("--downgrade", is_downgrade)
+                .switch("--again", is_repeated),
+            Request::UseInstalledServer => Line::new("upgrade"),
+            Request::SetClients(_) => Line::new("set-clients"),
+            Request::InitCa => Line::new("pki init"),
+            Request::CreateToken { names } => Line::new("token create")
+                .values("--ttl", [TOKEN_TTL])
+                .values("--allow", names),
+            Request::RevokeToken(id) => Line::new("token revoke").word(id),
+            Request::GetCertificates { has_new_keys, .. } => Line::new("pki join -").switch("--new-keys", has_new_keys),
+            Request::RenewCertificates => Line::new("pki renew"),
+            Request::StartRotation => Line::new("pki rotate-ca --start-with-new-keys"),
+            Request::AdvanceRotation => Line::new("pki rotate-ca --wait=0s"),
+            Request::CreateBackup { is_local } => Line::new("backup create").switch("--local", is_local),
+            Request::ListLocalBackups => Line::new("backup list"),
+            Request::ListBucket => Line::new("backup list --remote"),
+            Request::Restore {
+                source,
+                storage_prefix,
+                execution,
+            } => Line::new("restore")
+                .word(source)
+                .values("--cluster", storage_prefix)
+                .execution(execution),
+            Request::InspectSurvivor => Line::new("recover-quorum --look"),
+            Request::RecoverQuorum(execution) => Line::new("recover-quorum").execution(execution),
+            Request::Forwarded(arguments) => Line(arguments.to_vec()),
+        };
+        line.0
+    }
+}
+
+impl fmt::Display for Request<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "provision {}", self.arguments().join(" "))
+    }
+}
+
+struct Line(Vec<String>);
+
+impl Line {
+    fn new(words: &'static str) -> Line {
+        Line(words.split(' ').map(str::to_owned).collect())
+    }
+
+    fn word(mut self, word: &str) -> Line {
+        self.0.push(word.to_owned());
+        self
+    }
+
+    fn switch(self, flag: &str, is_on: bool) -> Line {
+        if is_on { self.word(flag) } else { self }
+    }
+
+    fn values(mut self, flag: &str, values: impl IntoIterator<Item = impl fmt::Display>) -> Line {
+        self.0.extend(values.into_iter().map(|value| format!("{flag}={value}")));
+        self
+    }
+
+    fn execution(self, execution: Execution<'_>) -> Line {
+        match execution {
+            Execution::Preview => self.word("--plan"),
+            Execution::Confirmed(name) => self.values("--confirm", [name]),
+        }
+    }
+}

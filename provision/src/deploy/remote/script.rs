@@ -1,0 +1,115 @@
+//! The operations on a host that do not need its `provision`, and so work before its installation and with every release.
+
+use std::path::Path;
+
+use super::ssh::{Call, Input};
+use crate::config::LeafRole;
+use crate::host::state::Sha256Hex;
+use crate::paths;
+
+pub(super) const PROBE: &str = include_str!("scripts/probe.sh");
+pub(super) const LOCK_STEP: &str = include_str!("scripts/lock-step.sh");
+pub(super) const LOCK_RUN: &str = include_str!("scripts/lock-run.sh");
+const STAGE_PACKAGE: &str = include_str!("scripts/stage-package.sh");
+const INSTALL_PACKAGE: &str = include_str!("scripts/install-package.sh");
+const WRITE_FILE: &str = include_str!("scripts/write-file.sh");
+const READ_FILE: &str = include_str!("scripts/read-file.sh");
+const SET_ASIDE: &str = include_str!("scripts/set-aside.sh");
+const UNITS: &str = include_str!("scripts/units.sh");
+const ISSUE: &str = include_str!("scripts/issue.sh");
+
+/// Who besides root may read a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Readers {
+    None,
+    Service,
+}
+
+#[derive(Debug)]
+pub(crate) enum Script<'a> {
+    /// Only waits for the lock.
+    Nothing,
+    /// Prints the path if it is a directory.
+    FindDir(&'a str),
+    CreateDir {
+        path: &'a str,
+        mode: &'a str,
+    },
+    /// Prints nothing if the file is missing.
+    ReadFile(&'a str),
+    /// Prints the SHA-256 and further text, or nothing if the file is missing.
+    HashFile(&'a str),
+    /// The content goes through standard input, so that no process list shows it.
+    WriteFile {
+        path: &'a str,
+        content: Input<'a>,
+        hash: &'a Sha256Hex,
+        readers: Readers,
+    },
+    Remove(&'a [String]),
+    SyncFileSystem(&'a str),
+    MoveAside(&'a str),
+    KeepCopy(&'a str),
+    MoveDropInsAside,
+    StagePackage {
+        dir: &'a str,
+        file: &'a Path,
+        hash: &'a Sha256Hex,
+    },
+    InstallPackage {
+        dir: &'a str,
+    },
+    StopMember,
+    DisableUnits,
+    RestartArchiver,
+    RunBackupUnit,
+    /// Runs `holdfast` as a client of the host's member.
+    Client(&'a [&'a str]),
+    Issue {
+        program: &'a str,
+        roles: &'a [LeafRole],
+        flags: &'a [&'a str],
+    },
+}
+
+impl<'a> Script<'a> {
+    pub(super) fn call(&self) -> Call<'a> {
+        match *self {
+            Script::Nothing => Call::program(["true"]),
+            Script::FindDir(path) => Call::script(r#"if [ -d "$1" ]; then echo "$1"; fi"#, [path]),
+            Script::CreateDir { path, mode } => Call::program(["mkdir", "-p", "-m", mode, path]),
+            Script::ReadFile(path) => Call::script(READ_FILE, ["cat", path]),
+            Script::HashFile(path) => Call::script(READ_FILE, ["sha256sum", path]),
+            Script::WriteFile {
+                path,
+                content,
+                hash,
+                readers,
+            } => {
+                let (group, mode) = match readers {
+                    Readers::None => ("root", "0600"),
+                    Readers::Service => (paths::SERVICE_ACCOUNT, "0640"),
+                };
+                Call::script(WRITE_FILE, [path, hash.as_str(), group, mode]).with_input(content)
+            }
+            Script::Remove(paths) => Call::program(["rm", "-rf", "--"]).with_arguments(paths),
+            Script::SyncFileSystem(path) => Call::program(["sync", "-f", path]),
+            Script::MoveAside(path) => Call::script(SET_ASIDE, ["move", path]),
+            Script::KeepCopy(path) => Call::script(SET_ASIDE, ["copy", path]),
+            Script::MoveDropInsAside => Call::script(SET_ASIDE, ["drop-ins", paths::CONFIG_LAYERS]),
+            Script::StagePackage { dir, file, hash } => {
+                Call::script(STAGE_PACKAGE, [dir, hash.as_str()]).with_input(Input::File(file))
+            }
+            Script::InstallPackage { dir } => Call::script(INSTALL_PACKAGE, [dir]),
+            Script::StopMember => Call::script(UNITS, ["stop-member"]),
+            Script::DisableUnits => Call::script(UNITS, ["disable-all"]),
+            Script::RestartArchiver => Call::script(UNITS, ["restart-archiver"]),
+            Script::RunBackupUnit => Call::program(["systemctl", "start", "holdfast-backup.service"]),
+            Script::Client(arguments) => Call::program(["holdfast"]).with_arguments(arguments),
+            Script::Issue { program, roles, flags } => {
+                let names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
+                Call::script(ISSUE, [program, &names.join(" ")]).with_arguments(flags)
+            }
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! Runs scripts on a host through the system's `ssh`, so that the operator's configuration, agent and known hosts
+//! apply.
+//!
+//! A script is a constant, from a file in `scripts/`. Values are passed to it as quoted arguments, and secrets on its standard input. No terminal
+//! is allocated, so a command that has started runs to its end even if the connection is lost.
+
+use std::fs::{DirBuilder, File};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
+use std::time::Duration;
+
+use provision_base::text::shell_quote;
+
+use crate::clock::{self, Deadline};
+
+/// The exit code of `ssh` for its own errors.
+const SSH_FAILED: i32 = 255;
+const PRELUDE: &str = include_str!("scripts/prelude.sh");
+/// The line of [`PRELUDE`] after which the output of a script begins.
+const MARKER: &str = "provision-output-begins";
+/// The limit for each output stream. The largest output, a report, has less than 1 MiB.
+const OUTPUT_BYTES_MAX: u64 = 64 << 20;
+/// How many lines may wait for the thread that collects them.
+const LINES_QUEUED_MAX: usize = 256;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// Parts of the messages with which `ssh` reports that a host does not respond, also through a jump host.
+const NETWORK_ERRORS: [&str; 8] = [
+    "connect to host",
+    "connect failed",
+    "Could not resolve hostname",
+    "timed out",
+    "not responding",
+    "Broken pipe",
+    "Connection closed",
+    "Connection reset",
+];
+const OPTIONS: [&str; 9] = [
+    // The hosts are contacted in parallel, so their prompts would mix.
+    "BatchMode=yes",
+    "ConnectTimeout=15",
+    "ServerAliveInterval=5",
+    "ServerAliveCountMax=6",
+    // One login for all scripts: firewalls limit new connections, and hardware keys need a touch for each.
+    "ControlMaster=auto",
+    "ControlPersist=60",
+    "ClearAllForwardings=yes",
+    "RemoteCommand=none",
+    "RequestTTY=no",
+];
+
+/// A private directory for the sockets of shared connections; removed on drop.
+#[derive(Debug)]
+pub(crate) struct ControlDir {
+    path: PathBuf,
+    /// The file for `ssh -F`.
+    config: Option<PathBuf>,
+    sockets: AtomicUsize,
+}
+
+/// The connection to one host; closed on drop.
+#[derive(Debug)]
+pub(super) struct Ssh {
+    destination: String,
+    config: Option<PathBuf>,
+    socket: PathBuf,
+}
+
+/// Scripts that run one after the other in one shell, with `arguments` as `$1`, `$2` and so on.
+pub(super) struct Call<'a> {
+    pub(super) scripts: Vec<&'static str>,
+    pub(super) arguments: Vec<String>,
+    pub(super) input: Input<'a>,
+    pub(super) uses_sudo: bool,
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn script<'w>(script: &'static str, arguments: impl IntoIterator<Item = &'w str>) -> Call<'a> {
+        Call {
+            scripts: vec![script],
+            arguments: arguments.into_iter().map(str::to_owned).collect(),
+            input: Input::None,
+            uses_sudo: false,
+        }
+    }
+
+    pub(super) fn program<'w>(words: impl IntoIterator<Item = &'w str>) -> Call<'a> {
+        Call::script(r#"exec "$@""#, words)
+    }
+
+    pub(super) fn with_arguments(mut self, more: impl IntoIterator<Item = impl AsRef<str>>) -> Call<'a> {
+        self.arguments
+            .extend(more.into_iter().map(|word| word.as_ref().to_owned()));
+        self
+    }
+
+    pub(super) fn with_input(self, input: Input<'a>) -> Call<'a> {
+        Call { input, ..self }
+    }
+
+    /// The command line for the login shell. Some of those cannot quote a line break, so `printf` restores them.
+    fn command_line(&self) -> String {
+        let lines = [PRELUDE].iter().chain(&self.scripts).flat_map(|script| script.lines());
+        let code: Vec<String> = lines
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .map(|line| line.replace('\\', r"\\"))
+            .collect();
+        let code = code.join(r"\n");
+        let start = r#"script=$(printf %b "$1"); shift; eval "$script""#;
+        let words: Vec<String> = ["sh", "-c", start, "sh", &code]
+            .into_iter()
+            .chain(self.arguments.iter().map(String::as_str))
+            .map(shell_quote)
+            .collect();
+        let sudo = if self.uses_sudo { "sudo -n " } else { "" };
+        format!("{sudo}{}", words.join(" "))
+    }
+}
+
+/// A script that runs until this is dropped.
+pub(crate) struct HeldSession {
+    child: Child,
+    _heartbeat: mpsc::Sender<()>,
+}
+
+impl Drop for HeldSession {
+    fn drop(&mut self) {
+        // The connection may be gone already.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+/// The standard input of a script.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Input<'a> {
+    None,
+    Text(&'a str),
+    File(&'a Path),
+}
+
+/// The result of a script that ran.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reply {
+    pub(crate) code: i32,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+}
+
+impl ControlDir {
+    pub(crate) fn create(config: Option<PathBuf>) -> std::io::Result<ControlDir> {
+        // Not in TMPDIR, because the path of a socket is limited to about 100 bytes.
+        let unique = clock::unix_time().subsec_nanos();
+        let path = format!("/tmp/provision-ssh.{}.{unique}", std::process::id());
+        DirBuilder::new().mode(0o700).create(&path)?;
+        Ok(ControlDir {
+            path: path.into(),
+            config,
+            sockets: AtomicUsize::new(0),
+        })
+    }
+
+    pub(super) fn ssh(&self, destination: &str) -> Ssh {
+        let number = self.sockets.fetch_add(1, Ordering::Relaxed);
+        Ssh {
+            destination: destination.to_owned(),
+            config: self.config.clone(),
+            socket: self.path.join(number.to_string()),
+        }
+    }
+}
+
+impl Drop for ControlDir {
+    fn drop(&mut self) {
+        // A directory that remains contains no secrets.
+        let _ = std::fs::remove_dir_all(&self.path);
+    }
+}
+
+impl Drop for Ssh {
+    fn drop(&mut self) {
+        self.disconnect();
+    }
+}
+
+impl Ssh {
+    fn command(&self, options: &[&str]) -> Command {
+        let mut command = Command::new("ssh");
+        if let Some(config) = &self.config {
+            command.arg("-F").arg(config);
+        }
+        command.args(OPTIONS.into_iter().flat_map(|option| ["-o", option]));
+        command.arg("-S").arg(&self.socket).args(options);
+        command.arg("--").arg(&self.destination);
+        command
+    }
+
+    /// Closes the shared connection; the next script opens a new one.
+    pub(super) fn disconnect(&self) {
+        if self.socket.exists() {
+            // A connection that is not closed ends after `ControlPersist`.
+            let _ = self.command(&["-O", "exit"]).output();
+        }
+    }
+
+    /// `on_line` gets each line as it arrives, and whether it is from stderr.
+    ///
+    /// # Errors
+    /// When the connection fails or the time limit is reached. The text includes the next step.
+    pub(super) fn run(
+        &self,
+        call: &Call<'_>,
+        limit: Duration,
+        on_line: &mut dyn FnMut(&str, bool),
+    ) -> Result<Reply, String> {
+        let stdin = match call.input {
+            Input::None => Stdio::null(),
+            Input::Text(_) => Stdio::piped(),
+            Input::File(path) => File::open(path)
+                .map_err(|error| format!("cannot read {}: {error}", path.display()))?
+                .into(),
+        };
+        let mut child = self
+            .command(&[])
+            .arg(call.command_line())
+            .stdin(stdin)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .map_err(|error| format!("cannot run ssh: {error}; install openssh-client"))?;
+        // The threads are not joined: a shared connection keeps the pipes open after its client was killed.
+        if let (Input::Text(text), Some(mut pipe)) = (call.input, child.stdin.take()) {
+            let text = text.to_owned();
+            // If the script ends before it has read its input, its exit code gives the reason.
+            std::thread::spawn(move || pipe.write_all(text.as_bytes()));
+        }
+        let (sender, lines) = mpsc::sync_channel(LINES_QUEUED_MAX);
+        forward_lines(child.stdout.take(), false, sender.clone());
+        forward_lines(child.stderr.take(), true, sender);
+
+        let deadline = Deadline::within(limit);
+        let (mut reply, mut has_started) = (Reply::default(), false);
+        loop {
+            match lines.recv_timeout(deadline.remaining()) {
+                Ok((line, false)) if !has_started => has_started = line == MARKER,
+                Ok((line, is_stderr)) => {
+                    on_line(&line, is_stderr);
+                    let stream = if is_stderr {
+                        &mut reply.stderr
+                    } else {
+                        &mut reply.stdout
+                    };
+                    stream.extend([&line, "\n"]);
+                }
+                Err(RecvTimeoutError::Disconnected) => break,
+                Err(RecvTimeoutError::Timeout) => {
+                    // The client may have just exited.
+                    let _ = child.kill().and_then(|()| child.wait());
+                    let seconds = limit.as_secs();
+                    return Err(format!("a command did not finish within {seconds} s"));
+                }
+            }
+        }
+        let status = child.wait().map_err(|error| format!("ssh: {error}"))?;
+        reply.code = status.code().unwrap_or(SSH_FAILED);
+        if has_started && reply.code != SSH_FAILED {
+            Ok(reply)
+        } else {
+            Err(self.explain(&reply.stderr, has_started))
+        }
+    }
+
+    /// Starts the call, and returns once it prints `held`; `None` if it ends instead. It gets a byte every few seconds
+    /// on its standard input, until the session is dropped.
+    pub(super) fn hold(&self, call: &Call<'_>, on_line: &dyn Fn(&str)) -> std::io::Result<Option<HeldSession>> {
+        let mut child = self
+            .command(&[])
+            .arg(call.command_line())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()?;
+        let mut stdin = child.stdin.take().expect("it is piped");
+        let lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n');
+        let (heartbeat, stopped) = mpsc::channel();
+        std::thread::spawn(move || {
+            while stopped.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout)
+                && stdin.write_all(b".").is_ok()
+            {}
+        });
+        let session = HeldSession {
+            child,
+            _heartbeat: heartbeat,
+        };
+        for line in lines
+            .map_while(Result::ok)
+            .skip_while(|line| line != MARKER.as_bytes())
+            .skip(1)
+        {
+            if line == b"held" {
+                return Ok(Some(session));
+            }
+            on_line(&String::from_utf8_lossy(&line));
+        }
+        Ok(None)
+    }
+
+    /// Copies the output of the call to `to`.
+    pub(super) fn download(&self, call: &Call<'_>, to: &mut impl Write) -> std::io::Result<()> {
+        let mut child = self
+            .command(&[])
+            .arg(call.command_line())
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let mut stdout = BufReader::new(child.stdout.take().expect("it is piped"));
+        // Login scripts may print before the marker.
+        let _marker = (&mut stdout)
+            .split(b'\n')
+            .map_while(Result::ok)
+            .find(|line| line == MARKER.as_bytes());
+        let copied = std::io::copy(&mut stdout, to);
+        drop(stdout);
+        let status = child.wait()?;
+        copied?;
+        if status.success() {
+            Ok(())
+        } else {
+            Err(std::io::Error::other(format!("ssh ended with {status}")))
+        }
+    }
+
+    /// The cause of a failed connection, and the next step.
+    fn explain(&self, stderr: &str, has_started: bool) -> String {
+        let config = self.config.as_ref().map(|path| format!(" -F {}", path.display()));
+        let login = format!("ssh{} {}", config.unwrap_or_default(), self.destination);
+        let last = stderr
+            .lines()
+            .map(str::trim)
+            .rfind(|line| !line.is_empty())
+            .unwrap_or("no message");
+        if has_started {
+            format!("the connection was lost during a command, which may still be running. Check: {login}")
+        } else if stderr.contains("REMOTE HOST IDENTIFICATION HAS CHANGED") {
+            format!(
+                "its host key has changed. If the host was rebuilt, remove the old key with ssh-keygen -R, then verify the new one: {login}"
+            )
+        } else if stderr.contains("Host key verification failed") {
+            format!("its host key is unknown. Log in once and verify the fingerprint: {login}")
+        } else if stderr.contains("Permission denied") {
+            format!(
+                "the login was refused ({last}). Add your key to ssh-agent and to the host, or set another user in the host's ssh key, until this needs no password: {login}"
+            )
+        } else if stderr.trim().is_empty() || NETWORK_ERRORS.iter().any(|words| stderr.contains(words)) {
+            format!(
+                "it is unreachable ({last}). Check: {login}. provision deploy --skip NAME changes the other hosts without it. If it is gone for good, delete it from the file and run provision deploy --remove"
+            )
+        } else {
+            format!("ssh failed ({last}). Check: {login}")
+        }
+    }
+}
+
+fn forward_lines(pipe: Option<impl Read + Send + 'static>, is_stderr: bool, sender: SyncSender<(String, bool)>) {
+    let Some(pipe) = pipe else { return };
+    std::thread::spawn(move || {
+        let lines = BufReader::new(pipe.take(OUTPUT_BYTES_MAX)).split(b'\n');
+        for line in lines.map_while(Result::ok) {
+            let line = String::from_utf8_lossy(&line).trim_end_matches('\r').to_owned();
+            if sender.send((line, is_stderr)).is_err() {
+                return;
+            }
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_reach_the_script_as_data() {
+        let values = ["", "a b", "$(id)`id`", "'; id; '", "\\'\\", "*", "-n", "a\nb"];
+        let script = "# A comment.\nfor value; do\n    printf '<%s>' \\\n\"$value\" # Another.\ndone";
+        let line = Call::script(script, values).command_line();
+        for shell in ["sh", "bash"] {
+            let output = Command::new(shell).args(["-c", &line]).output();
+            let printed = String::from_utf8(output.expect("a shell").stdout).expect("text");
+            assert_eq!(printed, format!("\n{MARKER}\n<{}>", values.join("><")));
+        }
+    }
+
+    #[test]
+    fn only_network_errors_suggest_removing_the_host() {
+        let control = ControlDir::create(None).expect("a directory");
+        let ssh = control.ssh("db-1");
+        for stderr in [
+            "ssh: connect to host db-1 port 22: No route to host",
+            "ssh: Could not resolve hostname db-1: Name or service not known",
+            "Connection timed out during banner exchange",
+        ] {
+            assert!(ssh.explain(stderr, false).contains("--remove"), "{stderr}");
+        }
+        let stderr = "Can't open user config file x: No such file or directory";
+        assert_eq!(
+            ssh.explain(stderr, false),
+            format!("ssh failed ({stderr}). Check: ssh db-1")
+        );
+    }
+}
