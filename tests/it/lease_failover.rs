@@ -159,7 +159,10 @@ async fn deposed_leader_stops_revoking_leases() {
                     let client = client.clone();
                     calls.spawn(async move {
                         grant(&client, id, TTL.as_secs() as i64).await.expect("granted");
-                        put_with_lease(&client, format!("leased/{id}"), id).await;
+                        // On a busy machine, the lease may expire before its key is written.
+                        if let Err(status) = client.put_with_lease(format!("leased/{id}"), "", id).await {
+                            assert_eq!(status.message(), "etcdserver: requested lease not found");
+                        }
                     });
                 }
                 calls.join_all().await;

@@ -1,6 +1,7 @@
 //! `snapshot restore`: backups move between the products, and damaged ones are rejected.
 
 use std::fs;
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -390,7 +391,6 @@ async fn restore_never_overwrites_existing_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn save_and_restore_are_atomic_when_killed() {
-    const KILLS: u32 = 16;
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     for number in 0..12 {
@@ -404,16 +404,12 @@ async fn save_and_restore_are_atomic_when_killed() {
     let restore = ["snapshot", "restore", &backup, "--data-dir", path_str(&data)];
     let whole = measure_duration(&restore);
     fs::remove_dir_all(&data).expect("it was made");
-    let mut interrupted = 0;
-    for part in 0..KILLS {
-        kill_after(&restore, whole * part / KILLS);
-        interrupted += u32::from(dir.sibling_path("data.restoring").exists());
+    kill_at_many_times(&restore, whole, &dir.sibling_path("data.restoring"), || {
         if data.exists() {
             run(["check", "--data-dir", path_str(&data)]).success();
             fs::remove_dir_all(&data).expect("it can be removed");
         }
-    }
-    assert!(interrupted > 0, "no kill interrupted a restore");
+    });
     run(restore).success();
     assert!(!dir.sibling_path("data.restoring").exists());
     assert!(!dir.sibling_path("data.restoring.tmp").exists());
@@ -424,17 +420,13 @@ async fn save_and_restore_are_atomic_when_killed() {
     let save = ["snapshot", "save", path_str(&target), "--endpoints", &endpoint];
     let whole = measure_duration(&save);
     fs::write(&target, "the one before").expect("a file");
-    let mut interrupted = 0;
-    for part in 0..KILLS {
-        kill_after(&save, whole * part / KILLS);
-        interrupted += u32::from(dir.sibling_path("backup.part").exists());
+    kill_at_many_times(&save, whole, &dir.sibling_path("backup.part"), || {
         let found = fs::read(&target).expect("the old or the new backup");
         if found != b"the one before" {
             run(["snapshot", "status", path_str(&target)]).success();
             fs::write(&target, "the one before").expect("a file");
         }
-    }
-    assert!(interrupted > 0, "no kill interrupted a save");
+    });
     run(save).success();
     assert!(!dir.sibling_path("backup.part").exists());
     run(["snapshot", "status", path_str(&target)]).success();
@@ -513,11 +505,34 @@ fn measure_duration(arguments: &[&str]) -> Duration {
     started.elapsed()
 }
 
-fn kill_after(arguments: &[&str], time: Duration) {
+/// Kills a command at several times within its usual duration, and calls `check` after each. The speed of a busy machine
+/// varies, so all of those may miss. Further runs are then killed when `temporary` appears, until one leaves it behind.
+fn kill_at_many_times(arguments: &[&str], duration: Duration, temporary: &Path, check: impl Fn()) {
+    const TIMES: u32 = 16;
+    const ATTEMPTS_MAX: u32 = 100;
+    let mut was_interrupted = false;
+    for attempt in 0..ATTEMPTS_MAX {
+        if attempt < TIMES {
+            kill_when(arguments, duration * attempt / TIMES, || true);
+        } else if was_interrupted {
+            return;
+        } else {
+            kill_when(arguments, Duration::ZERO, || temporary.exists());
+        }
+        was_interrupted |= temporary.exists();
+        check();
+    }
+    panic!("no kill interrupted {arguments:?}");
+}
+
+fn kill_when(arguments: &[&str], delay: Duration, is_due: impl Fn() -> bool) {
     let mut command = command(arguments);
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = command.spawn().expect("it can be run");
-    std::thread::sleep(time);
+    std::thread::sleep(delay);
+    while !is_due() && child.try_wait().expect("the state of a child").is_none() {
+        std::thread::sleep(Duration::from_millis(1));
+    }
     // The process may have exited already, so the error is ignored.
     let _ = child.kill();
     child.wait().expect("the exit status of a child");
