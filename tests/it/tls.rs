@@ -159,6 +159,7 @@ async fn client_certificate_cn_is_the_user() {
     certificates.create_ca("other");
     certificates.issue("server", "ca", "root");
     certificates.issue("root", "ca", "root");
+    certificates.issue("web", "ca", "web");
     certificates.issue("nameless", "ca", "");
     certificates.issue("stranger", "other", "root");
     let path = |name: &str| certificates.path(name);
@@ -199,7 +200,16 @@ async fn client_certificate_cn_is_the_user() {
         etcdctl(&["auth", "enable"]);
         assert_eq!(etcdctl(&["put", "a", "b"]), "OK\n", "{product:?}");
         let mut through_gateway = root.clone();
-        through_gateway.extend(["--data".to_owned(), "{}".to_owned()]);
+        through_gateway.extend(["--data".to_owned(), r#"{"key":"YQ=="}"#.to_owned()]);
+        if product == Product::Holdfast {
+            let response = server.request(&through_gateway, "/v3/kv/range").expect("a response");
+            assert_eq!(response.json()["kvs"][0]["value"], "Yg==");
+            let mut other_user = certificates.curl_tls_args("ca", Some("web"));
+            other_user.extend(["--data".to_owned(), r#"{"key":"YQ=="}"#.to_owned()]);
+            let response = server.request(&other_user, "/v3/kv/range").expect("a response");
+            assert_eq!(response.json()["message"], "etcdserver: permission denied");
+            through_gateway.extend(["--header".to_owned(), "Origin: https://page.example".to_owned()]);
+        }
         let response = server.request(&through_gateway, "/v3/kv/range").expect("a response");
         assert_eq!(response.status, 400, "{product:?}");
         assert!(

@@ -64,7 +64,7 @@ impl<'a> CallMetadata<'a> {
         let token = token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token));
         Credentials {
             token: token.map(|token| String::from_utf8_lossy(token).into_owned()),
-            // A call from the gateway carries the client's metadata, but the certificate of its connection does not
+            // A call from etcd's gateway carries the client's metadata, but the certificate of its connection does not
             // identify the client, so the certificate is ignored.
             certificate: certificate.filter(|_| !self.is_from_gateway).cloned(),
             login: None,

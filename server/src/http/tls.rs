@@ -163,7 +163,13 @@ impl Tls {
                 not_before: leaf.validity().not_before.timestamp(),
                 not_after: leaf.validity().not_after.timestamp(),
             };
-            client.record = Some(certificates.record(common_name(&leaf), from.map(|from| from.ip()), validity));
+            let issuer = leaf
+                .issuer()
+                .iter_common_name()
+                .last()
+                .and_then(|name| name.as_str().ok())
+                .unwrap_or("");
+            client.record = Some(certificates.record(common_name(&leaf), from.map(|from| from.ip()), issuer, validity));
         }
         Ok(client)
     }

@@ -10,8 +10,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::header::{
+    AUTHORIZATION, CONTENT_TYPE, HeaderName, ORIGIN, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE,
+};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Body, Frame};
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
@@ -187,7 +189,9 @@ fn resolve_method(
     request: &Request<RequestBody>,
     provider: &dyn StatusProvider,
 ) -> Result<MethodDescriptor, Box<Response<BoxBody>>> {
-    if provider.is_auth_enabled() && has_common_name(request) {
+    // A browser shows its certificate for any page that sends a request, so that must not identify a user.
+    let is_from_browser = request.headers().contains_key(ORIGIN);
+    if provider.is_auth_enabled() && is_from_browser && named_certificate(request.extensions()).is_some() {
         let text = "CommonName of client sending a request against gateway will be ignored and not \
                     used as expected";
         return Err(Box::new(text_response(StatusCode::BAD_REQUEST, text)));
@@ -237,6 +241,7 @@ struct GatewayCall {
     metadata: HeaderMap,
     timeout: Option<Duration>,
     remote: Option<SocketAddr>,
+    certificate: Option<ClientCertificate>,
 }
 
 impl GatewayCall {
@@ -249,6 +254,9 @@ impl GatewayCall {
                 .get("grpc-timeout")
                 .and_then(|value| call_metrics::parse_timeout(value.as_bytes())),
             remote: call_metrics::remote_address(&head.extensions),
+            certificate: named_certificate(&head.extensions)
+                .filter(|_| !head.headers.contains_key(ORIGIN))
+                .cloned(),
         }
     }
 
@@ -262,6 +270,11 @@ impl GatewayCall {
         *request.headers_mut() = self.metadata.clone();
         let content_type = HeaderValue::from_static("application/grpc");
         request.headers_mut().insert(CONTENT_TYPE, content_type);
+        if let Some(certificate) = &self.certificate {
+            // This header says that the certificate is a proxy's.
+            request.headers_mut().remove("grpcgateway-accept");
+            request.extensions_mut().insert(certificate.clone());
+        }
         let (request, started) = call_metrics::start(request, self.remote, provider);
         PreparedCall { request, started }
     }
@@ -512,9 +525,10 @@ fn text_response(code: StatusCode, text: &str) -> Response<BoxBody> {
     response
 }
 
-fn has_common_name(request: &Request<RequestBody>) -> bool {
-    let certificate = request.extensions().get::<ClientCertificate>();
-    certificate.is_some_and(|certificate| !certificate.common_name.is_empty())
+/// The client's certificate, if it has a common name. Unlike in etcd, that name is the user, as it is for gRPC.
+fn named_certificate(extensions: &Extensions) -> Option<&ClientCertificate> {
+    let certificate = extensions.get::<ClientCertificate>();
+    certificate.filter(|certificate| !certificate.common_name.is_empty())
 }
 
 /// The gRPC metadata for the headers of a request.
