@@ -90,7 +90,9 @@ no_old_credential_survives_the_remedy_for_a_leak() {
     operate 0 "" "provision pki renew-client /srv/leaked --now"
     cp -r "$WORK/operator/srv/leaked" "$leak/web"
 
-    operate 0 "The CA and all keys are replaced" "provision pki rotate-ca --cluster cluster.toml"
+    operate 7 "web still uses the old CA" "provision pki rotate-ca --cluster cluster.toml"
+    operate 0 "The CA and all keys are replaced" \
+        "provision pki rotate-ca --cluster cluster.toml --allow revoke:web --allow revoke:kube-apiserver"
     with_files /srv/web 0 OK "holdfast put /web/afterwards 1"
     operate 0 "is valid until" "provision pki renew-client /srv/web --now"
     operate 1 "no host renews" "provision pki renew-client /srv/leaked --now"
@@ -116,7 +118,7 @@ removed_client_and_host_lose_their_access() {
     edit -z 's/\[\[clients\]\]\nname = "kube-apiserver"\n[^[]*//'
     delete_host db-1
     NODES=(db-2 db-3)
-    operate 0 "delete the user kube-apiserver" "provision deploy cluster.toml --remove db-1"
+    operate 0 "delete the user kube-apiserver" "provision deploy cluster.toml --remove db-1 --allow revoke:kube-apiserver"
     said "db-1: disabled its units and deleted its keys"
     [[ "$OUTPUT" != *"nothing to remove"* ]] || fail "a false warning: $OUTPUT"
     [ -z "$(find "$WORK/db-1/etc/holdfast" -name '*.key')" ] || fail "db-1 has kept a key"

@@ -96,6 +96,14 @@ impl<'a> RemoteBackups<'a> {
         format!("{}/{}", self.store.display_url(), self.remote.prefix)
     }
 
+    /// A warning, if the requests so far have shown that removing backups frees no space.
+    pub(crate) fn versioning_warning(&self) -> Option<&'static str> {
+        self.store.keeps_versions().then_some(
+            "the bucket has versioning or Object Lock, so it keeps removed backups until a lifecycle rule expires them; \
+             see \"Versioned and locked buckets\" in the guide on backups",
+        )
+    }
+
     fn key(&self, cluster: StoragePrefix, name: &str, file: &str) -> String {
         format!("{}{cluster}/{name}/{file}", self.remote.prefix)
     }
@@ -531,10 +539,10 @@ mod tests {
             object("p2/c1/holdfast-20260131T020000Z-r1/snapshot.db"),
         ];
         let groups = group_by_backup(&objects, "p/");
-        let counts: Vec<(&str, usize)> = groups
+        let counts: Vec<(String, usize)> = groups
             .iter()
-            .map(|((_, cluster), files)| (&**cluster, files.len()))
+            .map(|((_, cluster), files)| (cluster.to_string(), files.len()))
             .collect();
-        assert_eq!(counts, [("c1", 2), ("c2", 1)]);
+        assert_eq!(counts, [("c1".to_owned(), 2), ("c2".to_owned(), 1)]);
     }
 }

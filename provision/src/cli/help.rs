@@ -6,8 +6,9 @@ pub(super) const WIDTH: usize = 100;
 /// The width of the column of names, without its indentation.
 const NAME_WIDTH: usize = 16;
 
-/// The commands that operators need most often come first.
-const GROUPS: [(&str, &[&str]); 8] = [
+/// The commands that operators need most often come first. Those that only units run are left out; they have their own
+/// help and manual page.
+const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Everyday",
         &["status", "members", "check", "plan", "apply", "explain", "report"],
@@ -16,7 +17,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Setup",
         &["init-config", "deploy", "bootstrap", "adopt", "render", "teardown"],
     ),
-    ("Maintenance", &["restart", "upgrade", "update-os", "defrag", "lock"]),
+    (
+        "Maintenance",
+        &["restart", "upgrade", "update-os", "defrag", "lock", "metrics"],
+    ),
     ("Backup and recovery", &["backup", "restore", "recover-quorum"]),
     (
         "Membership and certificate",
@@ -24,7 +28,6 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ),
     ("Image and package", &["image", "seeds", "package"]),
     ("Help", &["help", "man", "completion"]),
-    ("Unattended", &["first-boot", "grow-data", "repair", "metrics", "greet"]),
 ];
 
 /// clap adds the command `help` only when it parses.
@@ -64,6 +67,9 @@ mod tests {
             .map(clap::Command::get_name)
             .collect();
         let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        let of_units = ["first-boot", "grow-data", "repair", "greet"];
+        assert!(of_units.iter().all(|name| !grouped.contains(name)));
+        grouped.extend(of_units);
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible);

@@ -58,7 +58,7 @@ pub(crate) fn confirm(name: &str, given: Option<&str>, what: &str, output: &Outp
     )))
 }
 
-fn prompt_for_name(name: &str, what: &str) -> String {
+pub(super) fn prompt_for_name(name: &str, what: &str) -> String {
     let mut stderr = std::io::stderr();
     // A write error is ignored: without a prompt the operator gives no answer, so the confirmation fails.
     let _ = write!(stderr, "Type the cluster's name ({name}) to confirm {what}: ");

@@ -2,5 +2,6 @@
 
 pub(crate) mod confirm;
 mod error;
+pub(crate) mod guard;
 
 pub(crate) use error::{CommandError, ErrorKind, Failure};

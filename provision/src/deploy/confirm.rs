@@ -1,26 +1,78 @@
-//! The third step: shows the operator what a plan changes.
+//! The third step: shows the operator what a plan changes, and requires consent for what it takes away.
 
 use std::collections::BTreeSet;
 
 use provision_base::text::pluralize;
 use serde_json::json;
 
+use super::DeployError;
 use super::context::Context;
 use super::execute::{Credentials, describe};
+use super::history::History;
 use super::observe::{Host, SettingChange};
 use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
+use crate::command::guard::{self, Consent, Loss};
 use crate::config::{shared_ca_note, size_warning};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
-pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
-    for host in hosts {
-        for SettingChange { key, old, new, .. } in &host.changes {
-            let text = format!("{key}: {old} -> {new}");
-            context.show(StepStatus::Pending, host.name(), "setting", &text);
+/// Passes if the operator consents to all `losses`, with flags or on a terminal.
+pub(crate) fn require_consent(
+    context: &Context<'_>,
+    losses: &[Loss],
+    given: &mut Vec<Consent>,
+) -> Result<(), DeployError> {
+    guard::require_consent(losses, given, context.file.name.as_str(), context.output).map_err(DeployError::refused)
+}
+
+/// Like [`require_consent`], for `--plan`, which never asks.
+pub(crate) fn require_flags(losses: &[Loss], given: &[Consent]) -> Result<(), DeployError> {
+    match &guard::without_consent(losses, given)[..] {
+        [] => Ok(()),
+        open => Err(DeployError::refused(guard::refusal(open))),
+    }
+}
+
+/// Compares the file with those that were deployed before. Fails if it names a new package that this machine lacks.
+pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+    const PACKAGES: &str = "deploy.packages";
+    let file = &context.file;
+    let history = History::newest(hosts.iter().map(|host| &host.history), file);
+    for text in history.undone_by(file) {
+        context.warn("file", &text);
+    }
+    if let Some(error) = &context.package_error {
+        let is_deployed = history
+            .last()
+            .is_some_and(|last| last.entries.get(PACKAGES) == file.entries.get(PACKAGES));
+        if context.options.needs_local_files() && !is_deployed {
+            let hint = |last| {
+                format!("The file that was deployed {last} names other packages; check that yours is up to date")
+            };
+            return Err(history
+                .last()
+                .map(hint)
+                .into_iter()
+                .fold(error.clone(), DeployError::and));
+        }
+        if file.packages.iter().any(|path| path.exists()) {
+            context.warn("package", &format!("{error}. The hosts keep their version"));
+        } else {
+            let text = "not on this machine, so the hosts keep their version";
+            context.output.log(StepStatus::Ok, "package", text, json!({}));
         }
     }
+    Ok(())
+}
+
+pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
+    let changes = hosts.iter().flat_map(|host| {
+        let line =
+            |SettingChange { key, old, new, .. }: &SettingChange| (host.name(), format!("{key}: {old} -> {new}"));
+        host.changes.iter().map(line)
+    });
+    context.show_once(StepStatus::Pending, "setting", changes);
 }
 
 pub(crate) fn show_notes(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>) {
@@ -36,8 +88,14 @@ pub(crate) fn show_notes(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>)
     }
 }
 
-/// Ends a run with `--plan`.
-pub(crate) fn show_plan(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>, access_changes: &[String]) -> Exit {
+/// Ends a run with `--plan`. It fails, after the steps are shown, if the run itself would need further flags.
+pub(crate) fn show_plan(
+    context: &Context<'_>,
+    hosts: &[Host],
+    plan: &Plan<'_>,
+    access_changes: &[String],
+    consents: &[Consent],
+) -> Result<Exit, DeployError> {
     let output = context.output;
     show_settings(context, hosts);
     let mut count = 0;
@@ -63,15 +121,16 @@ pub(crate) fn show_plan(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>, 
         count += 1;
     }
     show_notes(context, hosts, plan);
+    require_flags(&plan.losses, consents)?;
     output.result(json!({ "in_sync": count == 0, "steps": count, "partial": plan.is_partial }));
     if count == 0 {
         output.line("In sync: nothing to do.");
-        return Exit::Done;
+        return Ok(Exit::Done);
     }
     if plan.is_partial {
         output.line("Further steps are determined once these members run.");
     }
     let steps = pluralize(count, "step");
     output.line(&format!("{steps} pending. Next: the same command without --plan"));
-    Exit::ChangesPending
+    Ok(Exit::ChangesPending)
 }

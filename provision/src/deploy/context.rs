@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::remote::{ControlDir, HeldSession, LONG_LIMIT, Package, Progress, Remote, Script, Session};
+use super::advice::{self, Condition};
+use super::remote::{ControlDir, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session};
 use super::secrets::SecretsDir;
 use super::{ClusterFile, DeployError, HostEntry};
 use crate::client::parallel_map;
 use crate::clock;
 use crate::command::CommandError;
+use crate::command::guard::shell_word;
 use crate::config::TimeSpan;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -30,6 +32,7 @@ pub(crate) struct Options {
     /// Whether the run may change hosts. It then waits for other such runs, and excludes them.
     pub(crate) takes_locks: bool,
     pub(crate) packages: PackageUse,
+    pub(crate) absent_hosts: AbsentHosts,
     /// The hosts of the file that are left alone.
     pub(crate) skip: Vec<String>,
     /// How long each step waits for locks and for healthy members.
@@ -46,7 +49,19 @@ pub(crate) struct Options {
 pub(crate) enum PackageUse {
     /// The hosts keep their version.
     None,
+    /// Only hosts without Holdfast get the package.
+    WhereMissing,
     Install,
+}
+
+/// Which hosts a run can do without.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AbsentHosts {
+    None,
+    /// Those without Holdfast, for which the run has no package.
+    Bare,
+    /// Also those to which ssh cannot log in.
+    BareOrUnreachable,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +85,10 @@ pub(crate) struct Context<'a> {
     run_locks: Vec<HeldSession>,
     /// The hosts of this run, in the order of the file.
     pub(crate) remotes: Vec<Arc<Remote>>,
+    /// The names of the hosts that the run does without, as [`Options::absent_hosts`] allows.
+    pub(crate) absent: Vec<String>,
+    /// Why the packages of the file cannot be used. The hosts then keep their version.
+    pub(crate) package_error: Option<DeployError>,
     session: Arc<Session>,
 }
 
@@ -79,6 +98,7 @@ impl Options {
         Options {
             takes_locks: false,
             packages: PackageUse::None,
+            absent_hosts: AbsentHosts::None,
             skip: Vec::new(),
             wait: DEFAULT_WAIT,
             time_limit: LONG_LIMIT,
@@ -89,6 +109,11 @@ impl Options {
             },
             is_unmanaged: false,
         }
+    }
+
+    /// Whether a package or credentials that this machine lacks can stop the run. They never stop a recovery.
+    pub(crate) fn needs_local_files(&self) -> bool {
+        self.packages == PackageUse::Install && self.absent_hosts == AbsentHosts::None
     }
 
     /// For a run that changes hosts, but not their version.
@@ -141,6 +166,8 @@ impl<'a> Context<'a> {
             changes: AtomicUsize::new(0),
             run_locks: Vec::new(),
             remotes,
+            absent: Vec::new(),
+            package_error: None,
             session,
         })
     }
@@ -148,23 +175,88 @@ impl<'a> Context<'a> {
     /// Logs in to all hosts, and chooses their packages. A run that changes them waits until no other does.
     pub(crate) fn open(file: ClusterFile, options: Options, output: &'a Output) -> Result<Context<'a>, DeployError> {
         let mut context = Context::new(file, options, output)?;
-        let packages = context.read_packages()?;
-        context.on_all("connect", |remote, progress| {
-            progress("logging in");
-            remote.probe(&packages)
-        })?;
+        let packages = context.read_packages().unwrap_or_else(|error| {
+            context.package_error = Some(error);
+            Vec::new()
+        });
+        context.log_in(&packages)?;
         context.refuse_same_machine()?;
         // The other run may have installed a package.
         if context.options.takes_locks && context.lock_run()? {
-            context.on_all("connect", |remote, _| remote.probe(&packages))?;
+            context.on_all("connect", |remote, _| remote.refresh())?;
         }
         Ok(context)
+    }
+
+    fn log_in(&mut self, packages: &[Package]) -> Result<(), DeployError> {
+        let probes = self.on_all("connect", |remote, progress| {
+            progress("logging in");
+            let keeps_version = self.options.packages == PackageUse::WhereMissing;
+            let mut probe = remote.probe(if keeps_version { &[] } else { packages });
+            if keeps_version && remote.machine().presence == Presence::Bare {
+                probe = remote.probe(packages);
+            }
+            Ok((remote.clone(), probe))
+        })?;
+        let conditions: Vec<(&str, Condition)> = probes
+            .iter()
+            .map(|(remote, _)| match remote.machine().presence {
+                Presence::Unreachable => (remote.name(), Condition::Unreachable),
+                _ => (remote.name(), Condition::Unknown),
+            })
+            .collect();
+        self.remotes.clear();
+        let mut failures = Vec::new();
+        for (remote, probe) in &probes {
+            match probe {
+                Ok(()) => self.remotes.push(remote.clone()),
+                Err(error) => failures.push((remote, error.clone())),
+            }
+        }
+        let is_dispensable = |remote: &Remote| match remote.machine().presence {
+            Presence::Bare => self.options.absent_hosts != AbsentHosts::None,
+            Presence::Unreachable | Presence::Unknown => self.options.absent_hosts == AbsentHosts::BareOrUnreachable,
+            Presence::Usable | Presence::Unsuitable => false,
+        };
+        if !self.remotes.is_empty() && failures.iter().all(|(remote, _)| is_dispensable(remote)) {
+            for (remote, error) in failures {
+                self.warn("connect", &format!("{error}. This run does without it"));
+                self.absent.push(remote.name().to_owned());
+            }
+            return Ok(());
+        }
+        let lacks_package = failures
+            .iter()
+            .any(|(remote, _)| remote.machine().presence == Presence::Bare);
+        let errors = self
+            .package_error
+            .iter()
+            .filter(|_| lacks_package)
+            .cloned()
+            .chain(failures.into_iter().map(|(_, error)| error));
+        let mut error = match DeployError::collect(errors.map(Err::<(), _>)) {
+            Ok(_) => DeployError::new(Exit::BadConfiguration, "all hosts are skipped"),
+            Err(error) => error,
+        };
+        if conditions.iter().any(|(_, it)| *it == Condition::Unreachable) && !self.remotes.is_empty() {
+            error
+                .problems
+                .extend(advice::for_cluster(&conditions, &self.file_argument()));
+        }
+        Err(error)
+    }
+
+    /// The path of the cluster's file, for a command that a message suggests.
+    pub(crate) fn file_argument(&self) -> String {
+        shell_word(&self.file.path.to_string_lossy())
     }
 
     fn read_packages(&self) -> Result<Vec<Package>, DeployError> {
         match self.options.packages {
             PackageUse::None => Ok(Vec::new()),
-            PackageUse::Install => DeployError::collect(self.file.packages.iter().map(|path| Package::read(path))),
+            PackageUse::WhereMissing | PackageUse::Install => {
+                DeployError::collect(self.file.packages.iter().map(|path| Package::read(path)))
+            }
         }
     }
 
@@ -260,6 +352,28 @@ impl<'a> Context<'a> {
             elapsed,
             facts: json!({ "host": name }),
         });
+    }
+
+    /// Prints each text once, with the names of all its hosts. JSON has an event for each host.
+    pub(crate) fn show_once<'n>(
+        &self,
+        status: StepStatus,
+        phase: &str,
+        lines: impl IntoIterator<Item = (&'n str, String)>,
+    ) {
+        let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
+        for (name, text) in lines {
+            match groups
+                .iter_mut()
+                .find(|(_, other)| *other == text && !self.output.is_json())
+            {
+                Some((names, _)) => names.push(name),
+                None => groups.push((vec![name], text)),
+            }
+        }
+        for (names, text) in groups {
+            self.show(status, &names.join(", "), phase, &text);
+        }
     }
 
     /// Prints a warning that concerns no single host.

@@ -1,11 +1,12 @@
 //! Observes, plans, confirms and executes, until the hosts match the file.
 
 use super::context::Context;
-use super::observe::{Host, observe};
-use super::plan::applications::{self, PHASE as CLIENTS};
-use super::plan::{self, Action, Intent, Step};
+use super::observe::{Host, RecoveryRecord, find_backups, observe};
+use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
+use super::plan::{self, Action, CaIdentity, Intent, Plan};
 use super::{DeployError, confirm, execute};
 use crate::command::CommandError;
+use crate::command::guard::shell_word;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
@@ -13,130 +14,136 @@ use crate::output::StepStatus;
 /// them, upgrades those that it started, and finds nothing more to do.
 const ROUNDS_MAX: usize = 5;
 
-/// What a run still has to do, and what it has done.
+/// What the operator has asked for, and how far the run is.
 #[derive(Default)]
 pub(crate) struct Run {
     pub(crate) intent: Intent,
     pub(crate) is_preview: bool,
-    /// The host on which the cluster was restored or recovered.
-    pub(crate) recovered_on: Option<String>,
+    /// Whether the command is a restore or a recovery.
+    pub(crate) is_recovery: bool,
+    /// Whether the run has compared the file with the deployed ones.
+    has_shown_history: bool,
 }
 
 impl Run {
+    pub(crate) fn new(intent: Intent, is_preview: bool) -> Run {
+        Run {
+            intent,
+            is_preview,
+            ..Run::default()
+        }
+    }
+
     /// The intent, with what is known at this moment.
     pub(crate) fn intent(&self, context: &Context<'_>) -> Result<Intent, CommandError> {
+        let saved = context.secrets.ca()?;
         Ok(Intent {
+            file: context.file_argument(),
             has_begun: context.changes() > 0,
             skipped: context.options.skip.clone(),
+            absent: context.absent.clone(),
             known_cluster: context.secrets.cluster_id()?,
-            saved_ca: context.secrets.ca()?.map(|ca| ca.fingerprint()),
+            saved_ca: saved.map(|ca| CaIdentity {
+                fingerprint: ca.fingerprint(),
+                created: ca.created(),
+            }),
             ..self.intent.clone()
         })
     }
 
-    pub(crate) fn resume_command(&self, context: &Context<'_>) -> String {
-        let Intent { replace, remove, .. } = &self.intent;
-        let replace: String = replace.iter().map(|name| format!(" --replace {name}")).collect();
-        let remove: String = remove.iter().map(|name| format!(" --remove {name}")).collect();
-        format!("provision deploy {}{replace}{remove}", context.file.path.display())
-    }
-
-    /// A flag applies once.
-    fn forget_flags_of(&mut self, steps: &[Step<'_>]) {
-        for step in steps {
-            match &step.action {
-                Action::Replace => self.intent.replace.retain(|name| name != step.hosts[0].name()),
-                Action::Remove(removed) => self.intent.remove.retain(|name| name != removed),
-                _ => {}
-            }
+    pub(crate) fn observe(&mut self, context: &Context<'_>) -> Result<Vec<Host>, DeployError> {
+        let hosts = observe(context)?;
+        if !std::mem::replace(&mut self.has_shown_history, true) {
+            confirm::show_history(context, &hosts)?;
         }
-    }
-
-    /// Adds to a failure how the operator continues.
-    pub(crate) fn with_next_step(
-        &self,
-        context: &Context<'_>,
-        failure: CommandError,
-        is_recovery: bool,
-    ) -> CommandError {
-        let Some(mut error) = failure.downcast_ref::<DeployError>().cloned() else {
-            return failure;
-        };
-        if context.changes() == 0 {
-            return error.before_any_change().into();
-        }
-        if is_recovery && self.recovered_on.is_none() {
-            // The hosts are only prepared, so a refusal keeps its exit code.
-            if error.exit != Exit::RefusedForSafety {
-                error.exit = Exit::PartlyDone;
-            }
-            let next = "The recovery is not complete. Once the cause is fixed, run the command again.";
-            return error.and(next).into();
-        }
-        error.exit = Exit::PartlyDone;
-        let resume = self.resume_command(context);
-        error
-            .and(format!("Once the cause is fixed, this resumes from here: {resume}"))
-            .into()
+        Ok(hosts)
     }
 }
 
+/// The command line of this process. Every command for a cluster resumes when it is repeated.
+pub(crate) fn same_command() -> String {
+    let arguments = std::env::args_os()
+        .skip(1)
+        .map(|word| shell_word(&word.to_string_lossy()));
+    format!("provision {}", Vec::from_iter(arguments).join(" "))
+}
+
+/// Adds to a failure how the operator continues.
+pub(crate) fn with_next_step(context: &Context<'_>, failure: CommandError) -> CommandError {
+    let error = match failure.downcast_ref::<DeployError>() {
+        Some(error) => error.clone(),
+        None if context.changes() == 0 || failure.exit() == Exit::BadConfiguration => return failure,
+        None => DeployError::new(failure.exit(), failure.to_string()),
+    };
+    if context.changes() == 0 {
+        return error.before_any_change().into();
+    }
+    let next = format!("Once the cause is fixed, this resumes from here: {}", same_command());
+    DeployError {
+        exit: Exit::PartlyDone,
+        ..error.and(next)
+    }
+    .into()
+}
+
 pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, CommandError> {
-    let removed = run.intent.remove.clone();
-    let mut first_backups = Vec::from_iter(run.recovered_on.clone());
-    let mut previous_steps = None;
+    let (mut previous_steps, mut is_new) = (None, false);
     for _ in 0..ROUNDS_MAX {
-        let hosts = observe(context)?;
-        let intent = run.intent(context)?;
-        if previous_steps.is_none() {
-            first_backups.extend(needing_first_backup(&hosts, &intent));
+        // 1. Observe.
+        let hosts = run.observe(context)?;
+        if !is_new
+            && hosts
+                .iter()
+                .all(|it| !it.state.has_data && it.state.etcd_config.is_none())
+        {
+            is_new = true;
+            run.intent.backups = find_backups(&hosts[0].remote, None)?;
         }
 
-        let plan = plan::deployment(&hosts, &intent)?;
-        let access = match applications::plan(&context.file, &hosts, plan.signer) {
-            Err(error) if context.changes() == 0 => return Err(error.into()),
-            // A recovery first gets all its members back.
-            access => access,
-        };
+        // 2. Plan.
+        let mut plan = plan::deployment(&hosts, &run.intent(context)?)?;
+        let access = applications::plan(&context.file, &hosts, plan.signer);
+        // A run that has begun, and a recovery, first get all members back.
+        let is_untouched = context.changes() == 0 && RecoveryRecord::find(&hosts).is_none();
+        if is_untouched || run.is_preview {
+            plan.losses
+                .extend(access.as_ref().map_err(Clone::clone)?.losses.clone());
+        }
 
+        // 3. Confirm.
         if let Some(why) = access.iter().find_map(|access| access.listing_error.as_ref()) {
-            let text = format!("cannot list the users: {why}");
-            context.show(StepStatus::Warning, hosts[0].name(), CLIENTS, &text);
+            context.show(
+                StepStatus::Warning,
+                hosts[0].name(),
+                CLIENTS,
+                &format!("cannot list the users: {why}"),
+            );
         }
         if run.is_preview {
-            return Ok(confirm::show_plan(context, &hosts, &plan, &access?.changes));
+            return Ok(confirm::show_plan(
+                context,
+                &hosts,
+                &plan,
+                &access?.changes,
+                &run.intent.consents,
+            )?);
         }
+        confirm::show_settings(context, &hosts);
+        confirm::require_consent(context, &plan.losses, &mut run.intent.consents)?;
 
+        // 4. Execute.
         context.secrets.create()?;
-        for host in &context.file.hosts {
-            context.secrets.save_destination(&host.name, &host.ssh)?;
-        }
         if plan.steps.is_empty() {
-            for name in &removed {
-                execute::retire(context, &hosts, name, plan.signer.is_some());
-            }
-            execute::set_clients(context, &access?)?;
-            if context.changes() > 0 {
-                execute::write_and_read_key(context, &hosts)?;
-            }
-            for host in hosts
-                .iter()
-                .filter(|host| first_backups.iter().any(|name| name == host.name()))
-            {
-                execute::make_first_backup(context, host);
-            }
-            context.remove_staged_files();
-            let issued = execute::save_secrets(context, &hosts, plan.signer)?;
-            confirm::show_notes(context, &hosts, &plan);
-            return Ok(execute::show_result(context, &hosts, issued));
+            return finish(context, run, &hosts, &plan, access, is_new);
         }
         let steps = Some(format!("{:?}", plan.steps));
         if steps == previous_steps {
             break;
         }
-        confirm::show_settings(context, &hosts);
         execute::steps(context, &plan.steps)?;
-        run.forget_flags_of(&plan.steps);
+        for step in plan.steps.iter().filter(|step| step.action == Action::Replace) {
+            run.intent.replace.retain(|name| name != step.hosts[0].name());
+        }
         previous_steps = steps;
     }
     let text = "the hosts still differ from the file after all steps were done. Check whether another tool changes them; \
@@ -144,16 +151,47 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
     Err(DeployError::new(Exit::PartlyDone, text).into())
 }
 
-/// Only the host that has recovered the cluster knows which one it replaces, so it must make the first backup. After an
-/// interrupted recovery it is one of those that already serve the new cluster.
-fn needing_first_backup(hosts: &[Host], intent: &Intent) -> Vec<String> {
-    let is_new = hosts
-        .iter()
-        .all(|it| !it.state.has_data && it.state.etcd_config.is_none());
-    let is_restored = |host: &&Host| {
-        let ids = host.state.member.as_ref().zip(intent.known_cluster);
-        ids.is_some_and(|(member, known)| member.cluster_id != known)
-    };
-    let needing = hosts.iter().filter(is_restored).chain(hosts.first().filter(|_| is_new));
-    needing.map(|host| host.name().to_owned()).collect()
+/// The steps that need all members.
+fn finish(
+    context: &Context<'_>,
+    run: &mut Run,
+    hosts: &[Host],
+    plan: &Plan<'_>,
+    access: Result<AccessPlan<'_>, DeployError>,
+    is_new: bool,
+) -> Result<Exit, CommandError> {
+    for name in run.intent.removed() {
+        execute::retire(context, hosts, name, plan.signer.is_some());
+    }
+    let clients = access.and_then(|access| {
+        confirm::require_consent(context, &access.losses, &mut run.intent.consents)?;
+        execute::set_clients(context, &access)
+    });
+    if context.changes() > 0 {
+        execute::write_and_read_key(context, hosts)?;
+    }
+    // A recovered cluster gets its backup even if its clients are refused.
+    execute::make_first_backup(context, hosts, is_new)?;
+    clients?;
+    execute::record_deployment(context, hosts)?;
+    context.remove_staged_files();
+    let issued = execute::save_secrets(context, hosts, plan.signer)?;
+    confirm::show_notes(context, hosts, plan);
+    if !run.is_recovery {
+        execute::finish_recovery_of_another_run(context, hosts)?;
+    }
+    let exit = execute::show_result(context, hosts, issued);
+    if !context.absent.is_empty() {
+        context.output.line(&format!(
+            "Still missing: {}. With their old data these hosts may form a second cluster, so do not boot them. Reinstall \
+             or replace them, then run: provision deploy {}",
+            context.absent.join(", "),
+            context.file_argument()
+        ));
+        return Ok(Exit::PartlyDone);
+    }
+    if run.is_recovery {
+        execute::end_recovery(hosts)?;
+    }
+    Ok(exit)
 }

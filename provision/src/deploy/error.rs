@@ -25,6 +25,13 @@ impl DeployError {
         }
     }
 
+    pub(crate) fn refused(problems: Vec<String>) -> DeployError {
+        DeployError {
+            exit: Exit::RefusedForSafety,
+            problems,
+        }
+    }
+
     /// An error that concerns one host.
     pub(crate) fn on(host: impl std::fmt::Display, exit: Exit, problem: &str) -> DeployError {
         DeployError::new(exit, format!("{host}: {problem}"))

@@ -4,9 +4,10 @@
 //!
 //! 1. [`observe`] asks each host for its state, and returns one record for each.
 //! 2. [`plan`] derives the steps from these records, without I/O.
-//! 3. [`confirm`] shows the plan to the operator.
+//! 3. [`confirm`] shows the plan, and requires consent for each step that takes something away.
 //! 4. [`execute`] sends the steps to the hosts, as requests to their own `provision` ([`remote`]).
 
+mod advice;
 pub(crate) mod commands;
 mod confirm;
 mod context;
@@ -14,6 +15,7 @@ mod converge;
 mod error;
 mod execute;
 mod file;
+mod history;
 mod kubernetes_size;
 mod observe;
 mod plan;
@@ -21,6 +23,7 @@ mod remote;
 mod secrets;
 mod starter;
 
+pub(crate) use advice::Condition;
 pub(crate) use error::DeployError;
 pub(crate) use file::{ClusterFile, HostEntry};
 #[cfg(test)]

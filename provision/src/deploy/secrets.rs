@@ -6,7 +6,7 @@
 //!     cluster-id    to notice that the hosts are empty although a cluster was deployed
 //!     client/       client.env, ca.crt, client.crt, client.key
 //!     clients/NAME/ the files of each application
-//!     hosts/NAME    the ssh destination of each host, for the time when it is no longer in the file
+//!     hosts/NAME    from earlier releases: the ssh destination of each host, which the hosts now record
 //! ```
 
 use std::fs::DirBuilder;
@@ -21,7 +21,6 @@ use crate::pki::{CertificateAuthority, LeafCertificate, TrustedCas, client_env, 
 
 const CA_KEY: &str = "ca.key";
 const CLUSTER_ID: &str = "cluster-id";
-const PAUSED_FOR: &str = "paused-for-ca";
 const CLIENT_ENV: &str = "client/client.env";
 const CLIENT_FILES: [&str; 3] = ["client/ca.crt", "client/client.crt", "client/client.key"];
 
@@ -106,23 +105,12 @@ impl SecretsDir {
         self.write(CLIENT_ENV, &client_env(endpoints, tls.as_ref()))
     }
 
-    /// Records that a rotation to this CA pauses for the applications. Returns false if it has already done so.
-    pub(crate) fn record_pause(&self, ca: &str) -> Result<bool, HostError> {
-        let is_new = self.read(PAUSED_FOR)?.as_deref() != Some(ca);
-        self.write(PAUSED_FOR, ca)?;
-        Ok(is_new)
-    }
-
     pub(crate) fn applications_path(&self) -> PathBuf {
         self.0.join("clients")
     }
 
     pub(crate) fn destination(&self, host: &MemberName) -> Result<Option<String>, HostError> {
         Ok(self.read(&format!("hosts/{host}"))?.map(|text| text.trim().to_owned()))
-    }
-
-    pub(crate) fn save_destination(&self, host: &MemberName, destination: &str) -> Result<(), HostError> {
-        self.write(&format!("hosts/{host}"), &format!("{destination}\n"))
     }
 
     /// Creates the directory, so that a run which cannot store its secrets fails before it changes a host.

@@ -136,6 +136,11 @@ impl CertificateAuthority {
         fingerprint(&self.der)
     }
 
+    /// When the CA was created, in seconds since 1970.
+    pub(crate) fn created(&self) -> u64 {
+        self.not_before().unwrap_or(0) + CLOCK_SKEW_ALLOWANCE.whole_seconds().cast_unsigned()
+    }
+
     /// Start of the validity, in seconds since 1970.
     fn not_before(&self) -> Result<u64, PkiError> {
         let leaf = LeafCertificate::from_der(&self.der.as_slice().into()).map_err(PkiError::Refused)?;

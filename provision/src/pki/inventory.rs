@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::SignerRecord;
 use super::hosts::JoinedHosts;
-use super::{Applications, CertDir, PkiError, Rotation, cert_dir, missing_certificates, names};
+use super::{Applications, CertDir, CertificateAuthority, PkiError, Rotation, cert_dir, missing_certificates, names};
 use crate::config::{LeafRole, Spec, TlsMode};
 
 /// Certificates are identified by their SHA-256.
@@ -14,6 +14,9 @@ pub(crate) struct PkiInventory {
     pub(crate) trusted: Vec<String>,
     /// The CA whose key is on this host.
     pub(crate) authority: Option<String>,
+    /// When that CA was created, in Unix seconds.
+    #[serde(default)]
+    pub(crate) authority_created: Option<u64>,
     /// On the host with the CA: the peer certificates with which other hosts can renew.
     pub(crate) renewable: Vec<String>,
     pub(crate) peer: Option<String>,
@@ -30,6 +33,16 @@ pub(crate) struct PkiInventory {
     pub(crate) rotation: Option<Rotation>,
     #[serde(default)]
     pub(crate) applications: Applications,
+}
+
+/// The fingerprint of the newest CA that this host trusts, if the cluster has its own. A rotation adds its CA at the
+/// start of the bundle.
+pub(crate) fn newest_ca(spec: &Spec) -> Option<String> {
+    if spec.tls.mode != TlsMode::ClusterCa {
+        return None;
+    }
+    let trust = CertDir::for_host(&spec.tls).trust().ok()??;
+    trust.fingerprints().into_iter().next()
 }
 
 impl PkiInventory {
@@ -60,6 +73,7 @@ impl PkiInventory {
         let peer = dir.leaf(LeafRole::Peer).ok().flatten();
         Ok(PkiInventory {
             trusted: dir.trust()?.map(|it| it.fingerprints()).unwrap_or_default(),
+            authority_created: authority.as_ref().map(CertificateAuthority::created),
             authority: authority.map(|authority| authority.fingerprint()),
             renewable: joined.flat_map(|host| host.shown).collect(),
             peer: peer.map(|peer| peer.fingerprint()),

@@ -160,6 +160,12 @@ impl TrustedCas {
         self
     }
 
+    /// The SHA-256 of the CA with this common name. The cluster's own CAs have unique names.
+    pub(crate) fn fingerprint_of(&self, name: &str) -> Option<String> {
+        let mut authorities = self.authorities.iter().flat_map(LeafCertificate::from_der);
+        authorities.find(|it| it.common_name == name).map(|it| it.fingerprint())
+    }
+
     /// The SHA-256 of each CA certificate.
     pub(crate) fn fingerprints(&self) -> Vec<String> {
         self.authorities

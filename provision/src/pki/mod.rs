@@ -40,7 +40,7 @@ pub(crate) use applications::Applications;
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use client::{JoinTarget, can_renew, check_signer, join};
-pub(crate) use inventory::PkiInventory;
+pub(crate) use inventory::{PkiInventory, newest_ca};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
@@ -60,6 +60,7 @@ pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 use std::path::PathBuf;
 
 use crate::command::Failure;
+use crate::exit_code::Exit;
 use crate::host::HostError;
 
 /// Why certificates cannot be created, read or used.
@@ -87,6 +88,18 @@ pub(crate) enum PkiError {
         "the CA key is not on this host ({}); run the command on the host where provision pki init was run", .0.display()
     )]
     NoAuthority(PathBuf),
+    #[error(
+        "a new CA would lock out {0}. To pause for their new files, run on your own machine: provision pki rotate-ca \
+         --cluster FILE. To lock them out, add --now"
+    )]
+    WouldLockOut(String),
 }
 
-impl Failure for PkiError {}
+impl Failure for PkiError {
+    fn exit(&self) -> Exit {
+        match self {
+            PkiError::WouldLockOut(_) => Exit::RefusedForSafety,
+            _ => Exit::Failed,
+        }
+    }
+}

@@ -40,7 +40,7 @@ pub(crate) enum RotationPhase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rotation {
     pub(crate) phase: RotationPhase,
-    /// SHA-256 of both CA certificates.
+    /// SHA-256 of both CA certificates. `old` is empty if the key of that CA is lost.
     pub(crate) old: String,
     pub(crate) new: String,
     /// Whether every host must join again with new keys, so that no copy of an old key can follow.
@@ -83,6 +83,10 @@ impl fmt::Display for Rotation {
 }
 
 impl Rotation {
+    pub(crate) fn lacks_old_key(&self) -> bool {
+        self.old.is_empty()
+    }
+
     /// The rotation in progress; `None` if there is none.
     ///
     /// # Errors

@@ -1,9 +1,12 @@
 //! The server that signs certificates. It runs while a token is valid, so that hosts can join, and after any host has
 //! joined, so that hosts can renew. Without a valid token, the TLS handshake requires a certificate of the cluster.
 
+use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use certificates::provider;
 use rustls::pki_types::pem::PemObject;
@@ -23,6 +26,9 @@ use crate::host::file_error;
 
 /// Limit of simultaneous connections.
 const CONNECTIONS_MAX: usize = 16;
+
+/// How often an idle server checks whether it is still needed.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Which hosts may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +67,7 @@ pub(crate) fn admission(dir: &CertDir, now: u64) -> Result<Admission, PkiError> 
 /// Serves until no host may connect any more, or `stop` returns true.
 ///
 /// # Errors
-/// When the CA is not on this host, or the recorded tokens or hosts cannot be read.
+/// When the CA is not on this host.
 pub(crate) fn serve(
     dir: &CertDir,
     spec: &Spec,
@@ -70,23 +76,32 @@ pub(crate) fn serve(
     report: impl Fn(&ConnectionOutcome) + Sync,
 ) -> Result<(), PkiError> {
     dir.authority()?;
-    listener
-        .set_nonblocking(true)
-        .map_err(file_error("listen on", "the port"))?;
+    set_accept_timeout(listener).map_err(file_error("listen on", "the port"))?;
     let busy = AtomicUsize::new(0);
     // This lock is held while the recorded tokens and hosts are read and changed.
     let state_lock = Mutex::new(());
     let mut limiter = RateLimiter::default();
     std::thread::scope(|scope| {
         while !stop() {
+            let accepted = listener.accept();
             let now = clock::unix_seconds();
-            let admission = admission(dir, now)?;
-            if admission == Admission::Closed {
-                break;
-            }
-            let Ok((socket, from)) = listener.accept() else {
-                std::thread::sleep(clock::POLL_INTERVAL);
-                continue;
+            let (admission, socket, from) = match (admission(dir, now), accepted) {
+                (Ok(Admission::Closed), _) => break,
+                (Ok(admission), Ok((socket, from))) => (admission, socket, from),
+                (Err(error), Ok((_, from))) => {
+                    report(&ConnectionOutcome {
+                        from: from.to_string(),
+                        result: Err(error.to_string()),
+                    });
+                    continue;
+                }
+                (_, Err(error)) => {
+                    // Only the timeout has waited.
+                    if error.kind() != ErrorKind::WouldBlock {
+                        std::thread::sleep(clock::POLL_INTERVAL);
+                    }
+                    continue;
+                }
             };
             // Drop the connection if its address exceeds the rate limit, or if too many connections are open.
             if !limiter.try_acquire(from.ip(), now) || busy.load(Ordering::SeqCst) >= CONNECTIONS_MAX {
@@ -103,8 +118,13 @@ pub(crate) fn serve(
                 });
             });
         }
-        Ok(())
-    })
+    });
+    Ok(())
+}
+
+/// On Linux, the timeout for reading also applies to `accept`. The standard library sets it only through a stream.
+fn set_accept_timeout(listener: &TcpListener) -> std::io::Result<()> {
+    TcpStream::from(OwnedFd::from(listener.try_clone()?)).set_read_timeout(Some(ACCEPT_TIMEOUT))
 }
 
 fn handle_connection(

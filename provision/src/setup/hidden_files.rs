@@ -1,17 +1,21 @@
-//! Warns of configured files that a command in a terminal can read, but the sandbox of its unit hides.
+//! Finds configured files that a command in a terminal can read, but its unit cannot.
 //!
-//! These are not conflicts: the server and the manual commands work with such a configuration.
+//! A file for the bucket is a conflict, because every test by hand would pass and every scheduled backup would fail. The
+//! others cause a warning.
 
 use std::path::Path;
 
+use nix::unistd::User;
 use serde_json::json;
 
+use super::plan::{Conflict, ConflictKind};
 use super::sandbox::{is_hidden, is_replaced};
 use crate::config::{AbsolutePath, KeySource, SecretSource, Spec};
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::ARCHIVE_UNIT;
-use crate::host::{Target, unit_drop_ins};
+use crate::host::{Target, service_can_access, unit_drop_ins};
 use crate::output::{Output, StepStatus};
+use crate::paths;
 
 const BACKUP_UNIT: &str = "holdfast-backup.service";
 const DRILL_UNIT: &str = "holdfast-backup-drill.service";
@@ -26,9 +30,47 @@ struct ConfiguredFile<'a> {
     units: Vec<&'static str>,
 }
 
-/// Prints one warning for each hidden file.
+impl ConfiguredFile<'_> {
+    fn is_for_bucket(&self) -> bool {
+        self.key.starts_with("backup.remote.")
+    }
+}
+
+/// The files for the bucket that a unit cannot read. A missing one may still be copied to the host.
+pub(crate) fn conflicts(spec: &Spec, target: &Target) -> Vec<Conflict> {
+    let mut conflicts = Vec::new();
+    for mut file in configured_files(spec).into_iter().filter(ConfiguredFile::is_for_bucket) {
+        file.units.retain(|unit| !is_replaced(&unit_drop_ins(target, unit)));
+        let ConfiguredFile { key, path, units } = file;
+        let problem = if units.is_empty() {
+            continue;
+        } else if is_hidden(path) {
+            format!(
+                "which the sandbox of {} hides; move it, for example to /etc/holdfast",
+                units.join(", ")
+            )
+        } else if *target == Target::Live && path.exists() && is_denied(path) {
+            "which the user holdfast may not read; give it the group holdfast and the mode 0640".to_owned()
+        } else {
+            continue;
+        };
+        let path = path.display().to_string();
+        let kind = ConflictKind::OutsideSandbox(format!("{key} names {path}, {problem}"));
+        conflicts.push(Conflict { path, kind });
+    }
+    conflicts
+}
+
+/// Before the account exists, no file can have its group.
+fn is_denied(path: &Path) -> bool {
+    let has_account = User::from_name(paths::SERVICE_ACCOUNT).is_ok_and(|user| user.is_some());
+    has_account && service_can_access("-r", path) == Some(false)
+}
+
+/// Prints one warning for each other hidden file.
 pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
-    for ConfiguredFile { key, path, units } in hidden_files(&prepared.configuration.spec, &prepared.facts.target) {
+    let files = hidden_files(&prepared.configuration.spec, &prepared.facts.target);
+    for ConfiguredFile { key, path, units } in files.into_iter().filter(|file| !file.is_for_bucket()) {
         let text = format!(
             "{key} names {}, which the sandbox of {} hides; move it, for example to /etc/holdfast",
             path.display(),
@@ -99,6 +141,11 @@ mod tests {
         let found = hidden_files(&spec, &Target::Tree(root.path().to_owned()));
         let found: Vec<_> = found.iter().map(|it| (it.key.as_str(), &it.units[..])).collect();
         assert_eq!(found, expected);
+        let for_bucket = expected.iter().filter(|(key, _)| key.starts_with("backup.remote."));
+        assert_eq!(
+            conflicts(&spec, &Target::Tree(root.path().to_owned())).len(),
+            for_bucket.count()
+        );
     }
 
     fn bucket(keys: &str) -> String {

@@ -15,7 +15,7 @@ use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::membership::ClusterError;
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
-use crate::setup::sandbox;
+use crate::setup::{hidden_files, sandbox};
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
@@ -71,6 +71,7 @@ pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
     );
     let (spec, target) = (&prepared.configuration.spec, &prepared.facts.target);
     plan.conflicts.extend(sandbox::conflicts(spec, target));
+    plan.conflicts.extend(hidden_files::conflicts(spec, target));
     plan
 }
 

@@ -25,6 +25,9 @@ pub(crate) struct LastRepair {
     /// The damaged member.
     pub(crate) member_id: u64,
     pub(crate) started: u64,
+    /// Whether the repair itself has removed the damaged member. Recorded afterwards, so never true for an operator's removal.
+    #[serde(default)]
+    pub(crate) has_removed: bool,
     pub(crate) finished: Option<u64>,
 }
 
@@ -39,6 +42,13 @@ impl LastRepair {
 
     pub(crate) fn is_recent(&self, now: u64) -> bool {
         now.abs_diff(self.started) < PAUSE_SECONDS
+    }
+
+    /// Whether somebody else has removed the damaged member, or the one that this repair has added in its place. `own` is
+    /// the member in the host's record.
+    pub(crate) fn was_overruled(&self, own: Option<u64>, is_member: impl Fn(u64) -> bool) -> bool {
+        let added = own.filter(|id| *id != self.member_id);
+        (!self.has_removed && !is_member(self.member_id)) || added.is_some_and(|id| !is_member(id))
     }
 
     /// After a day it is not resumed: an operator may have decided otherwise by then.
@@ -124,6 +134,26 @@ mod tests {
     use super::*;
     use crate::client::test_server::spec_of;
     use crate::client::{MemberAddress, inspect_cluster};
+
+    #[test]
+    fn repair_resumes_only_after_its_own_removal() {
+        let (damaged, added) = (1, 2);
+        let is_overruled = |has_removed, own, members: &[u64]| {
+            let repair = LastRepair {
+                damage: String::new(),
+                member_id: damaged,
+                started: 0,
+                has_removed,
+                finished: None,
+            };
+            repair.was_overruled(Some(own), |id| members.contains(&id))
+        };
+        assert!(!is_overruled(false, damaged, &[damaged]));
+        assert!(is_overruled(false, damaged, &[]));
+        assert!(!is_overruled(true, damaged, &[]));
+        assert!(!is_overruled(true, added, &[added]));
+        assert!(is_overruled(true, added, &[]));
+    }
 
     #[test]
     fn repair_needs_two_healthy_members_with_the_same_data() {

@@ -282,7 +282,7 @@ fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
     });
     let early = archive(&first);
     let refused = run(&second, "restore", &other.data, &["--remote", "--plan"]).expect(8);
-    refused.expect_text("--cluster");
+    refused.expect_text("--from-cluster");
     archive(&second);
     assert!(restore_error(&second, &other, early).contains("no backup from before"));
     for (host, mut member, bytes) in [(&first, one, 1), (&second, other, 2)] {

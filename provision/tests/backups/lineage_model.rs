@@ -112,8 +112,8 @@ impl World {
             let mut chosen = plan(&[source]);
             if self.is_ambiguous {
                 assert!([3, 8].contains(&chosen.code), "{chosen:#?}");
-                chosen.expect_text(&format!("--cluster {}: holdfast-cluster", self.incarnation));
-                chosen = plan(&[source, "--cluster", &self.incarnation]);
+                chosen.expect_text(&format!("--from-cluster {}: holdfast-cluster", self.incarnation));
+                chosen = plan(&[source, "--from-cluster", &self.incarnation]);
             }
             assert_eq!(chosen.expect(4).result()["revision"], self.revision, "{source}");
         }

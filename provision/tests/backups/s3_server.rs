@@ -56,6 +56,10 @@ pub(crate) struct S3Options {
     pub(crate) is_shared: bool,
     /// Each download breaks after this many bytes.
     pub(crate) download_limit: Option<usize>,
+    /// The first requests fail with these statuses.
+    pub(crate) first_failures: Vec<StatusCode>,
+    /// Whether deletes report a delete marker, as they do in a bucket with versioning.
+    pub(crate) is_versioned: bool,
 }
 
 impl S3Server {
@@ -195,7 +199,14 @@ async fn respond(
 ) -> Result<Response<s3s::Body>, HttpError> {
     let (mut head, body) = request.into_parts();
     let logged = (head.method.clone(), head.uri.to_string());
-    state.requests.lock().expect("no panic").push(logged);
+    let number = {
+        let mut requests = state.requests.lock().expect("no panic");
+        requests.push(logged);
+        requests.len() - 1
+    };
+    if let Some(status) = options.first_failures.get(number) {
+        return Ok(error_response(*status, "TryAgain", "Please try again"));
+    }
     let body = body
         .collect()
         .await
@@ -212,7 +223,13 @@ async fn respond(
     }
     let query = head.uri.query().unwrap_or_default().to_owned();
     let is_download = head.method == Method::GET && query.is_empty();
-    let response = service.call(Request::from_parts(head, body.into())).await?;
+    let leaves_marker = options.is_versioned && head.method == Method::DELETE;
+    let mut response = service.call(Request::from_parts(head, body.into())).await?;
+    if leaves_marker {
+        response
+            .headers_mut()
+            .insert("x-amz-delete-marker", HeaderValue::from_static("true"));
+    }
     Ok(match options.download_limit {
         Some(limit) if is_download => truncated(response, limit).await,
         _ if options.is_shared => with_foreign_prefix(&query, response).await,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use proto::holdfastpb::{
-    BudgetUsage, ClientCertificate, ConditionsRequest, ConditionsResponse, FillingPrefix, ScrubRequest, ScrubResponse,
-    conditions_server,
+    BudgetUsage, ClientCertificate, ClientIssuer, ConditionsRequest, ConditionsResponse, FillingPrefix, ScrubRequest,
+    ScrubResponse, conditions_server,
 };
 use tonic::{Request, Response, Status, async_trait};
 
@@ -46,6 +46,15 @@ impl conditions_server::Conditions for ConditionsService {
             not_before: validity.not_before,
             not_after: validity.not_after,
         });
+        let issuers = member.metrics.client_certificates.issuers(clock::monotonic());
+        let clients = issuers
+            .into_iter()
+            .map(|((name, from), issuer, is_connected)| ClientIssuer {
+                name,
+                address: from.map(|ip| ip.to_string()).unwrap_or_default(),
+                issuer,
+                is_connected,
+            });
         Ok(Response::new(ConditionsResponse {
             header: member.header(state.view.revision()),
             damage: member.scrub.damage.load().as_deref().cloned().unwrap_or_default(),
@@ -53,6 +62,7 @@ impl conditions_server::Conditions for ConditionsService {
             filling: filling.collect(),
             budgets: budgets.collect(),
             certificates: certificates.collect(),
+            clients: clients.collect(),
         }))
     }
 

@@ -1,4 +1,4 @@
-//! The expiry of the certificates with which clients connect, whichever CA has issued them.
+//! The expiry and the issuer of the certificates with which clients connect.
 //!
 //! A certificate replaces the earlier one with the same name from the same address. So a renewal shows at the next
 //! connection, while a second host that has missed it stays visible.
@@ -34,29 +34,35 @@ struct Seen {
     validity: Validity,
     /// When the client was last known to have a connection.
     at: Instant,
-    /// Each open connection holds a clone.
-    connections: Arc<()>,
+    /// The common name of the last certificate's CA.
+    issuer: String,
+    /// For that CA, and for others with an open connection. Each open connection holds a clone.
+    connections: BTreeMap<String, Arc<()>>,
+}
+
+fn is_open(connections: &Arc<()>) -> bool {
+    Arc::strong_count(connections) > 1
 }
 
 impl ClientCertificates {
     /// Records a handshake. The connection must keep the result while it is open.
-    pub(crate) fn record(&self, name: &str, from: Option<IpAddr>, validity: Validity) -> Arc<()> {
+    pub(crate) fn record(&self, name: &str, from: Option<IpAddr>, issuer: &str, validity: Validity) -> Arc<()> {
+        let issuer: String = issuer.chars().take(NAME_CHARS_MAX).collect();
         let client = (
             name.chars().take(NAME_CHARS_MAX).collect(),
             from.map(|ip| ip.to_canonical()),
         );
         let now = clock::monotonic();
         let mut clients = self.current(now);
-        let connections = clients
-            .get(&client)
-            .map(|seen| seen.connections.clone())
-            .unwrap_or_default();
+        let mut connections = clients.remove(&client).map(|seen| seen.connections).unwrap_or_default();
+        let connection = connections.entry(issuer.clone()).or_default().clone();
         clients.insert(
             client,
             Seen {
                 validity,
                 at: now,
-                connections: connections.clone(),
+                issuer,
+                connections,
             },
         );
         if clients.len() > CLIENTS_MAX {
@@ -66,7 +72,19 @@ impl ClientCertificates {
                 .map(|(client, _)| client.clone());
             clients.remove(&latest.expect("there are clients"));
         }
-        connections
+        connection
+    }
+
+    /// Each client with the CA of its last certificate, and with those of its older open connections, and whether it has
+    /// an open connection with that CA.
+    pub(crate) fn issuers(&self, now: Instant) -> Vec<(Client, String, bool)> {
+        let clients = self.current(now);
+        let all = clients.iter().flat_map(|(client, seen)| {
+            seen.connections
+                .iter()
+                .map(|(issuer, connections)| (client.clone(), issuer.clone(), is_open(connections)))
+        });
+        all.collect()
     }
 
     /// For each name, the certificate that expires first, and where it came from.
@@ -83,7 +101,9 @@ impl ClientCertificates {
     fn current(&self, now: Instant) -> MutexGuard<'_, HashMap<Client, Seen>> {
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         clients.retain(|_, seen| {
-            if Arc::strong_count(&seen.connections) > 1 {
+            seen.connections
+                .retain(|issuer, connections| *issuer == seen.issuer || is_open(connections));
+            if seen.connections.values().any(is_open) {
                 seen.at = now;
             }
             now.saturating_duration_since(seen.at) < RETENTION
@@ -100,6 +120,7 @@ mod tests {
         seen.record(
             name,
             Some([10, 0, 0, host].into()),
+            "ca",
             Validity {
                 not_after,
                 not_before: 0,
@@ -121,6 +142,34 @@ mod tests {
             30,
             "the second host is gone, the first still connected"
         );
+    }
+
+    #[test]
+    fn earlier_issuer_is_reported_while_its_connection_is_open() {
+        let seen = ClientCertificates::default();
+        let connect = |issuer| {
+            seen.record(
+                "app",
+                None,
+                issuer,
+                Validity {
+                    not_after: 1,
+                    not_before: 0,
+                },
+            )
+        };
+        let issuers = || {
+            Vec::from_iter(
+                seen.issuers(clock::monotonic())
+                    .into_iter()
+                    .map(|(_, issuer, is_open)| (issuer, is_open)),
+            )
+        };
+        let old = connect("old");
+        connect("new");
+        assert_eq!(issuers(), [("new".to_owned(), false), ("old".to_owned(), true)]);
+        drop(old);
+        assert_eq!(issuers(), [("new".to_owned(), false)]);
     }
 
     #[test]

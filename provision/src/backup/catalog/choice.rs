@@ -111,7 +111,7 @@ pub(crate) fn describe<'a>(incarnations: impl IntoIterator<Item = &'a Incarnatio
             "created"
         };
         let start = timespec::format_utc(incarnation.start());
-        text += &format!("\n  --cluster {}: {name}, {origin} at {start}", incarnation.id);
+        text += &format!("\n  --from-cluster {}: {name}, {origin} at {start}", incarnation.id);
         text += &format!("\n      newest backup: {}", backup.meta.describe());
         if let Some(span) = incarnation.spans().last() {
             text += &format!("\n      log archive up to {}", timespec::format_utc(*span.end()));

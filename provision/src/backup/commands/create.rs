@@ -24,7 +24,7 @@ use crate::host::maintenance::report::{deferred, record_run};
 use crate::host::prepare::{Configuration, WhenMissing, configuration};
 use crate::host::{chown_like, file_error};
 use crate::output::{Output, StepStatus};
-use crate::paths;
+use crate::{paths, pki};
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArguments {
@@ -186,6 +186,7 @@ fn save(
         tool: &arguments.test_paths.tool(),
         config: &configuration.text,
         cluster_name: spec.token.as_str(),
+        ca_fingerprint: pki::newest_ca(spec),
         incarnations: &incarnations,
         deadline: Deadline::within(spec.backup.timeout.as_duration()),
         bar: &bar,

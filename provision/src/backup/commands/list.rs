@@ -13,7 +13,7 @@ use crate::command::CommandError;
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ClusterCall, TestPaths};
-use crate::output::Output;
+use crate::output::{Output, StepStatus};
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
@@ -56,6 +56,9 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
             output.event(json!({ "backup": backup }));
             let rest = format!("cluster {} {}", backup.directory, backup.name);
             row(&backup.time, backup.size, rest, backup.verified);
+        }
+        if let Some(text) = remote.versioning_warning() {
+            output.log(StepStatus::Warning, "backup", text, json!({}));
         }
         (backups.len(), "remote", remote.display_url())
     } else {

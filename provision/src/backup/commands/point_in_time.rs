@@ -138,7 +138,7 @@ impl<'a> Recovery<'a> {
                 [only] => lineage = repository.lineage_of(only.id)?,
                 several => {
                     return Err(CommandError::Usage(format!(
-                        "the remote has backups of several clusters; name the backup, or the cluster with --cluster.{}",
+                        "the remote has backups of several clusters; name the backup, or the cluster with --from-cluster.{}",
                         catalog::describe(several.iter().copied())
                     )));
                 }
@@ -183,7 +183,7 @@ impl<'a> Recovery<'a> {
                 "there is no verified backup for {wanted:?}; see: provision backup list, also with --remote"
             ))),
             several => Err(CommandError::Usage(format!(
-                "several clusters have a backup {wanted}; choose one with --cluster: {}",
+                "several clusters have a backup {wanted}; choose one with --from-cluster: {}",
                 Vec::from_iter(several.iter().map(ToString::to_string)).join(", ")
             ))),
         }
@@ -195,7 +195,7 @@ impl<'a> Recovery<'a> {
         others.retain(|it| lineage.get(it.id).is_none());
         if !others.is_empty() {
             text.push_str(
-                ". Check cluster.token. Other clusters are restored only with --cluster or the name of a backup.",
+                ". Check cluster.token. Other clusters are restored only with --from-cluster or the name of a backup.",
             );
             text.push_str(&catalog::describe(&others));
         }
@@ -206,7 +206,7 @@ impl<'a> Recovery<'a> {
     pub(crate) fn ambiguous(&self, why: &str) -> CommandError {
         let all = catalog::describe(&self.repository.incarnations().unwrap_or_default());
         BackupError::Refused(format!(
-            "{why}, so nothing was restored. Name a backup, or a cluster with --cluster:{all}"
+            "{why}, so nothing was restored. Name a backup, or a cluster with --from-cluster:{all}"
         ))
         .into()
     }

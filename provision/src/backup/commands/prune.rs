@@ -117,6 +117,13 @@ pub(super) fn prune_remote(
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
             Ok(Vec::new())
         }
+        Ok(removed)
+            if !removed.is_empty()
+                && let Some(text) = remote.versioning_warning() =>
+        {
+            output.log(StepStatus::Warning, PHASE, text, json!({}));
+            Ok(removed)
+        }
         removed => removed,
     }
 }

@@ -24,6 +24,7 @@ use crate::clock;
 use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::command::confirm::{confirm, finish_plan_only};
+use crate::command::guard::Consent;
 use crate::config::{ByteSize, ClusterId, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
@@ -50,6 +51,9 @@ pub(crate) struct RecoverArguments {
     /// Compare the hosts of this file over ssh, continue with the best, and rebuild the others; see provision deploy
     #[arg(long, value_name = "FILE", conflicts_with_all = ["no_service", "dir"])]
     pub(crate) cluster: Option<PathBuf>,
+    /// With --cluster: allow a step that takes access or protection away, as for provision deploy
+    #[arg(long, value_name = "STEP:TARGET", requires = "cluster")]
+    pub(crate) allow: Vec<Consent>,
     #[command(flatten)]
     backup_dir: BackupDirArguments,
     #[command(flatten)]

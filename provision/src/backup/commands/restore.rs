@@ -63,6 +63,8 @@ pub(crate) struct RestorePreview {
     pub(crate) summary: String,
     pub(crate) revision: u64,
     obstacle: Option<String>,
+    #[serde(default)]
+    pub(crate) ca_fingerprint: Option<String>,
 }
 
 pub(crate) fn run(
@@ -141,6 +143,7 @@ pub(crate) fn run(
         }
         output.result(json!(RestorePreview {
             summary: summary(&selected),
+            ca_fingerprint: selected.base.and_then(|base| base.ca_fingerprint),
             backup: selected.description,
             revision: selected.revision,
             obstacle
@@ -162,7 +165,7 @@ pub(crate) fn run(
     };
     let token = new_token(&spec, &selected, bump);
     if let Err(error) = record_lineage(&spec, &recovery, &selected, &arguments.test_paths.state_dir) {
-        let text = format!("another restore of the previous cluster may need --cluster: {error}");
+        let text = format!("another restore of the previous cluster may need --from-cluster: {error}");
         output.log(StepStatus::Warning, PHASE, &text, json!({}));
     }
     let dirs = member.dirs();

@@ -29,7 +29,7 @@ pub(super) struct SourceArguments {
     #[arg(long, value_name = "TIME", conflicts_with = "file")]
     at: Option<String>,
     /// Restore this cluster instead of this host's, as `provision backup list --remote` names it
-    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    #[arg(long = "from-cluster", alias = "cluster", value_name = "ID", conflicts_with = "file")]
     cluster: Option<StoragePrefix>,
 }
 

@@ -37,6 +37,7 @@ pub(crate) struct BackupOptions<'a> {
     /// The host's configuration.
     pub(crate) config: &'a str,
     pub(crate) cluster_name: &'a str,
+    pub(crate) ca_fingerprint: Option<String>,
     /// The incarnations that the host has been part of, in addition to the ones recorded in its backups.
     pub(crate) incarnations: &'a [StoragePrefix],
     pub(crate) deadline: Deadline,
@@ -125,6 +126,7 @@ pub(crate) fn create(
             keys: client.count_keys_at(summary.revision).ok(),
             has_quorum: Some(has_quorum),
             is_confirmed,
+            ca_fingerprint: options.ca_fingerprint.clone(),
             member_id: MemberId(status.member_id),
             server_version: status.version.clone(),
             size,

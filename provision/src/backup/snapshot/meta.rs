@@ -42,6 +42,10 @@ pub(crate) struct BackupMeta {
     /// Whether another member had the same hash; absent for a single member, and from earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) is_confirmed: Option<bool>,
+    /// The SHA-256 of the newest CA that the host trusted; absent unless the cluster has its own CA, and from earlier
+    /// releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ca_fingerprint: Option<String>,
     pub(crate) member_id: MemberId,
     pub(crate) server_version: String,
     /// Size of the snapshot file, including its trailer.

@@ -140,6 +140,7 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
     let tool = built();
     let options = BackupOptions {
         cluster_name: "test",
+        ca_fingerprint: None,
         incarnations: &[],
         dir,
         tool: &tool,
@@ -178,6 +179,7 @@ pub(in crate::backup) fn meta(cluster: &str, name: &str) -> BackupMeta {
         keys: None,
         has_quorum: None,
         is_confirmed: None,
+        ca_fingerprint: None,
         schema: META_SCHEMA,
         name: name.to_owned(),
         time: String::new(),

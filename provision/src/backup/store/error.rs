@@ -86,6 +86,12 @@ impl RequestFailure {
         }
     }
 
+    /// Whether the store asks for fewer requests.
+    pub(super) fn is_throttling(&self) -> bool {
+        matches!(self, RequestFailure::Refused { status, code, .. }
+            if [429, 503].contains(status) || ["SlowDown", "Throttling", "ServerBusy"].contains(&&**code))
+    }
+
     pub(super) fn is_absent_bucket(&self) -> bool {
         matches!(self, RequestFailure::Refused { code, .. } if ABSENT_BUCKET.contains(&&**code))
     }

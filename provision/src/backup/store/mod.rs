@@ -82,6 +82,11 @@ impl Store {
         &self.display_url
     }
 
+    /// Whether a response so far has shown that the bucket keeps the objects that are removed.
+    pub(crate) fn keeps_versions(&self) -> bool {
+        self.transport.keeps_versions()
+    }
+
     /// Stores a small object.
     pub(crate) fn put(&self, key: &str, content: Bytes) -> Result<(), StoreError> {
         self.execute(key, self.bucket.put(&self.path(key)?, content.into()))?;

@@ -16,7 +16,8 @@ use crate::config::{Remote, RemoteKind};
 /// The environment variable for the instance metadata endpoint, which Amazon's tools read too.
 const METADATA_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 
-/// The retry policy. Stores regularly respond with "slow down", and expect exponential backoff with jitter.
+/// The retry policy. Stores regularly respond with "slow down", and expect exponential backoff with jitter. The
+/// transport gives up earlier on any other failure.
 fn retries() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
@@ -24,8 +25,8 @@ fn retries() -> RetryConfig {
             max_backoff: Duration::from_secs(10),
             base: 2.0,
         },
-        max_retries: 3,
-        retry_timeout: Duration::from_secs(180),
+        max_retries: usize::MAX,
+        retry_timeout: Duration::from_secs(300),
     }
 }
 

@@ -96,6 +96,37 @@ fn download_does_not_mix_two_versions_of_an_object() {
 }
 
 #[test]
+fn throttling_is_retried_for_longer_than_other_failures() {
+    let failing = |status| {
+        open(S3Options {
+            first_failures: vec![status; 4],
+            ..S3Options::default()
+        })
+    };
+    let (_server, throttled) = failing(hyper::StatusCode::SERVICE_UNAVAILABLE);
+    let (server, broken) = failing(hyper::StatusCode::BAD_GATEWAY);
+    std::thread::scope(|scope| {
+        scope.spawn(|| put_all(&throttled, &["a"]));
+        let error = broken.put("a", Bytes::new()).expect_err("four failures");
+        assert!(matches!(error, StoreError::Refused { status: 502, .. }), "{error}");
+    });
+    assert_eq!(server.requests("PUT").len(), 4);
+}
+
+#[test]
+fn delete_marker_shows_that_the_bucket_keeps_versions() {
+    for is_versioned in [false, true] {
+        let (_server, store) = open(S3Options {
+            is_versioned,
+            ..S3Options::default()
+        });
+        put_all(&store, &["a"]);
+        store.remove("a").expect("a delete");
+        assert_eq!(store.keeps_versions(), is_versioned);
+    }
+}
+
+#[test]
 fn refused_delete_is_an_error() {
     let (server, store) = open(S3Options::default());
     put_all(&store, &["a"]);

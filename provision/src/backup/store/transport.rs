@@ -2,6 +2,7 @@
 //! request fails.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -39,6 +40,17 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a response that is read into memory as a whole. It is enough for a listing of a thousand names.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
+/// After this many failures in a row that are not throttling, a request is given up: somebody may be waiting for the
+/// message about a wrong endpoint.
+const FAILURES_MAX: u32 = 4;
+/// The headers with which S3 and Azure show that they keep a deleted or replaced object.
+const VERSION_HEADERS: [&str; 4] = [
+    "x-amz-version-id",
+    "x-amz-delete-marker",
+    "x-amz-object-lock-mode",
+    "x-ms-version-id",
+];
+
 /// The HTTP transport to a store.
 #[derive(Clone, Debug)]
 pub(super) struct HttpTransport(Arc<TransportState>);
@@ -54,6 +66,9 @@ struct TransportState {
     tls: Option<Arc<ClientConfig>>,
     proxy: Option<Url>,
     failure: Mutex<Option<RequestFailure>>,
+    /// The number of failures since the last other response.
+    failures: AtomicU32,
+    keeps_versions: AtomicBool,
 }
 
 impl HttpTransport {
@@ -77,6 +92,8 @@ impl HttpTransport {
             },
             proxy: remote.proxy.clone(),
             failure: Mutex::new(None),
+            failures: AtomicU32::new(0),
+            keeps_versions: AtomicBool::new(false),
         })))
     }
 
@@ -87,6 +104,11 @@ impl HttpTransport {
     /// Makes `signer` add a checksum to every upload.
     pub(super) fn sign_with(&self, signer: Md5Signer) {
         self.0.signer.get_or_init(|| signer);
+    }
+
+    /// Whether a response so far has shown that the bucket has versioning.
+    pub(super) fn keeps_versions(&self) -> bool {
+        self.0.keeps_versions.load(Ordering::Relaxed)
     }
 
     /// Why the last request failed, if it did.
@@ -202,6 +224,37 @@ impl HttpConnector for HttpTransport {
 #[async_trait]
 impl HttpService for HttpTransport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let resumes = matches!(*self.failure(), Some(RequestFailure::Interrupted { .. }));
+        if resumes {
+            self.count_failure()?;
+        }
+        let response = self.attempt(request).await;
+        let is_throttled = self.failure().as_ref().is_some_and(RequestFailure::is_throttling);
+        let has_failed = !response
+            .as_ref()
+            .is_ok_and(|it| !it.status().is_server_error() && it.status() != StatusCode::REQUEST_TIMEOUT);
+        if has_failed && !is_throttled {
+            self.count_failure()?;
+        } else if !resumes {
+            self.0.failures.store(0, Ordering::Relaxed);
+        }
+        response
+    }
+}
+
+impl HttpTransport {
+    /// Fails, with a kind of error that the library does not retry, after too many failures in a row. The recorded
+    /// failure has the cause.
+    fn count_failure(&self) -> Result<(), HttpError> {
+        if self.0.failures.fetch_add(1, Ordering::Relaxed) + 1 < FAILURES_MAX {
+            return Ok(());
+        }
+        self.0.failures.store(0, Ordering::Relaxed);
+        let cause = std::io::Error::other("too many failures");
+        Err(HttpError::new(HttpErrorKind::Unknown, cause))
+    }
+
+    async fn attempt(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         self.record_failure(None);
         let request = match self.0.signer.get() {
             Some(signer) => signer.with_content_md5(request).await?,
@@ -221,6 +274,11 @@ impl HttpService for HttpTransport {
             error
         })?;
         let (head, body) = response.into_parts();
+        // A bucket without versioning may report the version "null".
+        let mut versions = VERSION_HEADERS.iter().filter_map(|name| head.headers.get(*name));
+        if versions.any(|value| !["", "null", "false"].iter().any(|none| value == none)) {
+            self.0.keeps_versions.store(true, Ordering::Relaxed);
+        }
         if !head.status.is_success() || may_hide_errors {
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect();
             let body = timeout(IDLE_TIMEOUT, body)

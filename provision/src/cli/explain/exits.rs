@@ -17,7 +17,7 @@ pub(super) fn meaning(exit: Exit) -> &'static str {
         Exit::Deferred => "deferred: a lock is held, or a condition is not met",
         Exit::Unhealthy => "a member does not respond, or reports that it is unhealthy",
         Exit::PartlyDone => "only part of the work is done",
-        Exit::RefusedForSafety => "refused, because data could be lost",
+        Exit::RefusedForSafety => "refused, because data, access or protection could be lost",
         Exit::VerificationFailed => "the result failed its verification",
     }
 }
@@ -55,7 +55,7 @@ fn what_to_do(exit: Exit) -> &'static str {
             "systemctl status holdfast, journalctl -u holdfast -n 50. In a cluster a member is healthy once it has a leader: check that the other members run and are reachable (provision check, net.reach)."
         }
         Exit::PartlyDone => {
-            "Read which step failed, correct the cause and run the same command again: it resumes where it stopped."
+            "Read which step failed, correct the cause and run the same command again: it resumes where it stopped. A repeated provision deploy --restore does not restore a second time."
         }
         Exit::RefusedForSafety => {
             "The message says which data is at risk, and which command performs the operation anyway. Create a backup first."

@@ -70,6 +70,14 @@ impl Grant {
         }
     }
 
+    /// Whether this grant allows everything that `other` does.
+    pub(crate) fn covers(&self, other: &Grant) -> bool {
+        let is_unbounded = |grant: &Grant| grant.end == [0];
+        let has_range =
+            self.key <= other.key && (is_unbounded(self) || (!is_unbounded(other) && other.end <= self.end));
+        has_range && (self.kind == other.kind || self.kind == permission::Type::Readwrite as i32)
+    }
+
     pub(crate) fn has_range_of(&self, other: &Grant) -> bool {
         self.key == other.key && self.end == other.end
     }

@@ -12,9 +12,11 @@ use serde_json::{Value, json};
 use crate::client::parallel_map;
 use crate::command::CommandError;
 use crate::deploy::DeployError;
+use crate::deploy::advice::{self, Condition};
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, read_file};
+use crate::deploy::history::{self, History};
 use crate::deploy::observe::{HostState, inspect};
-use crate::deploy::remote::{Reply, SHORT_LIMIT, exit_for};
+use crate::deploy::remote::{Presence, Reply, SHORT_LIMIT, exit_for};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments};
 use crate::output::Output;
@@ -41,6 +43,61 @@ pub(crate) fn collect(
         let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments, &|_| {}));
         (host.entry.name.to_string(), reply)
     }))
+}
+
+/// What `status --cluster` shows.
+pub(crate) struct ClusterStatus {
+    /// The reply to `provision status --json`, and the condition of the host.
+    pub(crate) hosts: Vec<(HostReply, Condition)>,
+    /// The commands that lead to a healthy cluster.
+    pub(crate) advice: Vec<String>,
+    /// When and by whom the cluster was last deployed.
+    pub(crate) deployed: Option<String>,
+}
+
+pub(crate) fn status(
+    global: &GlobalArguments,
+    path: &Path,
+    limit: Duration,
+    output: &Output,
+) -> Result<ClusterStatus, CommandError> {
+    let context = Context::new(read_file(global, path)?, reading_within(limit), output)?;
+    let bar = output.bar(PHASE);
+    bar.message(WAITING_FOR_ALL);
+    let (hosts, copies): (Vec<_>, Vec<Option<History>>) = parallel_map(&context.remotes, |host| {
+        let reply = host
+            .probe(&[])
+            .and_then(|()| host.provision_text(&["status", "--json"], &|_| {}));
+        let condition = match (&reply, host.machine().presence) {
+            (Ok(reply), _) if reply.code == 0 => Condition::Serving,
+            (Ok(_), _) => inspect(host, &|_| {}).map_or(Condition::Unknown, |state| Condition::of(&state)),
+            (Err(_), Presence::Unreachable) => Condition::Unreachable,
+            (Err(_), Presence::Bare) => Condition::Empty,
+            (Err(_), _) => Condition::Unknown,
+        };
+        let history = reply.as_ref().ok().and_then(|_| host.read_record(history::PATH).ok()?);
+        (((host.name().to_owned(), reply), condition), history)
+    })
+    .into_iter()
+    .unzip();
+    let conditions: Vec<(&str, Condition)> = hosts
+        .iter()
+        .map(|((name, _), it)| (name.as_str(), it.clone()))
+        .collect();
+    let history = History::newest(copies.iter().flatten(), &context.file);
+    let deployed = history.last().map(|last| {
+        let version = if last.entries == context.file.entries {
+            "this"
+        } else {
+            "another version of the"
+        };
+        format!("Last deployed {last}, from {version} file.")
+    });
+    Ok(ClusterStatus {
+        advice: advice::for_cluster(&conditions, &context.file_argument()),
+        deployed,
+        hosts,
+    })
 }
 
 /// On which hosts a command runs.

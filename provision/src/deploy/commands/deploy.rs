@@ -1,14 +1,17 @@
 //! `provision deploy`: makes the hosts of a cluster's file match it, by running their own commands over ssh.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
 use super::recovery::{self, RestoreRequest, Source};
 use crate::command::CommandError;
+use crate::command::guard::Consent;
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
-use crate::deploy::context::{Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions, read_file};
-use crate::deploy::converge::{Run, converge};
+use crate::deploy::context::{
+    AbsentHosts, Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions, read_file,
+};
+use crate::deploy::converge::{Run, converge, with_next_step};
 use crate::deploy::plan::Intent;
 use crate::deploy::{ClusterFile, DeployError};
 use crate::exit_code::Exit;
@@ -18,8 +21,11 @@ use crate::output::Output;
 #[derive(Debug, Args)]
 pub(crate) struct DeployArguments {
     /// The cluster's file; provision init-config --hosts writes one
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "cluster")]
+    file: Option<PathBuf>,
+    /// The file, as for the other commands. Beside FILE, it is the earlier spelling of `--from-cluster`.
+    #[arg(long, hide = true)]
+    cluster: Option<String>,
     /// Print the plan and change nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
@@ -41,16 +47,21 @@ pub(crate) struct DeployArguments {
     /// With --adopt: confirm that no configuration management tool controls etcd any more
     #[arg(long, requires = "adopt")]
     unmanaged: bool,
-    /// Create an empty cluster although one was deployed from this file before
-    #[arg(long)]
-    recreate: bool,
+    /// Create an empty cluster, although one of this name has backups or was deployed from this file before; NAME is
+    /// optional unless the bucket may have backups
+    #[arg(long, value_name = "NAME", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    recreate: Option<String>,
+    /// Allow a step that takes access or protection away: revoke:CLIENT, readmit:CLIENT, disable:SETTING or
+    /// new-ca:CLUSTER; can be repeated
+    #[arg(long, value_name = "STEP:TARGET")]
+    allow: Vec<Consent>,
     /// Restore the cluster: "latest", a time such as "10 minutes ago", the name of a backup, or a snapshot file on this
     /// machine
     #[arg(long, value_name = "WHAT", conflicts_with_all = ["recreate", "adopt", "replace", "remove"])]
     restore: Option<String>,
     /// With --restore: the cluster in the bucket, if there is more than one candidate
     #[arg(long, value_name = "ID", requires = "restore")]
-    cluster: Option<StoragePrefix>,
+    from_cluster: Option<StoragePrefix>,
     /// With --restore: the cluster's name (cluster.token), to replace existing data without a prompt
     #[arg(long, value_name = "NAME", requires = "restore")]
     confirm: Option<String>,
@@ -60,7 +71,7 @@ pub(crate) struct DeployArguments {
     /// Install a package that is older than the running version
     #[arg(long)]
     downgrade: bool,
-    /// Try a version again that was rolled back before
+    /// Try a version again that was rolled back before; with --restore, repeat a restore that another run has finished
     #[arg(long)]
     again: bool,
     /// How long a new version may take to become healthy on a host before it is rolled back
@@ -72,11 +83,30 @@ pub(crate) struct DeployArguments {
 }
 
 impl DeployArguments {
+    /// The cluster's file, and the cluster in the bucket.
+    fn file_and_source(&self) -> Result<(&Path, Option<StoragePrefix>), CommandError> {
+        match (&self.file, &self.cluster) {
+            (Some(file), None) => Ok((file, self.from_cluster)),
+            (None, Some(file)) => Ok((Path::new(file), self.from_cluster)),
+            (Some(file), Some(id)) if self.restore.is_some() && self.from_cluster.is_none() => {
+                Ok((file, Some(id.parse().map_err(CommandError::Usage)?)))
+            }
+            _ => Err(CommandError::Usage(
+                "name the cluster's file once: provision deploy FILE".to_owned(),
+            )),
+        }
+    }
+
     fn options(&self) -> Options {
         Options {
             // The plan of a restore fetches and verifies the data on the hosts.
             takes_locks: !self.plan || self.restore.is_some(),
             packages: PackageUse::Install,
+            absent_hosts: if self.restore.is_some() {
+                AbsentHosts::Bare
+            } else {
+                AbsentHosts::None
+            },
             skip: self.skip.clone(),
             wait: self.wait,
             upgrade: UpgradeOptions {
@@ -90,11 +120,12 @@ impl DeployArguments {
     }
 
     fn intent(&self) -> Intent {
+        let removals = self.remove.iter().cloned().map(Consent::Remove);
+        let recreation = self.recreate.clone().map(Consent::Recreate);
         Intent {
-            remove: self.remove.clone(),
+            consents: self.allow.iter().cloned().chain(removals).chain(recreation).collect(),
             replace: self.replace.clone(),
             adopt: self.adopt,
-            recreate: self.recreate,
             overwrite_drift: self.overwrite_drift,
             accepted_cluster: self.accept_cluster,
             ..Intent::default()
@@ -107,21 +138,20 @@ pub(crate) fn run(
     arguments: &DeployArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let file = read_file(global, &arguments.file)?;
+    let (path, storage_prefix) = arguments.file_and_source()?;
+    let file = read_file(global, path)?;
     check_names(&file, arguments)?;
     let source = arguments.restore.as_deref().map(Source::parse).transpose()?;
+    let mut run = Run::new(arguments.intent(), arguments.plan);
     let context = Context::open(file, arguments.options(), output).map_err(DeployError::before_any_change)?;
-    let mut run = Run {
-        intent: arguments.intent(),
-        is_preview: arguments.plan,
-        recovered_on: None,
-    };
     let result = match &source {
         Some(source) => {
             let request = RestoreRequest {
                 source,
-                storage_prefix: arguments.cluster,
+                text: arguments.restore.as_deref().unwrap_or_default(),
+                storage_prefix,
                 confirmation: arguments.confirm.as_deref(),
+                may_repeat: arguments.again,
             };
             recovery::restore(&context, &mut run, &request)
         }
@@ -130,7 +160,7 @@ pub(crate) fn run(
     if arguments.plan {
         context.remove_staged_files();
     }
-    result.map_err(|error| run.with_next_step(&context, error, source.is_some()))
+    result.map_err(|error| with_next_step(&context, error))
 }
 
 fn check_names(file: &ClusterFile, arguments: &DeployArguments) -> Result<(), CommandError> {
@@ -139,6 +169,16 @@ fn check_names(file: &ClusterFile, arguments: &DeployArguments) -> Result<(), Co
     if let Some(name) = arguments.remove.iter().find(is_listed) {
         let text = format!("--remove {name}: delete this host from {path} first");
         return Err(CommandError::Usage(text));
+    }
+    if let Some(name) = arguments
+        .recreate
+        .as_ref()
+        .filter(|name| !name.is_empty() && *name != file.name.as_str())
+    {
+        return Err(CommandError::Usage(format!(
+            "--recreate={name}: {path} is for the cluster {}",
+            file.name
+        )));
     }
     for (flag, names) in [("--replace", &arguments.replace), ("--skip", &arguments.skip)] {
         if let Some(name) = names.iter().find(|name| !is_listed(name)) {

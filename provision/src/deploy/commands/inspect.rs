@@ -11,16 +11,16 @@ use crate::client::contact::contact_any;
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
 use crate::command::CommandError;
 use crate::config::{self, ClusterId, MemberId, Spec};
-use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, MemberState};
+use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, MemberState, SeenClient};
 use crate::deploy::remote::PROTOCOL;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
 use crate::host::os_update::kernel_fallback;
 use crate::host::prepare::{WhenMissing, configuration};
-use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, render};
+use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, render, server_damage};
 use crate::output::Output;
-use crate::pki::{self, PkiInventory};
+use crate::pki::{self, PkiInventory, TrustedCas};
 use crate::setup::commands::adopt;
 use crate::{clock, paths};
 
@@ -62,6 +62,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         running_version: running.map(|running| running.version),
         pki: PkiInventory::read(&wanted, &pki::host_name(), clock::unix_seconds())?,
         rejection: rejection(&wanted)?,
+        damage: server_damage(),
         kernel_problem: kernel_fallback::problem(),
         ..HostState::default()
     };
@@ -71,7 +72,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         state.stopped_version = ServerBinary::selected().map(|selected| selected.version);
     }
     if !state.members.is_empty() {
-        let access = query_access(spec, &mut state.connecting);
+        let access = query_access(spec, &mut state);
         state.access = Some(access.map_err(|error| error.to_string()));
     }
     output.line("This command is for provision deploy, and needs --json.");
@@ -130,9 +131,19 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
     view.serving().contains(&status.member_id).then_some(())
 }
 
-fn query_access(spec: &Spec, connecting: &mut Vec<String>) -> Result<AccessState, MemberError> {
+fn query_access(spec: &Spec, state: &mut HostState) -> Result<AccessState, MemberError> {
     let mut client = MemberClient::connect(&MemberAddress::local(spec))?;
-    connecting.extend(client.conditions()?.certificates.into_iter().map(|it| it.name));
+    let conditions = client.conditions()?;
+    state.connecting = conditions.certificates.into_iter().map(|it| it.name).collect();
+    let trust = TrustedCas::read(&state.pki.bundle).ok();
+    state
+        .clients
+        .extend(conditions.clients.into_iter().map(|seen| SeenClient {
+            address: seen.address.parse().ok(),
+            ca: trust.as_ref().and_then(|trust| trust.fingerprint_of(&seen.issuer)),
+            is_connected: seen.is_connected,
+            name: seen.name,
+        }));
     client.access()
 }
 

@@ -10,7 +10,7 @@ use crate::config::{LeafRole, TlsMode};
 use crate::deploy::DeployError;
 use crate::deploy::context::{Context, Options, read_file};
 use crate::deploy::converge::Run;
-use crate::deploy::execute::sign;
+use crate::deploy::execute::{Credentials, sign};
 use crate::deploy::observe::{Host, observe};
 use crate::deploy::plan::{refuse_foreign, signing_host};
 use crate::deploy::remote::SHORT_LIMIT;
@@ -40,16 +40,16 @@ pub(crate) fn run(
             time_limit: SHORT_LIMIT,
             ..Options::reading()
         };
-        let signer = find_signer(Context::new(file.clone(), options, output)?)?;
+        let (signer, ca_flag) = find_signer(Context::new(file.clone(), options, output)?)?;
         let roles: Vec<LeafRole> = requests.iter().map(|it| it.role).collect();
         let flags = request.for_signer();
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+        let flags: Vec<&str> = ca_flag.into_iter().chain(flags.iter().map(String::as_str)).collect();
         Ok(sign(&signer.remote, &roles, &flags)?)
     })
 }
 
-/// The other hosts may be down.
-fn find_signer(mut context: Context<'_>) -> Result<Host, CommandError> {
+/// Returns the host with the CA, and during a rotation the flag for the new CA. The other hosts may be down.
+fn find_signer(mut context: Context<'_>) -> Result<(Host, Option<&'static str>), CommandError> {
     let probes = parallel_map(std::mem::take(&mut context.remotes), |remote| {
         remote.probe(&[]).map(|()| remote)
     });
@@ -61,9 +61,14 @@ fn find_signer(mut context: Context<'_>) -> Result<Host, CommandError> {
     }
     let hosts = observe(&context)?;
     refuse_foreign(&hosts, &Run::default().intent(&context)?)?;
-    signing_host(&hosts).cloned().ok_or_else(|| {
-        let text =
-            "no reachable host has the cluster's CA. If its host is lost, provision deploy installs the CA on another";
-        DeployError::new(Exit::Failed, text).into()
-    })
+    let Some(signer) = hosts
+        .iter()
+        .find(|host| host.state.pki.rotation.is_some())
+        .or(signing_host(&hosts))
+    else {
+        let text = "no reachable host has the cluster's CA. If its host is lost, provision deploy names the next step";
+        return Err(DeployError::new(Exit::Failed, text).into());
+    };
+    let ca_flag = Credentials::new(&context, &hosts, Some(signer)).and_then(|it| it.ca_flag());
+    Ok((signer.clone(), ca_flag))
 }

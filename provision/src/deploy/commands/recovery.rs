@@ -15,18 +15,20 @@ use crate::clock;
 use crate::command::CommandError;
 use crate::command::confirm::{confirm, finish_plan_only};
 use crate::config::StoragePrefix;
-use crate::deploy::context::{Context, Options, PackageUse, STAGING_DIR, read_file};
-use crate::deploy::converge::{Run, converge};
-use crate::deploy::observe::{Host, observe};
-use crate::deploy::plan::{self, Action, Step};
+use crate::deploy::context::{AbsentHosts, Context, Options, PackageUse, STAGING_DIR, read_file};
+use crate::deploy::converge::{Run, converge, same_command, with_next_step};
+use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
+use crate::deploy::plan::{self, Action, Intent, Step};
 use crate::deploy::remote::{Execution, Outcome, Request, Script};
-use crate::deploy::{ClusterFile, DeployError, confirm, execute};
+use crate::deploy::{DeployError, confirm, execute};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepStatus};
 
 const RESTORE: &str = "restore";
 const RECOVER: &str = "recover";
+/// The request in the record of a recovery.
+const RECOVERY: &str = "recover the quorum";
 
 /// What `--restore` names.
 #[derive(Debug, PartialEq, Eq)]
@@ -72,8 +74,12 @@ fn uploaded_snapshot() -> String {
 
 pub(super) struct RestoreRequest<'a> {
     pub(super) source: &'a Source,
+    /// The source as the operator has typed it.
+    pub(super) text: &'a str,
     pub(super) storage_prefix: Option<StoragePrefix>,
     pub(super) confirmation: Option<&'a str>,
+    /// Whether a restore that another run has finished is done again.
+    pub(super) may_repeat: bool,
 }
 
 pub(super) fn restore(
@@ -81,15 +87,45 @@ pub(super) fn restore(
     run: &mut Run,
     request: &RestoreRequest<'_>,
 ) -> Result<Exit, CommandError> {
-    let hosts = observe(context)?;
+    run.is_recovery = true;
+    let hosts = run.observe(context)?;
+    let task = format!(
+        "restore {}{}",
+        request.text,
+        request.storage_prefix.map(|id| format!(" of {id}")).unwrap_or_default()
+    );
+    if let Some((host, _)) = RecoveryRecord::find(&hosts).filter(|(_, record)| record.request == task) {
+        let text = "has already restored this; the run continues from there, and keeps what was written since";
+        context.show(StepStatus::Ok, host.name(), RESTORE, text);
+        return converge(context, run);
+    }
+    let has_finished = |host: &Host| {
+        host.state.member.is_some()
+            && host
+                .recovery
+                .as_ref()
+                .is_some_and(|it| it.is_finished && it.request == task)
+    };
+    if hosts.iter().any(has_finished) && !request.may_repeat {
+        let text = "this restore was interrupted, and another run has finished it. To restore once more, and undo what \
+                    was written since, add --again";
+        return Err(DeployError::new(Exit::RefusedForSafety, text).into());
+    }
+    if hosts.iter().all(|host| !host.state.has_data) {
+        run.intent.backups = find_backups(&hosts[0].remote, request.storage_prefix)?;
+    }
     let plan = plan::before_restore(&hosts, &run.intent(context)?)?;
     if run.is_preview && plan.steps.iter().any(|step| step.action != Action::Check) {
         context
             .output
             .line("The backup is chosen and verified after these steps, which start no server.");
-        return Ok(confirm::show_plan(context, &hosts, &plan, &[]));
+        return Ok(confirm::show_plan(context, &hosts, &plan, &[], &run.intent.consents)?);
     }
-    if !run.is_preview {
+    confirm::show_notes(context, &hosts, &plan);
+    if run.is_preview {
+        confirm::require_flags(&plan.losses, &run.intent.consents)?;
+    } else {
+        confirm::require_consent(context, &plan.losses, &mut run.intent.consents)?;
         context.secrets.create()?;
         execute::steps(context, &plan.steps)?;
     }
@@ -100,7 +136,19 @@ pub(super) fn restore(
         storage_prefix: request.storage_prefix,
         execution,
     };
-    let (best, preview) = preview(context, &hosts, request.source, restore(Execution::Preview))?;
+    let previewed = preview(context, &hosts, request.source, restore(Execution::Preview));
+    let (best, preview) = match previewed {
+        // The hosts are only prepared, so a refusal keeps its exit code.
+        Err(error) if error.exit == Exit::RefusedForSafety && context.changes() > 0 => {
+            context.output.error(
+                &error
+                    .and("The hosts are prepared, but nothing was restored.")
+                    .to_string(),
+            );
+            return Ok(Exit::RefusedForSafety);
+        }
+        previewed => previewed?,
+    };
     context.show(StepStatus::Pending, best.name(), RESTORE, &preview.summary);
     let running = hosts
         .iter()
@@ -113,6 +161,15 @@ pub(super) fn restore(
             "later changes"
         };
         let text = format!("the running cluster is ahead, at revision {revision}; its {lost} will be undone");
+        context.show(StepStatus::Warning, best.name(), RESTORE, &text);
+    }
+    if let Some(ca) = preview.ca_fingerprint
+        && best.state.has_data
+        && !best.state.pki.trusted.contains(&ca)
+    {
+        let text = format!(
+            "the backup was made under the CA {ca:.16}. The hosts keep theirs, so certificates of that one do not work"
+        );
         context.show(StepStatus::Warning, best.name(), RESTORE, &text);
     }
     show_rebuilt_hosts(context, &hosts, best, RESTORE);
@@ -128,7 +185,14 @@ pub(super) fn restore(
             context.output,
         )?;
     }
-    continue_alone(context, run, &hosts, best, restore(Execution::Confirmed(name)), RESTORE)?;
+    continue_alone(
+        context,
+        &hosts,
+        best,
+        &task,
+        restore(Execution::Confirmed(name)),
+        RESTORE,
+    )?;
     converge(context, run)
 }
 
@@ -139,54 +203,30 @@ pub(crate) fn recover_quorum(
     request: &RecoverArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let mut file = read_file(global, path)?;
-    let lost = drop_unreachable_hosts(&mut file, output)?;
     let options = Options {
-        packages: PackageUse::Install,
+        packages: PackageUse::WhereMissing,
+        absent_hosts: AbsentHosts::BareOrUnreachable,
         ..Options::changing()
     };
-    let context = Context::open(file, options, output)?;
-    let mut run = Run::default();
-    let exit = recover(&context, &mut run, request).map_err(|error| run.with_next_step(&context, error, true))?;
-    if exit != Exit::Done || run.recovered_on.is_none() || lost.is_empty() {
-        return Ok(exit);
-    }
-    output.line(&format!(
-        "Still missing: {}. With their old data these hosts may form a second cluster, so do not boot them. Reinstall or replace them, then run: provision deploy {}",
-        lost.join(", "),
-        path.display()
-    ));
-    Ok(Exit::PartlyDone)
-}
-
-/// Returns the names of the hosts that were dropped.
-fn drop_unreachable_hosts(file: &mut ClusterFile, output: &Output) -> Result<Vec<String>, DeployError> {
-    let mut lost = Vec::new();
-    for (name, login) in parallel_map(
-        &Context::new(file.clone(), Options::reading(), output)?.remotes,
-        |remote| (remote.name().to_owned(), remote.run(&Script::Nothing)),
-    ) {
-        if let Err(error) = login {
-            output.log(
-                StepStatus::Warning,
-                RECOVER,
-                &format!("{error}. Its data is not considered"),
-                json!({ "host": name }),
-            );
-            lost.push(name);
-        }
-    }
-    file.hosts.retain(|host| !lost.contains(&host.name.to_string()));
-    if file.hosts.is_empty() {
-        return Err(DeployError::new(Exit::Failed, "no host is reachable"));
-    }
-    Ok(lost)
+    let context = Context::open(read_file(global, path)?, options, output)?;
+    let intent = Intent {
+        consents: request.allow.clone(),
+        ..Intent::default()
+    };
+    let mut run = Run::new(intent, request.plan || request.look);
+    recover(&context, &mut run, request).map_err(|error| with_next_step(&context, error))
 }
 
 fn recover(context: &Context<'_>, run: &mut Run, request: &RecoverArguments) -> Result<Exit, CommandError> {
-    let hosts = observe(context)?;
-    // The same refusals apply: a wrong address must not cost another cluster its member.
-    plan::before_restore(&hosts, &run.intent(context)?)?;
+    run.is_recovery = true;
+    let hosts = run.observe(context)?;
+    let recovered = RecoveryRecord::find(&hosts).filter(|(host, _)| host.state.member.is_some());
+    if let Some((host, _)) = recovered.filter(|_| !request.look) {
+        let text = "has already recovered the cluster; the run continues from there";
+        context.show(StepStatus::Ok, host.name(), RECOVER, text);
+        return converge(context, run);
+    }
+    let plan = plan::before_recovery(&hosts, &run.intent(context)?)?;
     let best = best_survivor(context, &hosts)?;
     let text = "continue with this member's data, which is the newest";
     context.show(StepStatus::Pending, best.name(), RECOVER, text);
@@ -198,8 +238,10 @@ fn recover(context: &Context<'_>, run: &mut Run, request: &RecoverArguments) -> 
     send(context, best, Request::RecoverQuorum(Execution::Preview), RECOVER)?;
     show_rebuilt_hosts(context, &hosts, best, RECOVER);
     if request.plan {
+        confirm::require_flags(&plan.losses, &run.intent.consents)?;
         return Ok(finish_plan_only(Exit::ChangesPending, context.output));
     }
+    confirm::require_consent(context, &plan.losses, &mut run.intent.consents)?;
     let name = context.file.name.as_str();
     confirm(
         name,
@@ -207,8 +249,9 @@ fn recover(context: &Context<'_>, run: &mut Run, request: &RecoverArguments) -> 
         "continuing without the other members",
         context.output,
     )?;
+    execute::steps(context, &plan.steps)?;
     let recovery = Request::RecoverQuorum(Execution::Confirmed(name));
-    continue_alone(context, run, &hosts, best, recovery, RECOVER)?;
+    continue_alone(context, &hosts, best, RECOVERY, recovery, RECOVER)?;
     converge(context, run)
 }
 
@@ -262,6 +305,11 @@ fn has_backups(host: &Host) -> bool {
 fn best_survivor<'a>(context: &Context<'_>, hosts: &'a [Host]) -> Result<&'a Host, DeployError> {
     let mut survivors = Vec::new();
     for host in hosts.iter().filter(|host| host.state.has_data) {
+        if let Some(damage) = &host.state.damage {
+            let text = format!("its data is damaged ({damage}), so it is not considered");
+            context.show(StepStatus::Warning, host.name(), RECOVER, &text);
+            continue;
+        }
         let state: SurvivorState = send(context, host, Request::InspectSurvivor, RECOVER)
             .and_then(|outcome| outcome.result())
             .map_err(|error| match error.exit {
@@ -275,7 +323,7 @@ fn best_survivor<'a>(context: &Context<'_>, hosts: &'a [Host]) -> Result<&'a Hos
         .iter()
         .max_by_key(|(_, state)| (state.revision, state.applied));
     best.map(|(host, _)| *host).ok_or_else(|| {
-        let text = "no host has data; restore a backup with provision deploy --restore latest";
+        let text = "no host has usable data; restore a backup with provision deploy --restore latest";
         DeployError::new(Exit::RefusedForSafety, text)
     })
 }
@@ -292,24 +340,24 @@ fn show_rebuilt_hosts(context: &Context<'_>, hosts: &[Host], best: &Host, phase:
     }
 }
 
-/// Stops all members, and makes `best` a cluster of one with `request`.
+/// Stops all members, and makes `best` a cluster of one with `request`. `task` identifies the operator's request.
 fn continue_alone(
     context: &Context<'_>,
-    run: &mut Run,
     hosts: &[Host],
     best: &Host,
+    task: &str,
     request: Request<'_>,
     phase: &str,
 ) -> Result<(), DeployError> {
     context.count_change();
+    execute::end_recovery(hosts)?;
+    best.remote
+        .write_record(RecoveryRecord::PATH, &RecoveryRecord::new(task, hosts))?;
     DeployError::collect(parallel_map(hosts, |host| host.remote.run(&Script::StopMember)))?;
     let outcome = send(context, best, request, phase).map_err(|error| DeployError {
         exit: Exit::PartlyDone,
         ..error.and("The members are stopped, and keep their data.")
     })?;
-    run.recovered_on = Some(best.name().to_owned());
-    let others = hosts.iter().filter(|host| *host != best && host.state.has_data);
-    run.intent.replace = others.map(|host| host.name().to_owned()).collect();
     for step in outcome
         .steps()?
         .iter()
@@ -317,9 +365,9 @@ fn continue_alone(
     {
         context.show(step.status, best.name(), phase, &step.detail);
     }
-    let resume = run.resume_command(context);
     context.output.line(&format!(
-        "If this run is interrupted from here on, continue with: {resume}"
+        "If this run is interrupted from here on, continue with: {}",
+        same_command()
     ));
     let finish = Step {
         action: Action::FinishRecovery,

@@ -1,34 +1,45 @@
 //! `provision pki rotate-ca --cluster`: replaces the CA and every key.
 //!
 //! The signing host first forgets all hosts. They join again with new keys and tokens that travel over ssh, so a copy
-//! of their old files cannot follow. The state is the signing host's record of the rotation, so any run resumes it.
+//! of their old files cannot follow. If the old CA's key is lost, the trust in the new CA travels over ssh too.
 
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
 
-use crate::clock::Deadline;
+use crate::clock::{self, Deadline};
 use crate::command::CommandError;
-use crate::deploy::DeployError;
-use crate::deploy::context::{Context, Options, read_file};
-use crate::deploy::converge::Run;
-use crate::deploy::execute::{self, Credentials};
+use crate::command::guard::{self, Consent, Loss};
+use crate::deploy::context::{AbsentHosts, Context, Options, read_file};
+use crate::deploy::converge::{Run, same_command};
+use crate::deploy::execute::{self, Credentials, read_authority_file, write_authority_file};
 use crate::deploy::observe::{Host, observe};
-use crate::deploy::plan;
-use crate::deploy::remote::Request;
+use crate::deploy::plan::rotation::{self, Next};
+use crate::deploy::remote::{Readers, Request, Script};
+use crate::deploy::{DeployError, confirm};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepStatus};
-use crate::pki::RotationPhase;
 use crate::pki::commands::rotate::RotateArguments;
+use crate::pki::{CertDir, CertificateAuthority, Rotation, RotationPhase};
 
-/// The longest run repairs certificates, finishes a rotation of one host, starts its own, replaces the keys, finishes
-/// it, and stores the result.
-const ROUNDS_MAX: usize = 6;
+const PHASE: &str = "pki";
+/// The longest run has no old key: it removes lost members, starts, distributes the trust, switches, installs the key,
+/// replaces the keys, completes, and stores the result. One with the key may first finish the rotation of one host.
+const ROUNDS_MAX: usize = 9;
 /// Members let the calls on a connection with an old certificate finish for three seconds.
 const DRAIN_TIME: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+struct Rotator<'a> {
+    context: &'a Context<'a>,
+    request: &'a RotateArguments,
+    consents: Vec<Consent>,
+    has_started: bool,
+    has_installed_key: bool,
+    is_done: bool,
+}
 
 pub(crate) fn run(
     global: &GlobalArguments,
@@ -36,8 +47,28 @@ pub(crate) fn run(
     request: &RotateArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let context = Context::open(read_file(global, path)?, Options::changing(), output)?;
-    match rotate(&context, request) {
+    let options = Options {
+        absent_hosts: AbsentHosts::Bare,
+        ..Options::changing()
+    };
+    let context = &Context::open(read_file(global, path)?, options, output)?;
+    let mut rotator = Rotator {
+        context,
+        request,
+        consents: request.allow.clone(),
+        has_started: false,
+        has_installed_key: false,
+        is_done: false,
+    };
+    match rotator.run() {
+        // Exit code 7 would invite a second rotation.
+        Err(error) if rotator.is_done => {
+            let text = format!(
+                "{error}\nThe CA is replaced. To get the new files, run: provision deploy {}",
+                context.file_argument()
+            );
+            Err(DeployError::new(Exit::Failed, text).into())
+        }
         Err(error) if context.changes() > 0 => {
             let text = format!("{error}\nOld keys may still work. Once the cause is fixed, the same command resumes.");
             Err(DeployError::new(Exit::PartlyDone, text).into())
@@ -46,106 +77,228 @@ pub(crate) fn run(
     }
 }
 
-fn rotate(context: &Context<'_>, request: &RotateArguments) -> Result<Exit, CommandError> {
-    let Context { secrets, output, .. } = context;
-    secrets.create()?;
-    let mut is_done = false;
-    for _ in 0..ROUNDS_MAX {
-        let hosts = observe(context)?;
-        let plan = plan::before_rotation(&hosts, &Run::default().intent(context)?)?;
-        let Some(signer) = plan.signer else {
-            let text = "this needs tls.mode = \"cluster-ca\", and a copy of the CA's key";
-            return Err(DeployError::new(Exit::RefusedForSafety, text).into());
-        };
-        if !plan.steps.is_empty() {
-            execute::steps(context, &plan.steps)?;
-            continue;
-        }
-        let update_credentials = || {
-            Credentials::new(context, &hosts, Some(signer))
-                .map_or(Ok(0), |it| it.update().map(|issued| issued.for_applications))
-        };
-        match &signer.state.pki.rotation {
-            None if is_done => {
-                update_credentials()?;
-                std::thread::sleep(DRAIN_TIME);
-                output.result(json!({ "rotated": true }));
-                output.line("The CA and all keys are replaced. No earlier certificate works, also none from provision pki issue.");
-                return Ok(Exit::Done);
-            }
-            None => {
-                send(context, signer, Request::StartRotation)?;
-                context.count_change();
-                context.show(
-                    StepStatus::Changed,
-                    signer.name(),
-                    "pki",
-                    "created a new CA, and new keys for this host",
-                );
-            }
-            Some(rotation) => {
-                context.count_change();
-                let is_first_phase = rotation.phase == RotationPhase::BundleHasBoth;
-                let has_issued = rotation.replaces_keys && update_credentials()? > 0;
-                let may_pause =
-                    rotation.replaces_keys && is_first_phase && !request.now && !context.file.clients.is_empty();
-                // A deploy or an interrupted run may have issued the files, without telling anybody to copy them.
-                if may_pause && (secrets.record_pause(&rotation.new)? || has_issued) {
-                    output.result(json!({ "rotated": false, "phase": rotation.phase }));
-                    output.line(&format!("Paused: old and new keys both work. Next: copy the new files in {} to the applications, restart them, and run this command again.", secrets.applications_path().display()));
-                    return Ok(Exit::PartlyDone);
+impl Rotator<'_> {
+    fn run(&mut self) -> Result<Exit, CommandError> {
+        let context = self.context;
+        context.secrets.create()?;
+        for _ in 0..ROUNDS_MAX {
+            let hosts = observe(context)?;
+            match rotation::next(&hosts, &Run::default().intent(context)?, self.has_installed_key)? {
+                Next::Execute(steps) => execute::steps(context, &steps)?,
+                Next::Start(signer) if self.is_done => return self.finish(&hosts, signer),
+                Next::Start(signer) => {
+                    self.send(signer, Request::StartRotation)?;
+                    self.report(signer, "created a new CA, and new keys for this host");
+                    self.has_started = true;
                 }
-                complete(context, &hosts, signer, request)?;
-                is_done = rotation.replaces_keys;
+                Next::StartWithoutKey(signer) => self.start_without_key(signer)?,
+                Next::Distribute { signer, to } => self.distribute(signer, &to)?,
+                Next::Switch {
+                    signer,
+                    rotation,
+                    losses,
+                } => {
+                    context.count_change();
+                    self.update_credentials(&hosts, signer)?;
+                    if !self.may_switch(&losses) {
+                        self.pause(rotation, &losses);
+                        return Ok(Exit::PartlyDone);
+                    }
+                    self.switch(&hosts, signer, rotation)?;
+                }
+                Next::InstallKey(signer) => self.install_key(signer)?,
+                Next::Complete {
+                    signer,
+                    rotation,
+                    losses,
+                } => {
+                    if !losses.is_empty() && !self.may_switch(&losses) {
+                        self.pause(rotation, &losses);
+                        return Ok(Exit::PartlyDone);
+                    }
+                    self.complete(&hosts, signer, rotation)?;
+                }
             }
         }
+        let text = "the hosts do not keep their new certificates; see provision status --cluster";
+        Err(DeployError::new(Exit::PartlyDone, text).into())
     }
-    Err(DeployError::new(
-        Exit::PartlyDone,
-        "the hosts do not keep their new certificates; see provision status --cluster",
-    )
-    .into())
-}
 
-fn send(context: &Context<'_>, host: &Host, request: Request<'_>) -> Result<(), DeployError> {
-    execute::send_until_unlocked(context, &host.remote, request, &|_| {})?
-        .success()
-        .map(drop)
-}
+    fn send(&self, host: &Host, request: Request<'_>) -> Result<(), DeployError> {
+        execute::send_until_unlocked(self.context, &host.remote, request, &|_| {})?
+            .success()
+            .map(drop)
+    }
 
-/// Takes the remaining steps on the signing host, and lets the others follow each.
-fn complete(
-    context: &Context<'_>,
-    hosts: &[Host],
-    signer: &Host,
-    request: &RotateArguments,
-) -> Result<(), DeployError> {
-    let mut deadline = Deadline::within(request.wait.as_duration());
-    loop {
-        for host in hosts.iter().filter(|host| *host != signer) {
-            send(context, host, Request::RenewCertificates)?;
+    fn report(&self, host: &Host, change: &str) {
+        self.context.count_change();
+        self.context.show(StepStatus::Changed, host.name(), PHASE, change);
+    }
+
+    fn update_credentials(&self, hosts: &[Host], signer: &Host) -> Result<(), CommandError> {
+        Credentials::new(self.context, hosts, Some(signer)).map_or(Ok(()), |it| it.update().map(drop))
+    }
+
+    /// Writes the files that the host's own `rotate-ca` would, so this works with hosts of earlier releases too.
+    fn start_without_key(&mut self, signer: &Host) -> Result<(), CommandError> {
+        let ca = CertificateAuthority::generate(self.context.file.name.as_str(), clock::unix_seconds())?;
+        write_authority_file(signer, "next.key", &ca.key_pem())?;
+        let rotation = Rotation {
+            phase: RotationPhase::BundleHasBoth,
+            old: String::new(),
+            new: ca.fingerprint(),
+            replaces_keys: true,
+        };
+        write_rotation(signer, &rotation)?;
+        self.report(signer, "created a new CA, because no host has the key of the old one");
+        self.has_started = true;
+        Ok(())
+    }
+
+    fn distribute(&self, signer: &Host, hosts: &[&Host]) -> Result<(), DeployError> {
+        let ca = read_authority_file(signer, "next.key")?;
+        for host in hosts {
+            let path = CertDir::for_host(&host.spec().tls).bundle_path();
+            let bundle = format!("{}{}", ca.pem(), host.state.pki.bundle);
+            host.remote
+                .write_file(&path.to_string_lossy(), &bundle, Readers::Everyone)?;
+            self.report(host, "trusts the new CA beside the old one");
         }
-        let outcome = signer.remote.send(Request::AdvanceRotation)?;
-        let (reached, pending): (Vec<_>, Vec<_>) = outcome
-            .steps()?
+        Ok(())
+    }
+
+    fn may_switch(&mut self, losses: &[Loss]) -> bool {
+        if self.request.now {
+            true
+        } else if self.has_started {
+            // Nobody has had the time to copy the new files.
+            self.context.file.clients.is_empty() && guard::without_consent(losses, &self.consents).is_empty()
+        } else {
+            confirm::require_consent(self.context, losses, &mut self.consents).is_ok()
+        }
+    }
+
+    fn pause(&self, rotation: &Rotation, losses: &[Loss]) {
+        let Context { output, secrets, .. } = self.context;
+        let open = guard::without_consent(losses, &self.consents);
+        for loss in &open {
+            self.context.warn(PHASE, &loss.text);
+        }
+        output.result(json!({ "rotated": false, "phase": rotation.phase }));
+        output.line(&format!(
+            "Paused: old and new keys both work. Next: copy the new files in {} to the applications, or issue files with \
+             provision pki issue --cluster. Then restart the applications, and run this command again.",
+            secrets.applications_path().display()
+        ));
+        if !open.is_empty() {
+            let flags: Vec<String> = open.iter().map(|loss| loss.consent.to_string()).collect();
+            output.line(&format!(
+                "To lock these clients out instead: {} {}",
+                same_command(),
+                flags.join(" ")
+            ));
+        }
+    }
+
+    fn switch(&mut self, hosts: &[Host], signer: &Host, rotation: &Rotation) -> Result<(), DeployError> {
+        // The backup records the new CA, so that no later restore takes a copy of the old one for current.
+        if signer.spec().backup.enabled && signer.spec().backup.remote.is_some() {
+            match signer.remote.run(&Script::RunBackupUnit) {
+                Ok(_) => self.report(signer, "made a backup that records the new CA"),
+                Err(_) => self.context.warn(
+                    PHASE,
+                    "no backup records the new CA yet, so a restore could bring back the old one; make a backup soon",
+                ),
+            }
+        }
+        if !rotation.lacks_old_key() {
+            return self.complete(hosts, signer, rotation);
+        }
+        write_rotation(
+            signer,
+            &Rotation {
+                phase: RotationPhase::LeavesReissued,
+                ..rotation.clone()
+            },
+        )
+    }
+
+    fn install_key(&mut self, signer: &Host) -> Result<(), DeployError> {
+        self.context.count_change();
+        write_authority_file(signer, "ca.key", &read_authority_file(signer, "next.key")?.key_pem())?;
+        execute::save_ca(self.context, signer)?;
+        self.send(signer, Request::ReplaceKeys)?;
+        self.report(signer, "the new CA issues certificates, and this host has new keys");
+        self.has_installed_key = true;
+        Ok(())
+    }
+
+    /// Takes the remaining steps on the signing host, and lets the others follow each.
+    fn complete(&mut self, hosts: &[Host], signer: &Host, rotation: &Rotation) -> Result<(), DeployError> {
+        self.context.count_change();
+        let others: Vec<&Host> = rotation::members(hosts)
             .into_iter()
-            .partition(|step| step.status == StepStatus::Changed);
-        for step in &reached {
-            context.show(StepStatus::Changed, signer.name(), "pki", &step.detail);
-            // Without this copy, a loss of the signing host would be a loss of the new CA.
-            execute::save_ca(context, signer)?;
-            deadline = Deadline::within(request.wait.as_duration());
-        }
-        let has_time = !reached.is_empty() || !deadline.remaining().is_zero();
-        match outcome.exit {
-            Exit::PartlyDone | Exit::Deferred if has_time => std::thread::sleep(POLL_INTERVAL),
-            Exit::PartlyDone => {
-                return Err(DeployError {
-                    exit: Exit::PartlyDone,
-                    problems: pending.into_iter().map(|step| step.detail).collect(),
-                });
+            .filter(|host| *host != signer)
+            .collect();
+        let mut deadline = Deadline::within(self.request.wait.as_duration());
+        loop {
+            others
+                .iter()
+                .try_for_each(|host| self.send(host, Request::RenewCertificates))?;
+            let outcome = signer.remote.send(Request::AdvanceRotation)?;
+            let (reached, pending): (Vec<_>, Vec<_>) = outcome
+                .steps()?
+                .into_iter()
+                .partition(|step| step.status == StepStatus::Changed);
+            self.is_done = outcome.exit == Exit::Done && rotation.replaces_keys;
+            for step in &reached {
+                self.report(signer, &step.detail);
+                // Without this copy, a loss of the signing host would be a loss of the new CA.
+                execute::save_ca(self.context, signer)?;
+                deadline = Deadline::within(self.request.wait.as_duration());
             }
-            _ => return outcome.success().map(drop),
+            let has_time = !reached.is_empty() || !deadline.remaining().is_zero();
+            match outcome.exit {
+                Exit::PartlyDone | Exit::Deferred if has_time => std::thread::sleep(POLL_INTERVAL),
+                Exit::PartlyDone => {
+                    return Err(DeployError {
+                        exit: Exit::PartlyDone,
+                        problems: pending.into_iter().map(|step| step.detail).collect(),
+                    });
+                }
+                _ => break outcome.success().map(drop)?,
+            }
         }
+        // Without the old key, the signing host cannot test whether the others have dropped the old CA, and does not wait.
+        others
+            .iter()
+            .try_for_each(|host| self.send(host, Request::RenewCertificates))
     }
+
+    fn finish(&self, hosts: &[Host], signer: &Host) -> Result<Exit, CommandError> {
+        let Context { output, file, .. } = self.context;
+        self.update_credentials(hosts, signer)?;
+        std::thread::sleep(DRAIN_TIME);
+        output.result(json!({ "rotated": true }));
+        output.line(
+            "The CA and all keys are replaced. No earlier certificate works, also none from provision pki issue.",
+        );
+        if self.context.secrets.ca()?.is_some() {
+            let path = self.context.secrets.ca_path();
+            output.line(&format!(
+                "Store the new {} safely: a restore on new hosts needs it.",
+                path.display()
+            ));
+        }
+        let may_renew = !signer.state.pki.applications.validities.is_empty();
+        if rotation::members(hosts).len() < file.hosts.len() || (!may_renew && !file.clients.is_empty()) {
+            output.line(&format!("Next: provision deploy {}", self.context.file_argument()));
+        }
+        Ok(Exit::Done)
+    }
+}
+
+fn write_rotation(signer: &Host, rotation: &Rotation) -> Result<(), DeployError> {
+    let text = serde_json::to_string_pretty(rotation).expect("it can be serialized");
+    write_authority_file(signer, "rotation.json", &text)
 }

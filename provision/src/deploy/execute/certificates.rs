@@ -11,6 +11,7 @@ use crate::deploy::observe::Host;
 use crate::deploy::remote::{Readers, Remote, Request, Script};
 use crate::exit_code::Exit;
 use crate::host::HostError;
+use crate::output::StepStatus;
 use crate::pki::commands::issue::Signed;
 use crate::pki::commands::token::CreatedToken;
 use crate::pki::{CertDir, CertificateAuthority};
@@ -59,7 +60,7 @@ fn authority_path(host: &Host, name: &str) -> String {
 }
 
 /// Writes a file beside the CA's key, for root only.
-fn write_authority_file(host: &Host, name: &str, text: &str) -> Result<(), DeployError> {
+pub(crate) fn write_authority_file(host: &Host, name: &str, text: &str) -> Result<(), DeployError> {
     for (path, mode) in [
         (host.spec().tls.dir.as_str(), "0750"),
         (&authority_path(host, ""), "0700"),
@@ -69,18 +70,30 @@ fn write_authority_file(host: &Host, name: &str, text: &str) -> Result<(), Deplo
     host.remote.write_file(&authority_path(host, name), text, Readers::None)
 }
 
+pub(crate) fn read_authority_file(host: &Host, name: &str) -> Result<CertificateAuthority, DeployError> {
+    let path = authority_path(host, name);
+    let text = host.remote.run(&Script::ReadFile(&path))?;
+    CertificateAuthority::read(None, &text).map_err(|why| host.remote.error(Exit::Failed, &format!("{path}: {why}")))
+}
+
 /// Copies the CA from the host that has it, unless the operator's machine has this one or wants none.
 pub(crate) fn save_ca(context: &Context<'_>, host: &Host) -> Result<(), DeployError> {
     if !context.file.keep_ca_copy {
         return Ok(());
     }
-    let path = authority_path(host, "ca.key");
-    let text = host.remote.run(&Script::ReadFile(&path))?;
-    let ca = CertificateAuthority::read(None, &text)
-        .map_err(|why| host.remote.error(Exit::Failed, &format!("{path}: {why}")))?;
+    let ca = read_authority_file(host, "ca.key")?;
     let saved = context.secrets.ca().map_err(|error| failed(&error))?;
-    if saved.is_none_or(|saved| saved.fingerprint() != ca.fingerprint()) {
+    if saved
+        .as_ref()
+        .is_none_or(|saved| saved.fingerprint() != ca.fingerprint())
+    {
         context.secrets.save_ca(&ca).map_err(|error| failed(&error))?;
+        let path = context.secrets.ca_path().display().to_string();
+        let text = match saved {
+            Some(_) => format!("replaced {path} with the cluster's present CA; the earlier one is kept beside it"),
+            None => format!("copied the CA's key to {path}; keep it safe, because a restore needs it"),
+        };
+        context.show(StepStatus::Changed, host.name(), "pki", &text);
     }
     Ok(())
 }

@@ -34,12 +34,18 @@ impl<'a> Credentials<'a> {
         };
         let is_trusted = hosts
             .iter()
+            .filter(|host| host.state.member.is_some())
             .all(|host| host.state.pki.trusted.iter().any(|ca| ca == credentials.ca()));
-        is_trusted.then_some(credentials)
+        (is_trusted && !credentials.ca().is_empty()).then_some(credentials)
     }
 
     fn pki(&self) -> &PkiInventory {
         &self.signer.state.pki
+    }
+
+    /// The flag with which the host signs with the CA that stays.
+    pub(crate) fn ca_flag(&self) -> Option<&'static str> {
+        (self.pki().authority.as_deref() != Some(self.ca())).then_some("--next-ca")
     }
 
     /// The fingerprint of the CA that stays.
@@ -91,7 +97,7 @@ impl<'a> Credentials<'a> {
         let Context { secrets, file, .. } = self.context;
         let show = |text: &str| self.context.show(StepStatus::Changed, self.signer.name(), "pki", text);
         let bundle = &self.pki().bundle;
-        if secrets.ca()?.map(|saved| saved.fingerprint()) != self.pki().authority {
+        if self.pki().authority.is_some() && secrets.ca()?.map(|saved| saved.fingerprint()) != self.pki().authority {
             save_ca(self.context, self.signer)?;
         }
         let mut issued = Issued {
@@ -147,8 +153,7 @@ impl<'a> Credentials<'a> {
 
     /// Returns the trusted CAs, a new certificate and its key.
     fn issue(&self, flags: &[&str]) -> Result<[String; 3], DeployError> {
-        let next_ca = (self.pki().authority.as_deref() != Some(self.ca())).then_some("--next-ca");
-        let flags = [&["--role=client"], flags, next_ca.as_slice()].concat();
+        let flags = [&["--role=client"], flags, self.ca_flag().as_slice()].concat();
         let mut signed = sign(&self.signer.remote, &[LeafRole::Client], &flags)?;
         let (certificate, key) = signed.pairs.remove(0);
         Ok([signed.bundle, certificate, key])

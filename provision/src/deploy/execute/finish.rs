@@ -1,20 +1,22 @@
 //! What a deployment does once all members run as the file describes them.
 
+use nix::unistd::{Uid, User};
 use provision_base::text::align_columns;
 use serde_json::json;
 
 use super::credentials::{Credentials, Issued};
 use crate::client::parallel_map;
-use crate::clock;
 use crate::command::CommandError;
 use crate::config::{ByteSize, ClusterId, TlsMode};
 use crate::deploy::DeployError;
 use crate::deploy::context::Context;
-use crate::deploy::observe::Host;
+use crate::deploy::history::{self, History};
+use crate::deploy::observe::{Host, RecoveryRecord};
 use crate::deploy::plan::applications::{AccessPlan, PHASE as CLIENTS};
 use crate::deploy::remote::{Request, Script};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
+use crate::{clock, pki};
 
 /// The key with which the cluster is tested.
 const TEST_KEY: &str = "/provision/deploy/test";
@@ -53,19 +55,70 @@ pub(crate) fn write_and_read_key(context: &Context<'_>, hosts: &[Host]) -> Resul
     Ok(())
 }
 
-/// Runs the backup unit of a new cluster once, so that a wrong directory or bucket shows now and not at night.
-pub(crate) fn make_first_backup(context: &Context<'_>, host: &Host) {
-    if !host.spec().backup.enabled {
-        return;
-    }
-    let (status, text) = match host.remote.run(&Script::RunBackupUnit) {
-        Ok(_) => (StepStatus::Changed, "made the first backup"),
-        Err(_) => (
-            StepStatus::Warning,
-            "the first backup failed; see on that host: journalctl -u holdfast-backup",
-        ),
+/// Runs the backup unit of a new cluster once, so that a wrong directory or bucket shows now and not at night. After a
+/// recovery it runs on the host that has recovered the cluster, because only that host knows which one it replaces.
+pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_new: bool) -> Result<(), DeployError> {
+    let recovery = RecoveryRecord::find(hosts).filter(|(_, record)| !record.has_backup);
+    let host = recovery.map(|(host, _)| host).or(hosts.first().filter(|_| is_new));
+    let Some(host) = host.filter(|host| host.spec().backup.enabled) else {
+        return Ok(());
     };
-    context.show(status, host.name(), "backup", text);
+    if host.remote.run(&Script::RunBackupUnit).is_err() {
+        let text = "the first backup failed; see on that host: journalctl -u holdfast-backup";
+        context.show(StepStatus::Warning, host.name(), "backup", text);
+        return Ok(());
+    }
+    context.count_change();
+    context.show(StepStatus::Changed, host.name(), "backup", "made the first backup");
+    if let Some((_, record)) = recovery {
+        let mut record = record.clone();
+        record.has_backup = true;
+        host.remote.write_record(RecoveryRecord::PATH, &record)?;
+    }
+    Ok(())
+}
+
+/// Records that a plain `deploy` has finished the restore or recovery of another run.
+pub(crate) fn finish_recovery_of_another_run(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+    for host in hosts {
+        if let Some(mut record) = host.recovery.clone().filter(|record| !record.is_finished) {
+            record.is_finished = true;
+            host.remote.write_record(RecoveryRecord::PATH, &record)?;
+            let text = format!("finished an interrupted run: {}", record.request);
+            context.show(StepStatus::Ok, host.name(), "recover", &text);
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn end_recovery(hosts: &[Host]) -> Result<(), DeployError> {
+    let mut with_record = hosts.iter().filter(|host| host.recovery.is_some());
+    with_record.try_for_each(|host| {
+        host.remote
+            .run(&Script::Remove(&[RecoveryRecord::PATH.to_owned()]))
+            .map(drop)
+    })
+}
+
+/// Adds the file to the history of every host.
+pub(crate) fn record_deployment(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+    let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
+    let history = history.with(&context.file, &operator(), clock::unix_seconds());
+    let outdated = hosts.iter().filter(|host| host.history != history);
+    DeployError::collect(parallel_map(outdated, |host| {
+        host.remote.write_record(history::PATH, &history)
+    }))
+    .map(drop)
+}
+
+/// `USER@MACHINE`
+fn operator() -> String {
+    let account = || Some(User::from_uid(Uid::current()).ok()??.name);
+    let user = std::env::var("USER")
+        .ok()
+        .or_else(account)
+        .unwrap_or_else(|| Uid::current().to_string());
+    format!("{user}@{}", pki::host_name())
 }
 
 /// Brings the directory of the operator's secrets up to date.
@@ -76,8 +129,11 @@ pub(crate) fn save_secrets(
 ) -> Result<Issued, CommandError> {
     let Context { secrets, file, .. } = context;
     let id = cluster_id(hosts);
-    if let Some(old) = secrets.cluster_id()?.filter(|old| *old != id) {
-        let text = format!("the cluster's id was {old} and is {id} now: it was restored or created again");
+    if secrets.cluster_id()?.is_some_and(|old| old != id) && RecoveryRecord::find(hosts).is_none() {
+        let text = format!(
+            "{} was restored or created again since this machine last deployed it",
+            file.name
+        );
         context.warn("cluster", &text);
     }
     secrets.save_cluster_id(id)?;
@@ -113,6 +169,7 @@ fn test_bucket(host: &Host) -> Result<(), DeployError> {
 pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued) -> Exit {
     let Context { secrets, output, .. } = context;
     let (cluster_id, changes, elapsed) = (cluster_id(hosts), context.changes(), context.start_time.elapsed());
+    let name = &context.file.name;
     let bucket = DeployError::collect(parallel_map(hosts, test_bucket));
     if let Err(error) = &bucket {
         output.error(&error.to_string());
@@ -134,20 +191,21 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
     }
     if bucket.is_err() {
         output.line(&format!(
-            "Cluster {cluster_id} serves clients, but its backups stay on the hosts."
+            "Cluster {name} serves clients, but its backups stay on the hosts."
         ));
         return Exit::Unhealthy;
     }
     output.line(&match changes {
         _ if !context.options.skip.is_empty() => format!(
-            "Cluster {cluster_id} serves clients. Skipped: {}.",
+            "Cluster {name} serves clients. Skipped: {}.",
             context.options.skip.join(", ")
         ),
+        _ if !context.absent.is_empty() => format!("Cluster {name} serves clients."),
         0 if issued.for_operator || issued.for_applications > 0 => {
-            format!("Issued new client certificates. Cluster {cluster_id} matches the file and is healthy.")
+            format!("Issued new client certificates. Cluster {name} matches the file and is healthy.")
         }
-        0 => format!("Nothing changed: cluster {cluster_id} matches the file and is healthy."),
-        _ => format!("Cluster {cluster_id} is healthy after {} s.", elapsed.as_secs()),
+        0 => format!("Nothing changed: cluster {name} matches the file and is healthy."),
+        _ => format!("Cluster {name} is healthy after {} s.", elapsed.as_secs()),
     });
     output.line(&format!(
         "Clients: . {}; holdfast put hello world",

@@ -7,10 +7,13 @@ mod describe;
 mod finish;
 mod retirement;
 
-pub(crate) use certificates::{save_ca, sign};
+pub(crate) use certificates::{read_authority_file, save_ca, sign, write_authority_file};
 pub(crate) use credentials::Credentials;
 pub(crate) use describe::describe;
-pub(crate) use finish::{make_first_backup, save_secrets, set_clients, show_result, write_and_read_key};
+pub(crate) use finish::{
+    end_recovery, finish_recovery_of_another_run, make_first_backup, record_deployment, save_secrets, set_clients,
+    show_result, write_and_read_key,
+};
 pub(crate) use retirement::retire;
 
 use std::time::Duration;
@@ -41,20 +44,42 @@ struct Task<'a> {
 
 /// Runs the steps in order, and counts those that may have changed a host.
 pub(crate) fn steps(context: &Context<'_>, steps: &[Step<'_>]) -> Result<(), DeployError> {
-    for step in steps {
-        let result = execute_step(context, step);
-        let is_refused = |error: &DeployError| error.exit == Exit::RefusedForSafety;
-        let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
-        if step.action != Action::Check && !is_unchanged {
-            context.count_change();
-        }
+    // The same action on one host after the other has its warnings in common.
+    for same in steps.chunk_by(|first, second| first.action == second.action) {
+        let mut warnings = Vec::new();
+        let result = same
+            .iter()
+            .try_for_each(|step| execute_and_count(context, step, &mut warnings));
+        let (phase, _) = describe(context, &same[0].action, same[0].hosts[0]);
+        context.show_once(StepStatus::Warning, phase, warnings);
         result?;
     }
     Ok(())
 }
 
+/// The name of a host, and a warning about it.
+type Warning<'a> = (&'a str, String);
+
+fn execute_and_count<'a>(
+    context: &Context<'_>,
+    step: &Step<'a>,
+    warnings: &mut Vec<Warning<'a>>,
+) -> Result<(), DeployError> {
+    let result = execute_step(context, step, warnings);
+    let is_refused = |error: &DeployError| error.exit == Exit::RefusedForSafety;
+    let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
+    if step.action != Action::Check && !is_unchanged {
+        context.count_change();
+    }
+    result
+}
+
 /// Runs the step on its hosts in parallel, and waits for all of them.
-fn execute_step(context: &Context<'_>, Step { action, hosts }: &Step<'_>) -> Result<(), DeployError> {
+fn execute_step<'a>(
+    context: &Context<'_>,
+    Step { action, hosts }: &Step<'a>,
+    all_warnings: &mut Vec<Warning<'a>>,
+) -> Result<(), DeployError> {
     let (phase, _) = describe(context, action, hosts[0]);
     let table = context.output.progress_table(phase);
     let results = parallel_map(hosts, |host| {
@@ -77,10 +102,7 @@ fn execute_step(context: &Context<'_>, Step { action, hosts }: &Step<'_>) -> Res
             (Ok(_), _) => StepStatus::Changed,
         };
         context.show_timed(status, host.name(), phase, &text, Some(elapsed));
-        for warning in warnings.iter().flatten() {
-            context.show(StepStatus::Warning, host.name(), phase, warning);
-        }
-        errors.push(warnings.map(drop));
+        errors.push(warnings.map(|texts| all_warnings.extend(texts.into_iter().map(|text| (host.name(), text)))));
     }
     DeployError::collect(errors).map(drop)
 }
@@ -130,11 +152,13 @@ impl Task<'_> {
                 save_ca(context, host)?;
             }
             Action::GetCertificates(signer) => self.get_certificates(signer)?,
-            Action::Bootstrap => self.configure(Request::Bootstrap {
-                wait,
-                is_checked: self.is_checked(),
-                overwrites,
-            })?,
+            Action::Bootstrap => self
+                .configure(Request::Bootstrap {
+                    wait,
+                    is_checked: self.is_checked(),
+                    overwrites,
+                })
+                .map_err(|error| self.suggest_replacement(error))?,
             Action::FinishRecovery => self.configure(Request::Bootstrap {
                 wait,
                 is_checked: true,
@@ -187,6 +211,18 @@ impl Task<'_> {
         self.run_script(&Script::MoveDropInsAside)
     }
 
+    /// A server finds some damage only when it starts, and a host of an earlier release does not report it.
+    fn suggest_replacement(&self, error: DeployError) -> DeployError {
+        let (name, state) = (self.host.name(), &self.host.state);
+        if state.has_data && state.member.is_none() && self.context.remotes.len() > 2 {
+            error.and(format!(
+                "If the data of {name} is damaged and the other members serve, add: --replace {name}"
+            ))
+        } else {
+            error
+        }
+    }
+
     fn join(&self, request: Request<'_>) -> Result<(), DeployError> {
         // The commands for joining cannot overwrite files.
         if self.overwrites() {
@@ -205,7 +241,7 @@ impl Task<'_> {
     }
 
     fn install_secrets(&self) -> Result<(), DeployError> {
-        for file in &self.host.entry().secret_files {
+        for file in self.host.entry().secret_files.iter().filter(|file| file.from.exists()) {
             self.run_script(&Script::WriteFile {
                 path: &file.destination(),
                 content: Input::File(&file.from),

@@ -2,6 +2,7 @@
 
 use crate::config::{LeafRole, MemberName};
 use crate::deploy::context::Context;
+use crate::deploy::history::History;
 use crate::deploy::observe::{Host, PresentConfig, inspect};
 use crate::deploy::remote::Script;
 use crate::deploy::{DeployError, HostEntry};
@@ -33,11 +34,14 @@ pub(crate) fn retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: 
 fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -> Result<(), DeployError> {
     let failed = |why: String| DeployError::new(Exit::Failed, why);
     let name = MemberName::try_from(name.to_owned()).map_err(failed)?;
-    let ssh = context
+    let recorded = History::newest(hosts.iter().map(|host| &host.history), &context.file).destination(&name);
+    let saved = context
         .secrets
         .destination(&name)
-        .map_err(|error| failed(error.to_string()))?
-        .ok_or_else(|| failed("this machine has never deployed it".to_owned()))?;
+        .map_err(|error| failed(error.to_string()))?;
+    let ssh = recorded
+        .or(saved)
+        .ok_or_else(|| failed("no deployed file names its ssh destination".to_owned()))?;
     let remaining = &hosts[0];
     let remote = context.remote_for(HostEntry {
         name,

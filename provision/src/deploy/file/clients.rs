@@ -125,6 +125,28 @@ pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Res
     Ok(changes)
 }
 
+/// The managed users that could do something before these changes, and cannot afterwards. Each comes with what it loses.
+pub(crate) fn lost_access<'a>(state: &'a AccessState, wanted: &[ManagedUser]) -> Vec<(&'a str, String)> {
+    let mut losses = Vec::new();
+    for (name, grants) in &state.managed {
+        let Some(roles) = state.users.get(name) else { continue };
+        let lost: Vec<String> = match wanted.iter().find(|user| user.name == *name) {
+            None => vec!["all access".to_owned()],
+            Some(user) if user.is_root => Vec::new(),
+            Some(user) => {
+                let grants = grants
+                    .iter()
+                    .filter(|old| !user.grants.iter().any(|new| new.covers(old)));
+                let roles = roles.iter().filter(|role| **role != role_of(name));
+                let grants = grants.map(|grant| format!("the permission to {grant}"));
+                grants.chain(roles.map(|role| format!("the role {role}"))).collect()
+            }
+        };
+        losses.extend((!lost.is_empty()).then(|| (name.as_str(), lost.join(", and "))));
+    }
+    losses
+}
+
 fn role_of(user: &str) -> String {
     format!("{MANAGED_ROLE_PREFIX}{user}")
 }
@@ -252,6 +274,33 @@ mod tests {
                 .unwrap_err()
                 .contains("made by hand")
         );
+    }
+
+    #[test]
+    fn only_less_access_is_a_loss() {
+        let check = |clients: &str, expected: &[&str]| {
+            let wanted: Vec<_> = parse(clients, "")
+                .expect("valid")
+                .clients
+                .iter()
+                .map(ClientEntry::user)
+                .collect();
+            let lost = Vec::from_iter(lost_access(&deployed(), &wanted).into_iter().map(|(_, what)| what));
+            assert_eq!(lost, expected, "{clients}");
+        };
+        check("{ name = 'web', write = ['/a/', '/b/', '/c/'] }", &[]);
+        check("{ name = 'web', write = ['/'] }", &[]);
+        check("{ name = 'web', write = [''] }", &[]);
+        check("{ name = 'web', kubernetes = true }", &[]);
+        check(
+            "{ name = 'web', write = ['/a/'], read = [''] }",
+            &["the permission to write /b/"],
+        );
+        check(
+            "{ name = 'web', write = ['/a/x', '/b/'] }",
+            &["the permission to write /a/"],
+        );
+        check("", &["all access"]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 pub(super) mod clients;
 pub(super) mod settings;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -52,6 +52,9 @@ pub(crate) struct ClusterFile {
     /// Never empty.
     pub(crate) hosts: Vec<HostEntry>,
     pub(crate) clients: Vec<ClientEntry>,
+    /// Every key of the file with its value, without secrets. Those of a table are named like `hosts.db-1.address`.
+    pub(crate) entries: BTreeMap<String, String>,
+    pub(crate) sha256: Sha256Hex,
 }
 
 /// One host, with its complete configuration.
@@ -115,7 +118,7 @@ struct Address(Host);
 
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
-struct Destination(String);
+pub(super) struct Destination(pub(super) String);
 
 impl TryFrom<String> for Address {
     type Error = String;
@@ -333,6 +336,8 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     }
     Ok(ClusterFile {
         path: path.to_owned(),
+        entries: entries(&table),
+        sha256: Sha256Hex::of(text.as_bytes()),
         name: hosts[0].spec.token.clone(),
         tls: hosts[0].spec.tls.clone(),
         packages: raw.deploy.packages.iter().map(resolve).collect(),
@@ -341,6 +346,27 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         hosts,
         clients: raw.clients.into_iter().map(Spanned::into_inner).collect(),
     })
+}
+
+fn entries(file: &Table) -> BTreeMap<String, String> {
+    let mut file = file.clone();
+    for list in ["hosts", "clients"] {
+        let tables = file
+            .get(list)
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_table);
+        let by_name = tables
+            .cloned()
+            .filter_map(|mut table| Some((table.remove("name")?.as_str()?.to_owned(), table.into())));
+        file.insert(list.to_owned(), Value::Table(by_name.collect()));
+    }
+    let settings = Settings::from_table(file).0;
+    settings
+        .iter()
+        .map(|(key, value)| (key.join("."), settings::show(key, Some(value))))
+        .collect()
 }
 
 /// Checks the clients, and adds their budgets to the `shared` settings.

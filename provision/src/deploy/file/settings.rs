@@ -6,6 +6,7 @@ use toml::{Table, Value};
 
 use crate::config::{self, ConfigIssue, Spec};
 use crate::host::state::Sha256Hex;
+use crate::setup::plan::redact;
 
 /// The first line of a configuration that `deploy` wrote. The checksum of all following lines comes after it.
 const HEADER: &str = "# Written by provision deploy; change the cluster's file instead. Checksum: ";
@@ -66,6 +67,16 @@ impl Settings {
         let body = self.to_table().to_string();
         format!("{HEADER}{}\n{body}", checksum(&body))
     }
+}
+
+/// The value as TOML, unless it is a secret.
+pub(crate) fn show(key: &Key, value: Option<&Value>) -> String {
+    let Some(value) = value else {
+        return "the default".to_owned();
+    };
+    let name = key.join("_");
+    let line = redact(&format!("{name}={value}"));
+    line.strip_prefix(&format!("{name}=")).unwrap_or(&line).to_owned()
 }
 
 fn insert(table: &mut Table, key: &[String], value: &Value) {

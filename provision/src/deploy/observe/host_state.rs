@@ -48,9 +48,25 @@ pub(crate) struct HostState {
     /// The common names with which clients have lately connected to the member.
     #[serde(default)]
     pub(crate) connecting: Vec<String>,
+    /// The certificates with which they have connected; empty if the host or its server is of an earlier release.
+    #[serde(default)]
+    pub(crate) clients: Vec<SeenClient>,
+    /// The message with which the server has stopped because of damaged data.
+    #[serde(default)]
+    pub(crate) damage: Option<String>,
     /// Why the host runs its previous kernel, if it does.
     #[serde(default)]
     pub(crate) kernel_problem: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SeenClient {
+    pub(crate) name: String,
+    pub(crate) address: Option<IpAddr>,
+    /// The fingerprint of the certificate's CA; absent if the host no longer trusts it.
+    pub(crate) ca: Option<String>,
+    /// Whether a connection is open now.
+    pub(crate) is_connected: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,15 +1,22 @@
 //! The first step: finds out how each host differs from the cluster's file, without changing it.
 
+mod bucket;
 mod host_state;
 mod present_config;
+mod recovery_record;
+pub(super) mod secret_files;
 
-pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, MemberState};
+pub(crate) use bucket::{Backups, NewestBackup, find_backups};
+pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, MemberState, SeenClient};
 pub(crate) use present_config::{PresentConfig, SettingChange};
+pub(crate) use recovery_record::RecoveryRecord;
 
 use std::fmt;
 use std::sync::Arc;
 
+use self::secret_files::SecretFiles;
 use super::context::Context;
+use super::history::{self, History};
 use super::remote::{Progress, Remote, Request, Script};
 use super::{DeployError, HostEntry};
 use crate::config::Spec;
@@ -34,14 +41,15 @@ pub(crate) struct Host {
     pub(crate) needs_install: bool,
     /// Whether `apt-mark hold` keeps the installed package.
     pub(crate) is_package_held: bool,
-    /// Whether the host lacks the bucket's credentials or key, as the file names them.
-    pub(crate) needs_secrets: bool,
+    pub(crate) secrets: SecretFiles,
     /// What `provision plan` says about the new configuration.
     pub(crate) needs_apply: bool,
     pub(crate) needs_restart: bool,
     /// The files that were edited by hand, and the conflicts that no flag resolves.
     pub(crate) drifted: Vec<String>,
     pub(crate) conflicts: Vec<String>,
+    pub(crate) history: History,
+    pub(crate) recovery: Option<RecoveryRecord>,
 }
 
 impl Host {
@@ -56,6 +64,10 @@ impl Host {
     /// The configuration that the file gives the host.
     pub(crate) fn spec(&self) -> &Spec {
         &self.remote.entry.spec
+    }
+
+    pub(crate) fn has_usable_data(&self) -> bool {
+        self.state.has_data && self.state.damage.is_none()
     }
 
     pub(crate) fn runs_etcd(&self) -> bool {
@@ -79,6 +91,9 @@ impl fmt::Debug for Host {
 pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, DeployError> {
     context.on_all("inspect", |remote, progress| {
         let host = observe_host(remote, progress)?;
+        if context.options.needs_local_files() {
+            DeployError::collect(host.secrets.unavailable.iter().cloned().map(Err::<(), _>))?;
+        }
         if !context.options.upgrade.may_downgrade {
             refuse_downgrade(&host)?;
         }
@@ -141,21 +156,13 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, De
         has_package: machine.package.is_some(),
         needs_install: machine.needs_install,
         is_package_held: machine.is_package_held,
-        needs_secrets: needs_secrets(remote)?,
+        secrets: secret_files::compare(remote)?,
+        history: remote.read_record(history::PATH)?.unwrap_or_default(),
+        recovery: remote.read_record(RecoveryRecord::PATH)?,
         needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
         needs_restart: plan.unit_steps()?.iter().any(restarts),
         drifted: drifted.into_iter().map(|conflict| conflict.facts.path).collect(),
         conflicts: conflicts.into_iter().map(|conflict| conflict.detail).collect(),
         state,
     })
-}
-
-/// Whether a file with credentials or with a key is missing on the host, or differs.
-fn needs_secrets(remote: &Remote) -> Result<bool, DeployError> {
-    let mut differs = false;
-    for file in &remote.entry.secret_files {
-        let present = remote.run(&Script::HashFile(&file.destination()))?;
-        differs |= !present.starts_with(file.hash()?.as_str());
-    }
-    Ok(differs)
 }

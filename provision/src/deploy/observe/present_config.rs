@@ -5,14 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use toml::Value;
-
 use super::host_state::{ConfigFile, HostState};
 use crate::config::Spec;
 use crate::deploy::file::DERIVED_KEYS;
-use crate::deploy::file::settings::{Key, Settings, is_from_deploy};
+use crate::deploy::file::settings::{Key, Settings, is_from_deploy, show};
 use crate::paths;
-use crate::setup::plan::redact;
 
 /// The configuration that is in effect on a host.
 #[derive(Clone, Debug, Default)]
@@ -119,15 +116,6 @@ impl PresentConfig {
         };
         keys.into_iter().filter_map(change).collect()
     }
-}
-
-fn show(key: &Key, value: Option<&Value>) -> String {
-    let Some(value) = value else {
-        return "the default".to_owned();
-    };
-    let name = key.join("_");
-    let line = redact(&format!("{name}={value}"));
-    line.strip_prefix(&format!("{name}=")).unwrap_or(&line).to_owned()
 }
 
 #[cfg(test)]

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::client::access::{AccessChange, AccessState};
+use crate::command::guard::{Consent, Loss};
 use crate::config::LeafRole;
-use crate::deploy::file::clients::{ClientEntry, ManagedUser, access_changes};
+use crate::deploy::file::clients::{ClientEntry, ManagedUser, access_changes, lost_access};
+use crate::deploy::history::History;
 use crate::deploy::observe::Host;
 use crate::deploy::{ClusterFile, DeployError};
 use crate::exit_code::Exit;
@@ -27,6 +29,7 @@ pub(crate) struct AccessPlan<'a> {
     /// In words. The host determines them again.
     pub(crate) changes: Vec<String>,
     pub(crate) wanted: WantedClients,
+    pub(crate) losses: Vec<Loss>,
     /// Why the present users are unknown, if they are.
     pub(crate) listing_error: Option<String>,
 }
@@ -50,12 +53,51 @@ pub(crate) fn plan<'a>(
     if signer.is_some_and(|host| host.state.pki.applications != wanted.applications) {
         changes.push("update the list of clients that may renew".to_owned());
     }
+    if let Some(why) = listing_error.as_ref().filter(|_| !changes.is_empty()) {
+        let text = format!("cannot list the users, so none is changed: {why}");
+        return Err(DeployError::new(Exit::Failed, text));
+    }
+    // A member forgets its clients at a restart, so a client that none has seen may still be in use.
+    let loss = |(name, what): (&str, String)| {
+        let is_seen = hosts
+            .iter()
+            .flat_map(|host| &host.state.connecting)
+            .any(|it| it == name);
+        let seen = if is_seen {
+            ", which has connected within the last day,"
+        } else {
+            ""
+        };
+        Loss {
+            consent: Consent::Revoke(name.to_owned()),
+            text: format!("the application {name}{seen} would lose {what}. Check that the file is up to date"),
+        }
+    };
+    let losses = lost_access(&state, &wanted.users).into_iter().map(loss);
     Ok(AccessPlan {
+        losses: losses.chain(readmissions(file, hosts, &state)).collect(),
         host: signer.unwrap_or(&hosts[0]),
         changes,
         wanted,
         listing_error,
     })
+}
+
+/// A certificate outlives its user, so adding a deleted application again makes its old keys work.
+fn readmissions(file: &ClusterFile, hosts: &[Host], state: &AccessState) -> Vec<Loss> {
+    let history = History::newest(hosts.iter().map(|host| &host.history), file);
+    let added = file.clients.iter().filter(|it| !state.users.contains_key(&it.name));
+    let readmission = |ClientEntry { name, .. }: &ClientEntry| {
+        Some(Loss {
+            text: format!(
+                "the application {name} was deleted {}, and its old certificates would work again. Check that the file \
+                 is up to date",
+                history.deletion_of(name)?
+            ),
+            consent: Consent::Readmit(name.clone()),
+        })
+    };
+    added.filter_map(readmission).collect()
 }
 
 fn wanted_clients(file: &ClusterFile) -> WantedClients {

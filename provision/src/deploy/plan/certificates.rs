@@ -1,9 +1,19 @@
 //! Plans where the CA is, and how each host gets its certificates.
 
-use super::{Action, Intent, Plan, select};
+use super::{Action, CaIdentity, Intent, Plan, running_cluster, select};
+use crate::command::guard::Consent;
 use crate::config::{HttpUrl, TlsMode};
-use crate::deploy::observe::{ClusterMember, Host};
-use crate::pki::SIGNER_PORT;
+use crate::deploy::observe::{Backups, ClusterMember, Host, NewestBackup};
+use crate::pki::{Rotation, SIGNER_PORT};
+
+/// What happens if a host needs certificates, and nobody has the key of the members' CA.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LostCa {
+    /// The cluster serves, so `rotate-ca` can replace the CA without an outage.
+    Rotate,
+    /// All hosts get a new CA at once.
+    Replace,
+}
 
 /// The host with the CA that all members trust. A host that has missed a replacement of the CA may have an earlier one.
 pub(crate) fn signing_host(hosts: &[Host]) -> Option<&Host> {
@@ -18,70 +28,195 @@ pub(crate) fn signing_host(hosts: &[Host]) -> Option<&Host> {
     })
 }
 
+/// The CAs that the hosts with data trust.
+fn cas_in_use(hosts: &[Host], intent: &Intent) -> Vec<String> {
+    let members = hosts.iter().filter(|host| intent.keeps_data(host));
+    members.flat_map(|it| it.state.pki.trusted.clone()).collect()
+}
+
+/// The CA for hosts without data: that of the newest backup, or else one that a host or the operator has. A CA that the
+/// cluster has replaced is never used again, because the reason may have been a leak.
+fn ca_for_empty_hosts(hosts: &[Host], intent: &Intent) -> Option<String> {
+    let of_hosts = hosts.iter().filter_map(|host| {
+        Some(CaIdentity {
+            fingerprint: host.state.pki.authority.clone()?,
+            created: host.state.pki.authority_created.unwrap_or(0),
+        })
+    });
+    // Hosts with data that trust no CA have just moved theirs aside.
+    let saved = intent
+        .saved_ca
+        .clone()
+        .filter(|_| hosts.iter().all(|host| !host.state.has_data));
+    let mut known: Vec<CaIdentity> = of_hosts.chain(saved).collect();
+    if let Backups::Newest(NewestBackup {
+        ca_fingerprint: Some(current),
+        time,
+        ..
+    }) = &intent.backups
+    {
+        known.retain(|ca| ca.fingerprint == *current || ca.created > *time);
+        known.sort_by_key(|ca| ca.fingerprint != *current);
+    }
+    known.into_iter().next().map(|ca| ca.fingerprint)
+}
+
+/// Guards a restore on empty hosts after which the clients' certificates would no longer work.
+pub(super) fn guard_restore(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
+    let spec = hosts[0].spec();
+    if spec.tls.mode != TlsMode::ClusterCa || !cas_in_use(hosts, intent).is_empty() {
+        return;
+    }
+    let chosen = ca_for_empty_hosts(hosts, intent);
+    let newest = match &intent.backups {
+        Backups::Newest(backup) => Some(backup),
+        Backups::None | Backups::Unknown(_) => None,
+    };
+    let why = match (newest.and_then(|it| it.ca_fingerprint.as_ref()), &chosen) {
+        (Some(current), Some(chosen)) if current == chosen => return,
+        (Some(current), _) if intent.saved_ca.is_some() => {
+            format!("the cluster last had the CA {current:.16}, but the ca.key on this machine is another")
+        }
+        (Some(current), _) => format!("the cluster last had the CA {current:.16}, whose key this machine lacks"),
+        (None, None) if newest.is_some() || intent.known_cluster.is_some() => {
+            "this machine lacks the key of the cluster's CA".to_owned()
+        }
+        (None, None) => {
+            return plan
+                .notes
+                .push("the cluster gets a new CA, so its clients need new files".to_owned());
+        }
+        (None, Some(chosen)) => {
+            return plan.notes.push(format!(
+                "no backup in a bucket records the cluster's CA, so make sure that {chosen:.16} has not been replaced"
+            ));
+        }
+    };
+    let text = format!(
+        "{why}. With another CA, every client is locked out until it has new files. To keep the CA, copy the current \
+         ca.key into the secrets directory beside the file"
+    );
+    plan.lose(Consent::NewCa(spec.token.to_string()), text);
+}
+
 /// Gives the `wanted` hosts certificates that they can renew. The first of them gets the CA if no host has it.
-pub(super) fn provide<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], wanted: &[&'a Host], intent: &Intent) {
+pub(super) fn provide<'a>(
+    plan: &mut Plan<'a>,
+    hosts: &'a [Host],
+    wanted: &[&'a Host],
+    intent: &Intent,
+    lost_ca: LostCa,
+) {
     let Some(first) = wanted.first().filter(|it| it.spec().tls.mode == TlsMode::ClusterCa) else {
         return;
     };
-    // The CAs of the members; in a new cluster, the first that a host or the operator has.
-    let mut trusted: Vec<&String> = hosts
-        .iter()
-        .filter(|host| intent.keeps_data(host))
-        .flat_map(|it| &it.state.pki.trusted)
-        .collect();
-    let is_in_use = !trusted.is_empty();
-    if !is_in_use {
-        let existing = hosts.iter().find_map(|it| it.state.pki.authority.as_ref());
-        trusted.extend(existing.or(intent.saved_ca.as_ref()));
+    let in_use = cas_in_use(hosts, intent);
+    if in_use.is_empty() {
+        let ca = ca_for_empty_hosts(hosts, intent);
+        if ca.is_none() && !intent.has_begun && hosts.iter().any(has_lost_certificates) {
+            let text =
+                "the hosts have data, but no CA. With a new one, every client is locked out until it has new files";
+            plan.lose(Consent::NewCa(first.spec().token.to_string()), text.to_owned());
+        }
+        return distribute(plan, hosts, wanted, intent, ca.as_slice());
     }
-    let is_trusted = |ca: &Option<String>| ca.as_ref().is_some_and(|ca| trusted.contains(&ca));
-    let holder = hosts.iter().find(|it| is_trusted(&it.state.pki.authority));
-    let foreign = select(wanted.iter().copied(), |host| {
-        let own = &host.state.pki;
-        let mut known = own.trusted.iter().chain(&own.authority).peekable();
-        known.peek().is_some() && !known.any(|ca| trusted.contains(&ca))
-    });
-    let is_unusable = |host: &Host| foreign.contains(&host) || host.state.pki.is_incomplete;
-    let is_saved = is_trusted(&intent.saved_ca);
-    if holder.is_none() && is_in_use && (!is_saved || !intent.skipped.is_empty()) {
-        let list = if wanted.iter().any(|host| is_unusable(host)) {
-            &mut plan.refusals
-        } else {
-            &mut plan.notes
-        };
-        return list.push(describe_missing_ca(intent).to_owned());
+    let is_in_use = |ca: Option<&String>| ca.is_some_and(|ca| in_use.contains(ca));
+    let is_on_a_host = hosts.iter().any(|it| is_in_use(it.state.pki.authority.as_ref()));
+    let is_being_replaced = hosts
+        .iter()
+        .flat_map(|it| &it.state.pki.rotation)
+        .any(Rotation::lacks_old_key);
+    let mut members = running_cluster(hosts).into_iter().flatten();
+    let may_be_skipped = members.any(|member| intent.skipped.contains(&member.name));
+    let is_saved = is_in_use(intent.saved_ca.as_ref().map(|it| &it.fingerprint));
+    if is_on_a_host || (is_saved && !may_be_skipped && !is_being_replaced) {
+        return distribute(plan, hosts, wanted, intent, &in_use);
     }
 
-    let signer = holder.unwrap_or(first);
+    let problem = if may_be_skipped {
+        "the CA is on none of the hosts of this run, so it issues no certificates"
+    } else if intent.saved_ca.is_some() && !is_saved {
+        "no host has the CA's key, and the copy on this machine is of an earlier CA, which must not be used"
+    } else {
+        "no host has the CA's key, so no certificate can be issued or renewed"
+    };
+    let remedy = "If somebody has the current ca.key, copy it into the secrets directory beside the file";
+    let text = if may_be_skipped {
+        problem.to_owned()
+    } else if is_being_replaced {
+        format!(
+            "no certificate can be issued until the CA is replaced; resume that: provision pki rotate-ca --cluster {}",
+            intent.file
+        )
+    } else {
+        format!(
+            "{problem}. {remedy}. Otherwise replace the CA: provision pki rotate-ca --cluster {}",
+            intent.file
+        )
+    };
+    if !wanted.iter().any(|host| is_unusable(host, &in_use)) {
+        plan.notes.push(text);
+    } else if lost_ca == LostCa::Rotate {
+        plan.refusals.push(text);
+    } else {
+        let text = format!("{problem}. With a new CA, every client is locked out until it has new files. {remedy}");
+        plan.lose(Consent::NewCa(first.spec().token.to_string()), text);
+        let others = hosts
+            .iter()
+            .filter(|host| intent.keeps_data(host) && !wanted.contains(host));
+        distribute(
+            plan,
+            hosts,
+            &Vec::from_iter(wanted.iter().copied().chain(others)),
+            intent,
+            &[],
+        );
+    }
+}
+
+/// Whether the certificates of a member were moved aside, so that its server cannot start.
+pub(super) fn has_lost_certificates(host: &Host) -> bool {
+    has_signing_unit(host) && host.state.pki.trusted.is_empty()
+}
+
+/// Whether the host has certificates, but of none of the `trusted` CAs.
+fn is_foreign(host: &Host, trusted: &[String]) -> bool {
+    let own = &host.state.pki;
+    let mut known = own.trusted.iter().chain(&own.authority).peekable();
+    known.peek().is_some() && !known.any(|ca| trusted.contains(ca))
+}
+
+fn is_unusable(host: &Host, trusted: &[String]) -> bool {
+    is_foreign(host, trusted) || host.state.pki.is_incomplete
+}
+
+/// Gives the `wanted` hosts certificates from one of the `trusted` CAs. If nobody has its key, it creates a CA.
+fn distribute<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], wanted: &[&'a Host], intent: &Intent, trusted: &[String]) {
+    let has_ca = |host: &Host| host.state.pki.authority.as_ref().is_some_and(|ca| trusted.contains(ca));
+    let holder = hosts.iter().find(|host| has_ca(host));
+    let signer = holder.unwrap_or(wanted[0]);
+    let foreign = select(wanted.iter().copied(), |host| is_foreign(host, trusted));
     plan.together(Action::DiscardCertificates, &foreign);
-    if holder.is_none() && is_saved {
+    if holder.is_none()
+        && intent
+            .saved_ca
+            .as_ref()
+            .is_some_and(|ca| trusted.contains(&ca.fingerprint))
+    {
         plan.together(Action::RestoreCa, &[signer]);
     }
-    if holder.is_none() || is_unusable(signer) {
+    if holder.is_none() || is_unusable(signer, trusted) {
         plan.together(Action::InitCa, &[signer]);
     }
-    let can_renew =
-        |host: &Host| is_trusted(&host.state.pki.authority) || (holder.is_some() && has_joined(host, signer));
+    let can_renew = |host: &Host| has_ca(host) || (holder.is_some() && has_joined(host, signer));
     let joining = select(wanted.iter().copied(), |host| {
-        host != signer && (is_unusable(host) || !can_renew(host))
+        host != signer && (is_unusable(host, trusted) || !can_renew(host))
     });
     if !joining.is_empty() && !has_signing_unit(signer) {
         plan.together(Action::Apply { now: false }, &[signer]);
     }
     plan.one_by_one(&Action::GetCertificates(signer), &joining);
     plan.signer = Some(signer);
-}
-
-fn describe_missing_ca(intent: &Intent) -> &'static str {
-    if !intent.skipped.is_empty() {
-        "the CA is on none of the hosts of this run, so it issues no certificates"
-    } else if intent.saved_ca.is_some() {
-        "no host has the CA's key, and the copy on this machine is of an earlier CA, which must not be used. Deploy from \
-         the machine that has replaced it"
-    } else {
-        "no host has the CA's key, so no certificate can be issued or renewed. Copy your copy of it to \
-         /etc/holdfast/pki/authority/ca.key on a member"
-    }
 }
 
 /// Whether `host` renews at `signer`, and that host knows its certificate.

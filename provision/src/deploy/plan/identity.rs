@@ -28,6 +28,7 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
 
 /// For commands that make no plan.
 pub(crate) fn refuse_foreign(hosts: &[Host], intent: &Intent) -> Result<(), DeployError> {
+    let intent = &intent.continuing_recovery(hosts);
     match hosts.iter().find_map(|host| describe_foreign(host, intent)) {
         Some(problem) => Err(DeployError::new(Exit::RefusedForSafety, problem)),
         None => Ok(()),
@@ -68,12 +69,13 @@ pub(super) fn describe_split(hosts: &[Host], intent: &Intent) -> Option<String> 
             clusters.entry(id).or_default().push(host);
         }
     }
-    if clusters.len() < 2 {
+    // If all data is damaged, there is nothing to choose from.
+    if clusters.len() < 2 || !clusters.values().flatten().any(|host| host.has_usable_data()) {
         return None;
     }
     let mut text = "the hosts have the data of different clusters. A restored or recovered cluster has a much higher \
-                    revision than its former members. It is not the last deployed one if its recovery was interrupted, \
-                    or run on a host."
+                    revision than its former members. It is not the last deployed one if it was recovered on a host, or \
+                    from another machine."
         .to_owned();
     for (id, hosts) in clusters {
         let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
@@ -81,7 +83,8 @@ pub(super) fn describe_split(hosts: &[Host], intent: &Intent) -> Option<String> 
         let state = match members.map(|member| member.revision).max() {
             Some(Some(revision)) => format!("running at revision {revision}"),
             Some(None) => "running".to_owned(),
-            None => "not serving".to_owned(),
+            None if hosts.iter().any(|host| host.has_usable_data()) => "not serving".to_owned(),
+            None => "damaged".to_owned(),
         };
         let mark = if intent.known_cluster == Some(id) {
             ", last deployed from this file"
@@ -109,14 +112,20 @@ fn describe_foreign(host: &Host, intent: &Intent) -> Option<String> {
     let has_our_ca = intent
         .saved_ca
         .as_ref()
-        .is_some_and(|ca| host.state.pki.trusted.contains(ca));
+        .is_some_and(|ca| host.state.pki.trusted.contains(&ca.fingerprint));
     if name == wanted && (intent.known_cluster.is_none() || has_our_ca) {
         return None;
     }
-    let known = intent.known_cluster.map(|id| format!(" ({id})")).unwrap_or_default();
+    let problem = if name == wanted {
+        format!(
+            "it belongs to a cluster named {name}, but with another ID and CA than this machine knows. \
+ If that is this cluster after a restore"
+        )
+    } else {
+        format!("it belongs to the cluster {name}, but this file is for {wanted}. If you are renaming the cluster")
+    };
     Some(format!(
-        "{}: it belongs to the cluster {name} ({id}), but this file is for {wanted}{known}. Check the addresses. If that \
-         is this cluster after a restore, deploy with --accept-cluster {id}",
+        "{}: {problem}, deploy with --accept-cluster {id}. Otherwise correct the address",
         host.name()
     ))
 }

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use super::certificates::LostCa;
 use super::{Action, Intent, Plan, certificates, identity, leader_last, running_cluster, select};
+use crate::command::guard::Consent;
 use crate::config::{Stage, quorum};
-use crate::deploy::observe::{ClusterMember, Host};
+use crate::deploy::advice::{self, Condition};
+use crate::deploy::observe::{Backups, ClusterMember, Host};
 
 /// How a host relates to the running cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,13 +47,16 @@ pub(super) fn converge<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Inte
     }
 }
 
-pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Intent) {
+pub(super) fn refuse_etcd(plan: &mut Plan<'_>, hosts: &[Host]) {
     for host in select(hosts, Host::runs_etcd) {
         let text = "etcd runs on this host; first deploy with --adopt and without --restore";
         plan.refuse(host, text);
     }
+}
+
+pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Intent) {
     let (running, stopped): (Vec<_>, Vec<_>) = hosts.iter().partition(|host| host.state.running_version.is_some());
-    Planner { plan, hosts, intent }.prepare(&stopped, &running);
+    Planner { plan, hosts, intent }.prepare(&stopped, &running, LostCa::Replace);
     let is_applied = |host: &Host| {
         let mut steps = plan.steps.iter();
         steps.any(|step| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(&host))
@@ -64,12 +70,7 @@ pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent
 }
 
 /// The members that no host of the file accounts for.
-pub(super) fn surplus<'m>(
-    plan: &mut Plan<'_>,
-    hosts: &[Host],
-    members: &'m [ClusterMember],
-    intent: &Intent,
-) -> Vec<&'m ClusterMember> {
+pub(super) fn surplus<'m>(hosts: &[Host], members: &'m [ClusterMember], intent: &Intent) -> Vec<&'m ClusterMember> {
     let is_listed = |member: &ClusterMember, host: &Host| {
         let has_peer = host
             .entry()
@@ -77,24 +78,11 @@ pub(super) fn surplus<'m>(
             .is_some_and(|peer| member.peer_urls.contains(&peer));
         member.name == host.name() || (member.name.is_empty() && has_peer)
     };
-    let surplus: Vec<&ClusterMember> = members
+    members
         .iter()
         .filter(|member| !hosts.iter().any(|host| is_listed(member, host)))
-        .filter(|member| !intent.skipped.contains(&member.name))
-        .collect();
-    for name in surplus.iter().map(|member| member.label()) {
-        if !intent.remove.contains(&name) {
-            plan.refusals.push(format!(
-                "{name}: this member is not in the file; add its host, or remove it from the cluster with --remove {name}"
-            ));
-        }
-    }
-    let is_unknown = |name: &&String| !members.iter().any(|member| member.label() == **name);
-    for name in intent.remove.iter().filter(is_unknown) {
-        plan.notes
-            .push(format!("{name} is not a member, so there is nothing to remove"));
-    }
-    surplus
+        .filter(|member| !intent.skipped.contains(&member.name) && !intent.absent.contains(&member.name))
+        .collect()
 }
 
 /// Whether no host has been a member so far. The creation of the cluster may have been interrupted.
@@ -131,50 +119,72 @@ impl<'a> Planner<'a, '_> {
     }
 
     fn create(&mut self) {
-        if let Some(id) = &self.intent.known_cluster
-            && self.hosts.iter().all(|host| !host.state.has_data)
-            && !self.intent.recreate
-        {
-            self.plan.refusals.push(format!(
-                "no host has data, but cluster {id} was deployed from this file. Check the addresses. To bring it back \
-                 from its backups, add --restore latest. To create an empty cluster in its place, add --recreate"
-            ));
+        let name = &self.hosts[0].spec().token;
+        let restore = "To bring it back from its backups, add --restore latest";
+        let has_flag_without_name = self.intent.consents.contains(&Consent::Recreate(String::new()));
+        let earlier = match &self.intent.backups {
+            _ if self.hosts.iter().any(|host| host.state.has_data) => None,
+            Backups::Newest(backup) => {
+                let time = timespec::format_utc(backup.time);
+                Some(format!("the bucket has backups of it up to {time}. {restore}"))
+            }
+            _ if self.intent.known_cluster.is_some() && !has_flag_without_name => Some(format!(
+                "it was deployed from this file before. Check the addresses. {restore}"
+            )),
+            Backups::Unknown(why) => Some(format!(
+                "the bucket may have backups of it, and cannot be listed: {why}"
+            )),
+            Backups::None => None,
+        };
+        if let Some(earlier) = earlier {
+            let text = format!("no host has data, so the cluster {name} would be created empty. But {earlier}");
+            self.plan.lose(Consent::Recreate(name.to_string()), text);
         }
         let all = Vec::from_iter(self.hosts);
-        self.prepare(&all, &[]);
+        self.prepare(&all, &[], LostCa::Replace);
         self.plan.together(Action::Bootstrap, &all);
     }
 
     /// Starts the stopped members of a cluster without a quorum.
     fn restart(&mut self) {
         let Planner { hosts, intent, .. } = *self;
-        let with_data = select(hosts, |host| host.state.has_data);
+        let with_data = select(hosts, Host::has_usable_data);
         let records = hosts.iter().filter_map(|it| it.state.record.as_ref());
         let size = records.map(|record| record.members.len()).max();
         let needed = quorum(size.unwrap_or(1).min(hosts.len()));
-        let (running, stopped): (Vec<_>, Vec<_>) = select(hosts, |host| intent.keeps_data(host))
-            .into_iter()
-            .partition(|host| host.state.running_version.is_some());
+        let (running, stopped): (Vec<_>, Vec<_>) =
+            select(hosts, |host| intent.keeps_data(host) && host.has_usable_data())
+                .into_iter()
+                .partition(|host| host.state.running_version.is_some());
         // Members with expired certificates run, but reject each other.
         let expired = select(running, |host| host.state.pki.is_incomplete);
         if with_data.is_empty() {
-            let text = "the hosts were members, but none has its data; mount their disks, or restore a backup with \
+            let text = "the hosts were members, but none has its data intact; mount their disks, or restore a backup with \
                         --restore latest. To start empty, reinstall the hosts and add --recreate";
             self.plan.refusals.push(text.to_owned());
         } else if with_data.len() < needed {
             let names: Vec<&str> = with_data.iter().map(|host| host.name()).collect();
             self.plan.refusals.push(format!(
                 "the cluster has no quorum; hosts with data: {}. See provision status --cluster. If most members are \
-                 lost for good, run provision recover-quorum --cluster with this file",
-                names.join(", ")
+                 lost for good, run: provision recover-quorum --cluster {}",
+                names.join(", "),
+                intent.file
             ));
         } else if stopped.is_empty() && expired.is_empty() {
-            let text = "the servers run, but none responds with a leader; see provision status --cluster, and \
-                        journalctl -u holdfast on the hosts";
-            self.plan.refusals.push(text.to_owned());
+            self.plan.refusals.push(format!(
+                "the servers run, but none responds with a leader; see provision status --cluster, and journalctl -u \
+                 holdfast on the hosts. If most members are lost for good, run: provision recover-quorum --cluster {}",
+                intent.file
+            ));
         }
         self.install(&stopped);
-        certificates::provide(self.plan, hosts, &[&stopped[..], &expired].concat(), intent);
+        certificates::provide(
+            self.plan,
+            hosts,
+            &[&stopped[..], &expired].concat(),
+            intent,
+            LostCa::Replace,
+        );
         self.plan.together(Action::Bootstrap, &stopped);
         self.plan.is_partial = true;
     }
@@ -193,7 +203,8 @@ impl<'a> Planner<'a, '_> {
             let text = "no host has a healthy voting member; see provision status --cluster";
             return self.plan.refusals.push(text.to_owned());
         };
-        let (healthy_surplus, dead_surplus): (Vec<_>, Vec<_>) = surplus(self.plan, hosts, members, intent)
+        let (healthy_surplus, dead_surplus): (Vec<_>, Vec<_>) = self
+            .remove_surplus(members)
             .into_iter()
             .partition(|member| member.is_serving && !member.is_learner);
         for host in serving.iter().filter(|host| intent.replaces(host)) {
@@ -207,7 +218,7 @@ impl<'a> Planner<'a, '_> {
         self.plan.one_by_one(&Action::Check, &changed);
         let stopped = having(&[Standing::Stopped]);
         let newcomers = having(&[Standing::Joining, Standing::Rebuilt, Standing::New]);
-        self.prepare(&[&stopped[..], &newcomers].concat(), &serving);
+        self.prepare(&[&stopped[..], &newcomers].concat(), &serving, LostCa::Rotate);
         self.plan.together(Action::Bootstrap, &stopped);
         certificates::keep_only_copy(self.plan, hosts, &healthy_surplus);
         for member in dead_surplus {
@@ -241,6 +252,24 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
+    /// Returns the members that leave.
+    fn remove_surplus<'m>(&mut self, members: &'m [ClusterMember]) -> Vec<&'m ClusterMember> {
+        let surplus = surplus(self.hosts, members, self.intent);
+        for name in surplus.iter().map(|member| member.label()) {
+            let text =
+                format!("{name}: this member is not in the file, so it would be removed. To keep it, add its host");
+            self.plan.lose(Consent::Remove(name), text);
+        }
+        // A run that has begun may have removed it.
+        let is_unknown = |name: &&str| !self.intent.has_begun && !members.iter().any(|it| it.label() == *name);
+        for name in self.intent.removed().filter(is_unknown) {
+            self.plan
+                .notes
+                .push(format!("{name} is not a member, so there is nothing to remove"));
+        }
+        surplus
+    }
+
     fn standing(&mut self, host: &Host, members: &[ClusterMember]) -> Standing {
         let state = &host.state;
         let keeps_data = self.intent.keeps_data(host);
@@ -269,7 +298,13 @@ impl<'a> Planner<'a, '_> {
         match (own, by_name) {
             (Some(own), _) if is_joining || (own.is_learner && state.has_data) => Standing::Joining,
             (Some(own), _) if own.is_serving && state.member.is_some() => Standing::Serving,
-            (Some(_), _) if keeps_data => Standing::Stopped,
+            (Some(_), _) if keeps_data => {
+                if let damaged @ Condition::Damaged(_) = Condition::of(state) {
+                    let advice = advice::for_host(host.name(), &damaged, &self.intent.file);
+                    self.plan.refuse(host, &advice.unwrap_or_default());
+                }
+                Standing::Stopped
+            }
             (None, _) if keeps_data => {
                 let text = format!(
                     "it has data, but is not a member of the cluster. To move the data aside and add the host: \
@@ -327,13 +362,13 @@ impl<'a> Planner<'a, '_> {
     }
 
     /// Checks the hosts that are about to start, installs their package, and gets the certificates of all hosts.
-    fn prepare(&mut self, starting: &[&'a Host], serving: &[&'a Host]) {
+    fn prepare(&mut self, starting: &[&'a Host], serving: &[&'a Host], lost_ca: LostCa) {
         let all = [serving, starting].concat();
         let empty = select(starting.iter().copied(), |host| !host.state.has_data);
         self.plan.together(Action::Check, &empty);
         self.install(starting);
-        let lacking = select(all.iter().copied(), |host| host.needs_secrets);
+        let lacking = select(all.iter().copied(), |host| host.secrets.are_outdated);
         self.plan.together(Action::InstallSecrets, &lacking);
-        certificates::provide(self.plan, self.hosts, &all, self.intent);
+        certificates::provide(self.plan, self.hosts, &all, self.intent, lost_ca);
     }
 }

@@ -1,12 +1,17 @@
 //! The second step: decides which commands to run on which hosts. Does no I/O.
 //!
-//! The plan depends only on the observed state, so an interrupted run needs no journal. The commands check again that
+//! The plan depends only on the observed state, so an interrupted run needs no journal; only a recovery leaves a
+//! record. The commands check again that
 //! each step is safe; the refusals here make sure that a run which cannot succeed changes nothing.
 
 pub(crate) mod applications;
 mod certificates;
 mod identity;
 mod membership;
+#[cfg(test)]
+mod model_tests;
+mod protection;
+pub(crate) mod rotation;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -14,18 +19,20 @@ mod tests;
 pub(crate) use certificates::signing_host;
 pub(crate) use identity::refuse_foreign;
 
+use self::certificates::LostCa;
 use super::DeployError;
-use super::observe::{ClusterMember, Host};
+use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};
+use crate::command::guard::{Consent, Loss};
 use crate::config::ClusterId;
-use crate::exit_code::Exit;
 
 /// What the operator has allowed, and what earlier runs have recorded.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Intent {
-    pub(crate) remove: Vec<String>,
+    /// The path of the cluster's file, for the commands that refusals suggest.
+    pub(crate) file: String,
+    pub(crate) consents: Vec<Consent>,
     pub(crate) replace: Vec<String>,
     pub(crate) adopt: bool,
-    pub(crate) recreate: bool,
     pub(crate) overwrite_drift: bool,
     /// The id of the cluster that was last deployed from this file.
     pub(crate) known_cluster: Option<ClusterId>,
@@ -35,8 +42,19 @@ pub(crate) struct Intent {
     pub(crate) has_begun: bool,
     /// The hosts of the file that are left alone.
     pub(crate) skipped: Vec<String>,
-    /// The fingerprint of the CA whose key the operator's machine has.
-    pub(crate) saved_ca: Option<String>,
+    /// The hosts of the file that the run does without, because they are lost or have no Holdfast.
+    pub(crate) absent: Vec<String>,
+    /// The CA whose key the operator's machine has.
+    pub(crate) saved_ca: Option<CaIdentity>,
+    /// Known only for a restore, and while no host has data.
+    pub(crate) backups: Backups,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CaIdentity {
+    pub(crate) fingerprint: String,
+    /// In Unix seconds.
+    pub(crate) created: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -88,6 +106,8 @@ pub(crate) struct Plan<'a> {
     /// The host that has, or gets, the CA.
     pub(crate) signer: Option<&'a Host>,
     pub(crate) notes: Vec<String>,
+    /// What the steps take away. Each loss needs the operator's consent.
+    pub(crate) losses: Vec<Loss>,
     /// Why the plan must not be executed.
     refusals: Vec<String>,
 }
@@ -95,38 +115,44 @@ pub(crate) struct Plan<'a> {
 /// The steps towards the cluster that `hosts` describe.
 ///
 /// # Errors
-/// When a step would lose data or settings without the operator's consent, or cannot succeed.
+/// When a step cannot succeed, or needs a flag that changes the plan.
 pub(crate) fn deployment<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
-    let mut plan = Plan::default();
-    identity::check(&mut plan, hosts, intent);
-    settings::check(&mut plan, hosts, intent);
+    let intent = &intent.continuing_recovery(hosts);
+    let mut plan = checked(hosts, intent);
     membership::converge(&mut plan, hosts, intent);
     plan.finish()
 }
 
 /// The steps after which every host can restore a backup. None of them starts or stops a server.
 pub(crate) fn before_restore<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
-    let mut plan = Plan::default();
-    identity::check(&mut plan, hosts, intent);
-    settings::check(&mut plan, hosts, intent);
+    let intent = &intent.continuing_recovery(hosts);
+    let mut plan = checked(hosts, intent);
+    membership::refuse_etcd(&mut plan, hosts);
     membership::prepare_restore(&mut plan, hosts, intent);
+    certificates::guard_restore(&mut plan, hosts, intent);
     plan.finish()
 }
 
-/// The steps after which every member has certificates that it can renew. No setting is applied, so one that was changed
-/// by hand does not delay the response to a leak.
-pub(crate) fn before_rotation<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
+/// The steps after which every survivor can start. Usually there are none, but a wrong address must not cost another
+/// cluster its member.
+pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
+    let intent = &intent.continuing_recovery(hosts);
+    let mut plan = checked(hosts, intent);
+    membership::refuse_etcd(&mut plan, hosts);
+    let lacking = select(hosts, |host| {
+        host.has_usable_data() && certificates::has_lost_certificates(host)
+    });
+    certificates::provide(&mut plan, hosts, &lacking, intent, LostCa::Replace);
+    plan.finish()
+}
+
+/// An empty plan, with the refusals and losses that follow from giving the hosts their settings.
+fn checked<'a>(hosts: &'a [Host], intent: &Intent) -> Plan<'a> {
     let mut plan = Plan::default();
     identity::check(&mut plan, hosts, intent);
-    plan.refusals.extend(identity::describe_split(hosts, intent));
-    if let Some(members) = running_cluster(hosts) {
-        membership::surplus(&mut plan, hosts, members, intent);
-    }
-    for host in hosts.iter().filter(|host| host.state.member.is_none()) {
-        plan.refuse(host, "its member is not healthy; run provision deploy first");
-    }
-    certificates::provide(&mut plan, hosts, &leader_last(hosts), intent);
-    plan.finish()
+    settings::check(&mut plan, hosts, intent);
+    protection::guard(&mut plan, hosts, intent);
+    plan
 }
 
 /// The members of the cluster, if it has a quorum.
@@ -148,6 +174,31 @@ fn leader_last<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> Vec<&'a Host> {
 }
 
 impl Intent {
+    /// Adds what the operator has confirmed for an unfinished recovery.
+    fn continuing_recovery(&self, hosts: &[Host]) -> Intent {
+        let mut intent = self.clone();
+        if let Some((recovered, record)) = RecoveryRecord::find(hosts) {
+            let given_up = hosts.iter().filter(|host| record.gives_up(host));
+            intent.replace.extend(given_up.map(|host| host.name().to_owned()));
+            if recovered
+                .present
+                .as_ref()
+                .is_some_and(|it| it.token == recovered.spec().token)
+            {
+                intent.accepted_cluster = intent.accepted_cluster.or(recovered.state.cluster_id());
+            }
+        }
+        intent
+    }
+
+    /// The members that the operator has allowed to remove.
+    pub(crate) fn removed(&self) -> impl Iterator<Item = &str> {
+        self.consents.iter().filter_map(|consent| match consent {
+            Consent::Remove(name) => Some(name.as_str()),
+            _ => None,
+        })
+    }
+
     fn replaces(&self, host: &Host) -> bool {
         self.replace.iter().any(|name| name == host.name())
     }
@@ -176,14 +227,15 @@ impl<'a> Plan<'a> {
         self.refusals.push(format!("{}: {problem}", host.name()));
     }
 
+    fn lose(&mut self, consent: Consent, text: String) {
+        self.losses.push(Loss { consent, text });
+    }
+
     fn finish(self) -> Result<Plan<'a>, DeployError> {
         if self.refusals.is_empty() {
             Ok(self)
         } else {
-            Err(DeployError {
-                exit: Exit::RefusedForSafety,
-                problems: self.refusals,
-            })
+            Err(DeployError::refused(self.refusals))
         }
     }
 }

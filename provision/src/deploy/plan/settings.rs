@@ -13,6 +13,8 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
             }
             check_listeners(plan, host, hosts);
         }
+        plan.notes
+            .extend(host.secrets.unavailable.iter().map(ToString::to_string));
         for conflict in &host.conflicts {
             plan.refuse(host, conflict);
         }

@@ -6,8 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
+use crate::command::guard;
 use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage};
-use crate::deploy::observe::{HostState, MemberState};
+use crate::deploy::history::History;
+use crate::deploy::observe::secret_files::SecretFiles;
+use crate::deploy::observe::{HostState, MemberState, NewestBackup, SeenClient};
 use crate::deploy::remote::{ControlDir, Remote, Session};
 use crate::deploy::{ClusterFile, HostEntry};
 use crate::pki::PkiInventory;
@@ -22,7 +25,7 @@ fn file(names: &str) -> ClusterFile {
 }
 
 /// Planning never opens the connection.
-fn remote(entry: &HostEntry) -> Arc<Remote> {
+pub(super) fn remote(entry: &HostEntry) -> Arc<Remote> {
     let session = Session {
         control: ControlDir::create(None).expect("a directory"),
         lock_timeout: None,
@@ -32,11 +35,11 @@ fn remote(entry: &HostEntry) -> Arc<Remote> {
     Arc::new(Remote::new(entry.clone(), &Arc::new(session)))
 }
 
-fn fresh(entry: &HostEntry) -> Host {
+pub(super) fn fresh(remote: Arc<Remote>) -> Host {
     let mut state = HostState::default();
     state.pki.is_incomplete = true;
     Host {
-        remote: remote(entry),
+        remote,
         state,
         present: None,
         changes: Vec::new(),
@@ -44,11 +47,13 @@ fn fresh(entry: &HostEntry) -> Host {
         has_package: true,
         needs_install: true,
         is_package_held: false,
-        needs_secrets: false,
+        secrets: SecretFiles::default(),
         needs_apply: true,
         needs_restart: false,
         drifted: Vec::new(),
         conflicts: Vec::new(),
+        history: History::default(),
+        recovery: None,
     }
 }
 
@@ -71,7 +76,7 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
         let name = entry.name.to_string();
         let own = members.iter().find(|it| it.name == name);
         let Some(own) = own.filter(|_| !empty.contains(&name)) else {
-            return fresh(entry);
+            return fresh(remote(entry));
         };
         let is_first = own.id == members[0].id;
         let recorded = |member: &ClusterMember| RecordedMember {
@@ -115,7 +120,7 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
             present: Some(entry.spec.clone()),
             needs_install: false,
             needs_apply: false,
-            ..fresh(entry)
+            ..fresh(remote(entry))
         }
     };
     file.hosts.iter().map(observe).collect()
@@ -136,7 +141,10 @@ fn outcome(hosts: &[Host], intent: &Intent) -> String {
         format!("{action}({names})")
     };
     match deployment(hosts, intent) {
-        Ok(plan) => Vec::from_iter(plan.steps.iter().map(describe)).join(" "),
+        Ok(plan) => match &guard::without_consent(&plan.losses, &intent.consents)[..] {
+            [] => Vec::from_iter(plan.steps.iter().map(describe)).join(" "),
+            open => format!("refused: {}", guard::refusal(open).join("\n")),
+        },
         Err(error) => format!("refused: {error}"),
     }
 }
@@ -154,6 +162,145 @@ fn check_refused(hosts: &[Host], intent: &Intent, words: &str) {
 
 fn names(names: &str) -> Vec<String> {
     names.chars().map(String::from).collect()
+}
+
+fn removals(members: &str) -> Vec<Consent> {
+    names(members).into_iter().map(Consent::Remove).collect()
+}
+
+fn saved(ca: &str) -> CaIdentity {
+    CaIdentity {
+        fingerprint: ca.to_owned(),
+        created: 10,
+    }
+}
+
+fn backup(ca: Option<&str>, time: u64) -> Backups {
+    Backups::Newest(NewestBackup {
+        time,
+        ca_fingerprint: ca.map(str::to_owned),
+        is_encrypted: false,
+    })
+}
+
+#[test]
+fn cluster_is_created_only_if_the_bucket_has_none_of_its_name() {
+    let hosts = cluster(&file("a"), "", "");
+    let with = |backups| Intent {
+        backups,
+        ..Intent::default()
+    };
+    check_refused(&hosts, &with(backup(None, 0)), "--restore latest");
+    check_refused(
+        &hosts,
+        &with(Backups::Unknown("403".to_owned())),
+        "--recreate=holdfast-cluster",
+    );
+    let recreating = Intent {
+        consents: vec![Consent::Recreate("holdfast-cluster".to_owned())],
+        saved_ca: Some(saved("revoked")),
+        ..with(backup(Some(CA), 20))
+    };
+    assert_eq!(
+        outcome(&hosts, &recreating),
+        "Check(a) Install(a) InitCa(a) Bootstrap(a)"
+    );
+}
+
+#[test]
+fn restore_keeps_the_ca_of_the_newest_backup_or_needs_consent() {
+    let hosts = cluster(&file("a"), "", "");
+    // Whether the plan needs consent, and whether it installs the saved CA.
+    let check = |backups, saved_ca: Option<&str>, expected: (bool, bool)| {
+        let intent = Intent {
+            backups,
+            saved_ca: saved_ca.map(saved),
+            ..Intent::default()
+        };
+        let plan = before_restore(&hosts, &intent).expect("a plan");
+        let installs = plan.steps.iter().any(|step| step.action == Action::RestoreCa);
+        assert_eq!((!plan.losses.is_empty(), installs), expected);
+    };
+    check(backup(Some(CA), 20), Some(CA), (false, true));
+    check(backup(Some(CA), 20), Some("earlier"), (true, false));
+    check(backup(Some(CA), 5), Some("later"), (true, true));
+    check(backup(Some(CA), 20), None, (true, false));
+    check(backup(None, 20), Some(CA), (false, true));
+    check(backup(None, 20), None, (true, false));
+    check(Backups::None, None, (false, false));
+}
+
+#[test]
+fn turning_a_protection_off_needs_its_flag() {
+    let bucket = "backup.remote = { kind = 'google', bucket = 'b', credentials = 'instance'";
+    let recipient = age::x25519::Identity::generate().to_public();
+    let encrypted = format!("{bucket}, encrypt_to = ['{recipient}'] }}");
+    let check = |present: &str, wanted: &str, expected: &[&str]| {
+        let parse = |settings: &str| {
+            let text = format!("hosts = [{{ name = 'a', address = 'a.test' }}]\n{settings}");
+            ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
+        };
+        let mut hosts = cluster(&parse(wanted), "a", "");
+        hosts[0].present = Some(parse(present).hosts[0].spec.clone());
+        let losses = deployment(&hosts, &Intent::default()).expect("a plan").losses;
+        let keys = expected.iter().map(|key| Consent::Disable((*key).to_owned()));
+        assert_eq!(
+            Vec::from_iter(losses.into_iter().map(|loss| loss.consent)),
+            Vec::from_iter(keys)
+        );
+    };
+    check("", &encrypted, &[]);
+    check(&encrypted, &format!("{bucket} }}"), &["backup.remote.encrypt_to"]);
+    check(&encrypted, "", &["backup.remote"]);
+    check("", "backup.enabled = false", &["backup.enabled"]);
+    check("backup.archive.enabled = true", "", &["backup.archive"]);
+    check("", "tls.mode = 'off'", &["tls.mode"]);
+    check("", "tls.client_auth = false", &["tls.client_auth"]);
+}
+
+#[test]
+fn damaged_member_is_not_started() {
+    let mut hosts = cluster(&file("abc"), "abC", "");
+    hosts[2].state.damage = Some("page 2".to_owned());
+    check_refused(&hosts, &Intent::default(), "--replace c");
+}
+
+#[test]
+fn rotation_waits_for_clients_of_the_old_ca() {
+    // Each client is its name, the last byte of its address, its CA, and whether it is connected.
+    let check = |clients: &[(&str, u8, &str, bool)], expected: &[&str]| {
+        let mut hosts = cluster(&file("a"), "a", "");
+        let state = &mut hosts[0].state;
+        state.addresses.insert([10, 0, 0, 1].into());
+        state.pki.rotation = Some(crate::pki::Rotation {
+            phase: crate::pki::RotationPhase::BundleHasBoth,
+            old: CA.to_owned(),
+            new: "new".to_owned(),
+            replaces_keys: true,
+        });
+        state
+            .clients
+            .extend(clients.iter().map(|(name, host, ca, is_connected)| SeenClient {
+                name: (*name).to_owned(),
+                address: Some([10, 0, 0, *host].into()),
+                ca: Some((*ca).to_owned()),
+                is_connected: *is_connected,
+            }));
+        let Ok(rotation::Next::Switch { losses, .. }) = rotation::next(&hosts, &Intent::default(), false) else {
+            panic!("another step");
+        };
+        let names = expected.iter().map(|name| Consent::Revoke((*name).to_owned()));
+        assert_eq!(
+            Vec::from_iter(losses.into_iter().map(|loss| loss.consent)),
+            Vec::from_iter(names)
+        );
+    };
+    check(&[("web", 5, CA, false)], &["web"]);
+    check(&[("web", 5, CA, false), ("web", 5, "new", false)], &[]);
+    check(&[("web", 5, CA, true), ("web", 5, "new", true)], &["web"]);
+    check(&[("web", 5, CA, false), ("web", 6, "new", true)], &["web"]);
+    check(&[("root", 1, CA, true), ("root", 5, CA, false)], &[]);
+    check(&[("root", 5, CA, true)], &["root"]);
 }
 
 #[test]
@@ -213,11 +360,11 @@ fn removal_needs_flag_and_healthy_member_leaves_after_its_successor_joined() {
     let file = file("abf");
     let hosts = cluster(&file, "abcdE", "");
     let mut intent = Intent {
-        remove: names("cd"),
+        consents: removals("cd"),
         ..Intent::default()
     };
     check_refused(&hosts, &intent, "--remove e");
-    intent.remove = names("cde");
+    intent.consents = removals("cde");
     assert_eq!(
         outcome(&hosts, &intent),
         "Check(f) Install(f) From-a(f) Remove-e(b) Join(f) Remove-c(b) Remove-d(b)"
@@ -229,7 +376,7 @@ fn lost_ca_is_restored_on_a_member_from_matching_copy_only() {
     let file = file("abc");
     let hosts = cluster(&file, "Abc", "a");
     let with_copy = |ca: &str| Intent {
-        saved_ca: Some(ca.to_owned()),
+        saved_ca: Some(saved(ca)),
         ..Intent::default()
     };
     check_refused(&hosts, &with_copy("other"), "no host has the CA's key");
@@ -325,7 +472,7 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
         (it.state.member, it.state.members) = (None, Vec::new());
         it.state.record.as_mut().expect("a record").member_id = Some(MemberId(0));
     });
-    refused("a healthy member of this name", &|it| *it = fresh(it.entry()));
+    refused("a healthy member of this name", &|it| *it = fresh(it.remote.clone()));
     refused("tls.mode", &|it| {
         it.present.as_mut().expect("a spec").tls.mode = crate::config::TlsMode::Off;
     });
@@ -394,7 +541,7 @@ fn running_members_with_expired_certificates_get_new_ones() {
 fn host_with_the_only_copy_of_the_ca_is_not_removed() {
     let file = file("bcd");
     let intent = Intent {
-        remove: names("a"),
+        consents: removals("a"),
         ..Intent::default()
     };
     check_refused(&cluster(&file, "abcd", ""), &intent, "a: its host has the only copy");
@@ -412,7 +559,7 @@ fn another_cluster_needs_the_same_ca_or_a_flag() {
     assert!(before_restore(&hosts, &other()).is_err());
     for intent in [
         Intent {
-            saved_ca: Some(CA.to_owned()),
+            saved_ca: Some(saved(CA)),
             ..other()
         },
         Intent {
@@ -429,7 +576,7 @@ fn skipped_host_keeps_its_member_and_its_ca() {
     let file = file("bc");
     let intent = Intent {
         skipped: names("a"),
-        saved_ca: Some(CA.to_owned()),
+        saved_ca: Some(saved(CA)),
         ..Intent::default()
     };
     assert_eq!(outcome(&cluster(&file, "Abc", ""), &intent), "");

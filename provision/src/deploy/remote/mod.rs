@@ -10,6 +10,7 @@ mod ssh;
 pub(crate) use outcome::{Outcome, PROTOCOL, exit_for};
 pub(crate) use package::Package;
 use probe::Machine;
+pub(crate) use probe::Presence;
 pub(crate) use request::{Execution, Request};
 pub(crate) use script::{Readers, Script};
 pub(crate) use ssh::{ControlDir, HeldSession, Input, Reply};
@@ -19,7 +20,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use self::ssh::{Call, Ssh};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::ssh::{Call, Ssh, SshError};
 use super::{DeployError, HostEntry};
 use crate::backup::hash_file;
 use crate::exit_code::Exit;
@@ -87,13 +91,23 @@ impl Remote {
     /// Logs in, and verifies that `provision` can run as root.
     pub(crate) fn probe(&self, packages: &[Package]) -> Result<(), DeployError> {
         let limit = SHORT_LIMIT.min(self.session.time_limit);
-        let reply = self
-            .ssh
-            .run(&Call::script(script::PROBE, []), limit, &mut |_, _| {})
-            .map_err(|why| self.error(Exit::Failed, &why))?;
-        *lock(&self.machine) = Machine::parse(&reply.stdout, &self.entry.ssh, packages)
-            .map_err(|why| self.error(Exit::BadConfiguration, &why))?;
-        Ok(())
+        let reply = self.ssh.run(&Call::script(script::PROBE, []), limit, &mut |_, _| {});
+        let mut machine = lock(&self.machine);
+        let (presence, exit, why) = match reply.map(|reply| Machine::parse(&reply.stdout, &self.entry.ssh, packages)) {
+            Ok(Ok(found)) => {
+                *machine = found;
+                if machine.presence == Presence::Usable {
+                    return Ok(());
+                }
+                let why = "Holdfast is not installed; provision deploy installs it if this machine has the file of deploy.packages";
+                (Presence::Bare, Exit::BadConfiguration, why.to_owned())
+            }
+            Ok(Err(why)) => (Presence::Unsuitable, Exit::BadConfiguration, why),
+            Err(SshError::Unreachable(why)) => (Presence::Unreachable, Exit::Failed, why),
+            Err(SshError::Other(why)) => (Presence::Unknown, Exit::Failed, why),
+        };
+        machine.presence = presence;
+        Err(self.error(exit, &why))
     }
 
     /// Probes the host again, which may have rebooted or got its package.
@@ -179,6 +193,16 @@ impl Remote {
         self.run(&script).map(drop)
     }
 
+    /// Reads one of the records that `deploy` keeps on a host. A damaged one counts as missing.
+    pub(crate) fn read_record<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, DeployError> {
+        Ok(serde_json::from_str(&self.run(&Script::ReadFile(path))?).ok())
+    }
+
+    pub(crate) fn write_record(&self, path: &str, record: &impl Serialize) -> Result<(), DeployError> {
+        let text = serde_json::to_string_pretty(record).expect("strings and numbers serialize");
+        self.write_file(path, &format!("{text}\n"), Readers::None)
+    }
+
     /// Copies a file of this machine to the host, for root only.
     pub(crate) fn upload(&self, file: &Path, path: &str) -> Result<(), DeployError> {
         let hash = hash_file(file)
@@ -239,7 +263,8 @@ impl Remote {
         self.send_with_config(request, Some(&path), progress)
     }
 
-    fn send_with_config(
+    /// `config` is the path of a configuration on the host.
+    pub(crate) fn send_with_config(
         &self,
         request: Request<'_>,
         config: Option<&str>,
@@ -281,7 +306,7 @@ impl Remote {
         }
         self.ssh
             .run(&self.as_root(call), limit, on_line)
-            .map_err(|why| self.error(Exit::Failed, &why))
+            .map_err(|error| self.error(Exit::Failed, error.text()))
     }
 }
 

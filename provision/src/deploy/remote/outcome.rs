@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::Reply;
+use crate::backup::BackupMeta;
 use crate::checks::FindingEvent;
 use crate::command::ErrorKind;
 use crate::deploy::DeployError;
@@ -100,6 +101,16 @@ impl Outcome {
     /// The step of a fix also names its check, but is no finding.
     pub(crate) fn findings(&self) -> Result<Vec<FindingEvent>, DeployError> {
         self.parse_events(|event| event["check"].is_string() && event["phase"].is_null())
+    }
+
+    /// The verified backups in the output of `backup list`.
+    pub(crate) fn verified_backups(&self) -> Result<Vec<BackupMeta>, DeployError> {
+        let verified = self
+            .events
+            .iter()
+            .map(|event| &event["backup"])
+            .filter(|it| it["verified"] == true);
+        verified.map(|backup| self.parse(&backup["meta"])).collect()
     }
 
     /// Whether this is the output of a `backup list` that has found nothing.

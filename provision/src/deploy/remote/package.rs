@@ -28,7 +28,11 @@ impl Package {
             let text = format!("deploy.packages: {}: {why}", path.display());
             DeployError::new(Exit::BadConfiguration, text)
         };
-        let content = std::fs::read(path).map_err(|error| invalid(format!("{error}; make deb builds the package")))?;
+        let content = std::fs::read(path).map_err(|error| {
+            invalid(format!(
+                "{error}; make deb builds it, or provision package from the installed binaries"
+            ))
+        })?;
         let control = |name: &str| {
             let command = Subprocess::new("dpkg-deb").args(["--info", "--"]);
             let result = command.arg(path).arg(name).run();

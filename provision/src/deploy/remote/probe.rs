@@ -4,8 +4,24 @@ use std::collections::BTreeMap;
 
 use super::Package;
 
+/// How far the last probe has got.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// There was no probe, or the login has failed.
+    #[default]
+    Unknown,
+    Unreachable,
+    /// The host has no Holdfast, and the run has no package for it.
+    Bare,
+    /// The host has Holdfast, or gets it from the run's package.
+    Usable,
+    /// The host cannot run Holdfast as root.
+    Unsuitable,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Machine {
+    pub(crate) presence: Presence,
     /// Identifies the machine until its next boot.
     pub(crate) boot: String,
     pub(super) needs_sudo: bool,
@@ -37,10 +53,6 @@ impl Machine {
         if fact("systemd").is_empty() {
             return Err("it does not run systemd; use a Debian or Ubuntu host".to_owned());
         }
-        if packages.is_empty() && fact("provision").is_empty() {
-            let text = "Holdfast is not installed; name its package in deploy.packages, and run provision deploy";
-            return Err(text.to_owned());
-        }
         if !packages.is_empty() && architecture.is_empty() {
             let text = "it has no dpkg; use a Debian or Ubuntu host, or install Holdfast there yourself and leave \
                         deploy.packages empty";
@@ -54,7 +66,9 @@ impl Machine {
         }
         // Hosts from an image have the binaries without a package.
         let is_broken = !["", "installed", "not-installed"].contains(&fact("package"));
+        let is_bare = package.is_none() && fact("provision").is_empty();
         Ok(Machine {
+            presence: if is_bare { Presence::Bare } else { Presence::Usable },
             boot: fact("boot").to_owned(),
             needs_sudo: fact("uid") != "0",
             needs_install: package.is_some_and(|it| is_broken || it.binaries != [fact("holdfast"), fact("provision")]),

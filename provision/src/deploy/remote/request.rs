@@ -71,6 +71,7 @@ pub(crate) enum Request<'a> {
         has_new_keys: bool,
     },
     RenewCertificates,
+    ReplaceKeys,
     StartRotation,
     AdvanceRotation,
     CreateBackup {
@@ -101,6 +102,7 @@ impl<'a> Request<'a> {
                 | Request::TryServer { .. }
                 | Request::UseInstalledServer
                 | Request::RenewCertificates
+                | Request::ReplaceKeys
                 | Request::StartRotation
                 | Request::AdvanceRotation
                 | Request::CreateBackup { .. }
@@ -168,6 +170,7 @@ impl<'a> Request<'a> {
             Request::RevokeToken(id) => Line::new("token revoke").word(id),
             Request::GetCertificates { has_new_keys, .. } => Line::new("pki join -").switch("--new-keys", has_new_keys),
             Request::RenewCertificates => Line::new("pki renew"),
+            Request::ReplaceKeys => Line::new("pki renew --new-keys"),
             Request::StartRotation => Line::new("pki rotate-ca --start-with-new-keys"),
             Request::AdvanceRotation => Line::new("pki rotate-ca --wait=0s"),
             Request::CreateBackup { is_local } => Line::new("backup create").switch("--local", is_local),
@@ -179,6 +182,7 @@ impl<'a> Request<'a> {
                 execution,
             } => Line::new("restore")
                 .word(source)
+                // Every release knows this spelling of `--from-cluster`.
                 .values("--cluster", storage_prefix)
                 .execution(execution),
             Request::InspectSurvivor => Line::new("recover-quorum --look"),

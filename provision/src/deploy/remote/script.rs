@@ -23,6 +23,7 @@ const ISSUE: &str = include_str!("scripts/issue.sh");
 pub(crate) enum Readers {
     None,
     Service,
+    Everyone,
 }
 
 #[derive(Debug)]
@@ -88,6 +89,7 @@ impl<'a> Script<'a> {
             } => {
                 let (group, mode) = match readers {
                     Readers::None => ("root", "0600"),
+                    Readers::Everyone => (paths::SERVICE_ACCOUNT, "0644"),
                     Readers::Service => (paths::SERVICE_ACCOUNT, "0640"),
                 };
                 Call::script(WRITE_FILE, [path, hash.as_str(), group, mode]).with_input(content)

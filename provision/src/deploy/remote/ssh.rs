@@ -38,6 +38,8 @@ const NETWORK_ERRORS: [&str; 8] = [
     "Connection closed",
     "Connection reset",
 ];
+/// All that `ssh` says about a failed jump host, because `ControlPersist` discards the messages of that connection.
+const PROXY_CLOSED: &str = "UNKNOWN port 65535";
 const OPTIONS: [&str; 9] = [
     // The hosts are contacted in parallel, so their prompts would mix.
     "BatchMode=yes",
@@ -142,6 +144,28 @@ pub(crate) enum Input<'a> {
     File(&'a Path),
 }
 
+/// Why a script did not run to its end. The text includes the next step.
+#[derive(Debug)]
+pub(super) enum SshError {
+    /// The host does not respond.
+    Unreachable(String),
+    Other(String),
+}
+
+impl From<String> for SshError {
+    fn from(text: String) -> SshError {
+        SshError::Other(text)
+    }
+}
+
+impl SshError {
+    pub(super) fn text(&self) -> &str {
+        match self {
+            SshError::Unreachable(text) | SshError::Other(text) => text,
+        }
+    }
+}
+
 /// The result of a script that ran.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reply {
@@ -192,8 +216,11 @@ impl Ssh {
         if let Some(config) = &self.config {
             command.arg("-F").arg(config);
         }
-        command.args(OPTIONS.into_iter().flat_map(|option| ["-o", option]));
-        command.arg("-S").arg(&self.socket).args(options);
+        // The first value of an option counts.
+        command
+            .args(options)
+            .args(OPTIONS.into_iter().flat_map(|option| ["-o", option]));
+        command.arg("-S").arg(&self.socket);
         command.arg("--").arg(&self.destination);
         command
     }
@@ -209,13 +236,13 @@ impl Ssh {
     /// `on_line` gets each line as it arrives, and whether it is from stderr.
     ///
     /// # Errors
-    /// When the connection fails or the time limit is reached. The text includes the next step.
+    /// When the connection fails or the time limit is reached.
     pub(super) fn run(
         &self,
         call: &Call<'_>,
         limit: Duration,
         on_line: &mut dyn FnMut(&str, bool),
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, SshError> {
         let stdin = match call.input {
             Input::None => Stdio::null(),
             Input::Text(_) => Stdio::piped(),
@@ -260,7 +287,7 @@ impl Ssh {
                     // The client may have just exited.
                     let _ = child.kill().and_then(|()| child.wait());
                     let seconds = limit.as_secs();
-                    return Err(format!("a command did not finish within {seconds} s"));
+                    return Err(format!("a command did not finish within {seconds} s").into());
                 }
             }
         }
@@ -268,6 +295,8 @@ impl Ssh {
         reply.code = status.code().unwrap_or(SSH_FAILED);
         if has_started && reply.code != SSH_FAILED {
             Ok(reply)
+        } else if !has_started && reply.stderr.contains(PROXY_CLOSED) {
+            Err(self.explain_proxy(&self.connect_unshared().unwrap_or(reply.stderr)))
         } else {
             Err(self.explain(&reply.stderr, has_started))
         }
@@ -333,34 +362,61 @@ impl Ssh {
         }
     }
 
-    /// The cause of a failed connection, and the next step.
-    fn explain(&self, stderr: &str, has_started: bool) -> String {
+    /// Connects without a shared connection, and returns the messages.
+    fn connect_unshared(&self) -> Option<String> {
+        let mut command = self.command(&["-o", "ControlMaster=no", "-o", "ControlPersist=no"]);
+        // `BatchMode` does not reach the jump host's ssh, which must not ask on the terminal.
+        command.env("SSH_ASKPASS", "false").env("SSH_ASKPASS_REQUIRE", "force");
+        let output = command.arg("true").stdin(Stdio::null()).output().ok()?;
+        Some(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
+
+    fn login(&self) -> String {
         let config = self.config.as_ref().map(|path| format!(" -F {}", path.display()));
-        let login = format!("ssh{} {}", config.unwrap_or_default(), self.destination);
+        format!("ssh{} {}", config.unwrap_or_default(), self.destination)
+    }
+
+    /// Only a jump host that has tried the host knows that it is unreachable.
+    fn explain_proxy(&self, stderr: &str) -> SshError {
+        let mut lines = stderr.lines().map(str::trim).filter(|line| !line.is_empty());
+        if let Some(line) = lines.clone().find(|line| line.contains("open failed: connect failed")) {
+            return self.explain(line, false);
+        }
+        let is_cause = |line: &&str| !line.contains(PROXY_CLOSED) && !line.contains("kex_exchange_identification");
+        let cause = lines.rfind(is_cause).unwrap_or("no message");
+        SshError::Other(format!(
+            "the connection to its jump host failed ({cause}), so the state of this host is unknown. Check: {}",
+            self.login()
+        ))
+    }
+
+    /// The cause of a failed connection, and the next step.
+    fn explain(&self, stderr: &str, has_started: bool) -> SshError {
+        let login = self.login();
         let last = stderr
             .lines()
             .map(str::trim)
             .rfind(|line| !line.is_empty())
             .unwrap_or("no message");
-        if has_started {
+        SshError::Other(if has_started {
             format!("the connection was lost during a command, which may still be running. Check: {login}")
         } else if stderr.contains("REMOTE HOST IDENTIFICATION HAS CHANGED") {
             format!(
-                "its host key has changed. If the host was rebuilt, remove the old key with ssh-keygen -R, then verify the new one: {login}"
+                "its host key has changed. If the host was rebuilt, remove the old key with ssh-keygen -R, then verify \
+                 the new one: {login}"
             )
         } else if stderr.contains("Host key verification failed") {
             format!("its host key is unknown. Log in once and verify the fingerprint: {login}")
         } else if stderr.contains("Permission denied") {
             format!(
-                "the login was refused ({last}). Add your key to ssh-agent and to the host, or set another user in the host's ssh key, until this needs no password: {login}"
+                "the login was refused ({last}). Add your key to ssh-agent and to the host, or set another user in the \
+                 host's ssh key, until this needs no password: {login}"
             )
         } else if stderr.trim().is_empty() || NETWORK_ERRORS.iter().any(|words| stderr.contains(words)) {
-            format!(
-                "it is unreachable ({last}). Check: {login}. provision deploy --skip NAME changes the other hosts without it. If it is gone for good, delete it from the file and run provision deploy --remove"
-            )
+            return SshError::Unreachable(format!("it is unreachable ({last}). Check: {login}"));
         } else {
             format!("ssh failed ({last}). Check: {login}")
-        }
+        })
     }
 }
 
@@ -394,7 +450,29 @@ mod tests {
     }
 
     #[test]
-    fn only_network_errors_suggest_removing_the_host() {
+    fn failure_of_a_jump_host_is_not_that_of_the_host() {
+        prerequisites::require!("ssh");
+        let check = |message: &str, is_unreachable: bool| {
+            let dir = tempfile::tempdir().expect("a directory");
+            let config = dir.path().join("config");
+            let proxy = format!("ProxyCommand sh -c 'read -r banner; echo \"{message}\" >&2; exit 255'\n");
+            std::fs::write(&config, proxy).expect("a file");
+            let control = ControlDir::create(Some(config)).expect("a directory");
+            let result = control
+                .ssh("db-1")
+                .run(&Call::program(["true"]), Duration::from_secs(60), &mut |_, _| {});
+            let error = result.expect_err("no connection");
+            assert!(error.text().contains(message), "{error:?}");
+            assert_eq!(matches!(error, SshError::Unreachable(_)), is_unreachable, "{error:?}");
+        };
+        check("admin@bastion: Permission denied (publickey).", false);
+        check("Host key verification failed.", false);
+        check("ssh: connect to host bastion port 22: No route to host", false);
+        check("channel 0: open failed: connect failed: No route to host", true);
+    }
+
+    #[test]
+    fn only_network_errors_make_a_host_unreachable() {
         let control = ControlDir::create(None).expect("a directory");
         let ssh = control.ssh("db-1");
         for stderr in [
@@ -402,11 +480,14 @@ mod tests {
             "ssh: Could not resolve hostname db-1: Name or service not known",
             "Connection timed out during banner exchange",
         ] {
-            assert!(ssh.explain(stderr, false).contains("--remove"), "{stderr}");
+            assert!(
+                matches!(ssh.explain(stderr, false), SshError::Unreachable(_)),
+                "{stderr}"
+            );
         }
         let stderr = "Can't open user config file x: No such file or directory";
         assert_eq!(
-            ssh.explain(stderr, false),
+            ssh.explain(stderr, false).text(),
             format!("ssh failed ({stderr}). Check: ssh db-1")
         );
     }

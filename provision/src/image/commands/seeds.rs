@@ -37,7 +37,16 @@ pub(crate) fn run(arguments: &SeedsArguments, output: &Output) -> Result<Exit, C
     for host in &hosts {
         show(host, output);
     }
-    output.result(json!({ "new": is_new, "ends": expires_at, "hosts": hosts }));
+    let needs_deploy = !cluster.clients.is_empty();
+    if needs_deploy {
+        let text = format!(
+            "seeds create no users and no files for [[clients]], and leave authentication off. Once the cluster has formed, \
+             run: provision deploy {}",
+            file.display()
+        );
+        output.log(StepStatus::Warning, "clients", &text, json!({}));
+    }
+    output.result(json!({ "new": is_new, "ends": expires_at, "hosts": hosts, "needs_deploy": needs_deploy }));
     output.line(if is_new {
         "These seeds are new, and fit only each other. Keep them secret until the cluster has formed."
     } else {

@@ -126,5 +126,5 @@ fn systemctl(arguments: &[&str]) -> Result<(), PkiError> {
         .args(arguments)
         .run()
         .map(drop)
-        .map_err(|error| PkiError::Refused(error.to_string()))
+        .map_err(|error| PkiError::Host(error.into()))
 }

@@ -10,12 +10,13 @@ use super::common::PHASE;
 use crate::client::{MemberAddress, MemberClient, acquire_lock_unless_full};
 use crate::clock;
 use crate::command::CommandError;
+use crate::command::guard::Consent;
 use crate::config::{Spec, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::{Output, StepStatus};
-use crate::pki::{self, CertDir, RotationProgress};
+use crate::pki::{self, Applications, CertDir, PkiError, Rotation, RotationProgress};
 
 /// How often to check the other members during a rotation.
 const ROTATION_POLL: Duration = Duration::from_secs(2);
@@ -28,9 +29,12 @@ pub(crate) struct RotateArguments {
     /// Replace the CA and every key of the hosts and clients in this cluster file, over ssh
     #[arg(long, value_name = "FILE")]
     pub(crate) cluster: Option<PathBuf>,
-    /// With --cluster: do not pause for the clients, which lose access until they have their new files
-    #[arg(long, requires = "cluster")]
+    /// Do not pause for the clients, which lose access until they have their new files
+    #[arg(long)]
     pub(crate) now: bool,
+    /// With --cluster: finish although this client still uses the old CA; can be repeated
+    #[arg(long, value_name = "revoke:CLIENT", requires = "cluster")]
+    pub(crate) allow: Vec<Consent>,
     /// Only start a rotation for which all hosts must join again; --cluster runs this
     #[arg(long, hide = true, conflicts_with = "cluster")]
     start_with_new_keys: bool,
@@ -54,6 +58,10 @@ pub(super) fn run(
     if arguments.start_with_new_keys {
         pki::start_key_rotation(&cert_dir, spec, &host, clock::unix_seconds())?;
         return Ok(Exit::Done);
+    }
+    let applications = Vec::from_iter(Applications::read(&cert_dir)?.validities.into_keys());
+    if !applications.is_empty() && !arguments.now && Rotation::read(&cert_dir)?.is_none() {
+        return Err(PkiError::WouldLockOut(applications.join(", ")).into());
     }
     let mut deadline = clock::now() + arguments.wait.as_duration();
     let bar = output.bar(PHASE);

@@ -4,19 +4,25 @@ use serde_json::json;
 
 use super::join::{MembershipArguments, replace_holding};
 use crate::backup::check_free_space;
+use crate::backup::commands::before_change;
 use crate::client::contact::{ContactError, contact, own_peer};
-use crate::client::{ClusterLock, ClusterView, acquire_lock_unless_full, inspect_cluster};
+use crate::client::{
+    ClusterLock, ClusterView, MembershipClient, acquire_lock_unless_full, ensure_held, inspect_cluster,
+};
 use crate::clock;
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::server_damage;
-use crate::output::Output;
-use crate::setup::membership::ClusterError;
+use crate::output::{Output, StepStatus};
+use crate::paths;
+use crate::setup::membership::{ClusterError, check_removal};
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 use crate::setup::repair::{LastRepair, require_agreeing_majority};
+
+const REMOVED: &str = "this member has been removed from its cluster";
 
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     reject_root_flag(global, "repair")?;
@@ -62,17 +68,33 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             damage,
             member_id: own_member(&prepared, &view)?,
             started: now,
+            has_removed: false,
             finished: None,
         },
     };
-    let is_removed = view.member(repair.member_id).is_none();
-    if !is_removed {
+    let own = prepared.record().and_then(|record| record.member_id).map(|id| id.0);
+    if repair.was_overruled(own, |id| view.member(id).is_some()) {
+        return Err(refusal(REMOVED));
+    }
+    if view.member(repair.member_id).is_some() {
         require_agreeing_majority(&view, repair.member_id)?;
         check_host(&prepared, &view)?;
         repair.write()?;
+        if spec.backup.enabled {
+            before_change(global, &via, paths::SERVER_BINARY.as_ref(), output)?;
+        }
+        // The backup may take long.
+        let view = inspect_cluster(spec, &via)?;
+        let damaged = view.member(repair.member_id).ok_or_else(|| refusal(REMOVED))?;
+        check_removal(&view.listed(), &view.serving(), &damaged.listed)?;
+        ensure_held(Some(&lock))?;
+        MembershipClient::connect(&via)?.remove(repair.member_id)?;
+        repair.has_removed = true;
+        repair.write()?;
+        output.log(StepStatus::Changed, "remove", "removed the damaged member", json!({}));
     }
     let membership = MembershipArguments {
-        no_backup: is_removed || !spec.backup.enabled,
+        no_backup: true,
         // A host that has served so far is better than a missing member.
         checked: true,
         ..MembershipArguments::default()
@@ -86,8 +108,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
 fn own_member(prepared: &PreparedTarget, view: &ClusterView) -> Result<u64, CommandError> {
     let peer = own_peer(&prepared.configuration.spec).unwrap_or_default();
     let own = view.members.iter().find(|it| it.listed.peer_urls.contains(&peer));
-    own.map(|own| own.listed.id)
-        .ok_or_else(|| refusal("this member has been removed from its cluster"))
+    own.map(|own| own.listed.id).ok_or_else(|| refusal(REMOVED))
 }
 
 /// Finds what would stop the replacement halfway.

@@ -43,7 +43,7 @@ pub(crate) enum ConflictKind {
     WithoutData(String),
     /// Like `WithoutData`, for the directory of the log.
     WithoutLog(String),
-    /// A server flag names a path that the server's unit cannot use; the text says why.
+    /// A setting names a path that its unit cannot use; the text says why.
     OutsideSandbox(String),
 }
 

@@ -9,7 +9,8 @@ use serde::Deserialize;
 
 use crate::command::CommandError;
 use crate::config::ByteSize;
-use crate::deploy::commands::all_hosts::{self, HostReply, exit_of, worst};
+use crate::deploy::Condition;
+use crate::deploy::commands::all_hosts::{self, ClusterStatus, exit_of, worst};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepEvent, StepStatus};
@@ -30,23 +31,25 @@ struct Facts {
 }
 
 pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Result<Exit, CommandError> {
-    let replies = all_hosts::collect(global, file, &["status", "--json"], TIME_LIMIT, output)?;
-    let exit = worst(replies.iter().map(|(_, reply)| exit_of(reply)));
-    output.line(&screen(&replies, exit));
+    let status = all_hosts::status(global, file, TIME_LIMIT, output)?;
+    let exit = worst(status.hosts.iter().map(|((_, reply), _)| exit_of(reply)));
+    output.line(&render(&status, exit));
     Ok(exit)
 }
 
-fn screen(replies: &[HostReply], exit: Exit) -> String {
+fn render(status: &ClusterStatus, exit: Exit) -> String {
     let mut table = vec![["NAME", "STATE", "ROLE", "VERSION", "REVISION", "DATABASE", "IMAGE"].map(str::to_owned)];
     let mut failures = Vec::new();
     let mut warnings: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     let (mut serving, mut unknown) = (0, 0);
     // Those of the serving members. The provision of release 0.1.0 reports none.
     let mut versions = BTreeSet::new();
-    for (name, reply) in replies {
+    for ((name, reply), condition) in &status.hosts {
         let lines = reply.iter().flat_map(|reply| reply.stdout.lines());
         let rows: Vec<StepEvent<Facts>> = lines.flat_map(serde_json::from_str).collect();
-        for row in rows.iter().filter(|row| row.status != StepStatus::Ok) {
+        // The advice names the cause, of which the host's own rows would list the symptoms.
+        let is_explained = matches!(condition, Condition::Empty | Condition::Damaged(_));
+        for row in rows.iter().filter(|row| row.status != StepStatus::Ok && !is_explained) {
             warnings
                 .entry(format!("{}: {}", row.phase, row.detail))
                 .or_default()
@@ -56,9 +59,16 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
         let member = facts("member");
         let version = facts("version").and_then(|it| it.server_version.clone());
         let state = match (reply, member.and_then(|it| it.healthy)) {
+            _ if *condition == Condition::Empty => "empty",
+            _ if is_explained => "damaged",
             (Err(error), _) => {
                 failures.push(error.to_string());
-                "unreachable"
+                if *condition == Condition::Unreachable {
+                    "unreachable"
+                } else {
+                    unknown += 1;
+                    "unknown"
+                }
             }
             (Ok(reply), None) => {
                 // Standard output has the same error as JSON.
@@ -108,6 +118,12 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
             .iter()
             .map(|(text, hosts)| format!("{}: {text}", hosts.join(", "))),
     );
+    let sections = [failures, status.advice.clone(), Vec::from_iter(status.deployed.clone())];
+    let sections: Vec<String> = sections
+        .iter()
+        .filter(|it| !it.is_empty())
+        .map(|it| it.join("\n"))
+        .collect();
     let unknown = if unknown > 0 {
         format!(", {unknown} unknown")
     } else {
@@ -115,9 +131,9 @@ fn screen(replies: &[HostReply], exit: Exit) -> String {
     };
     let text = format!(
         "{verdict}: {serving} of {} serving{unknown}.\n\n{}\n\n{}",
-        pluralize(replies.len(), "member"),
+        pluralize(status.hosts.len(), "member"),
         align_columns(&table),
-        failures.join("\n")
+        sections.join("\n\n")
     );
     text.trim_end().to_owned()
 }
@@ -127,7 +143,56 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::deploy::commands::all_hosts::HostReply;
     use crate::deploy::{DeployError, Reply};
+
+    fn screen(replies: &[HostReply], exit: Exit) -> String {
+        let host = |reply: &HostReply| {
+            (
+                reply.clone(),
+                if reply.1.is_ok() {
+                    Condition::Unknown
+                } else {
+                    Condition::Unreachable
+                },
+            )
+        };
+        let status = ClusterStatus {
+            hosts: replies.iter().map(host).collect(),
+            advice: Vec::new(),
+            deployed: None,
+        };
+        render(&status, exit)
+    }
+
+    #[test]
+    fn damaged_and_reinstalled_hosts_get_advice_instead_of_symptoms() {
+        let symptom =
+            json!({ "phase": "member", "status": StepStatus::Failed, "detail": "no response", "healthy": false });
+        let bare = Err(DeployError::on("b", Exit::BadConfiguration, "not installed"));
+        let status = ClusterStatus {
+            hosts: vec![
+                (
+                    reply("a", &symptom.to_string(), ""),
+                    Condition::Damaged("page 2".to_owned()),
+                ),
+                (("b".to_owned(), bare), Condition::Empty),
+            ],
+            advice: vec!["Restore a backup.".to_owned()],
+            deployed: Some("Last deployed by ann.".to_owned()),
+        };
+        let expected = "\
+Needs attention: 0 of 2 members serving.
+
+NAME  STATE    ROLE  VERSION  REVISION  DATABASE
+a     damaged  -     -        -         -
+b     empty    -     -        -         -
+
+Restore a backup.
+
+Last deployed by ann.";
+        assert_eq!(render(&status, Exit::Unhealthy), expected);
+    }
 
     fn reply(name: &str, stdout: &str, stderr: &str) -> HostReply {
         let reply = Reply {

@@ -399,7 +399,7 @@ pub(super) mod tests {
             write(&backup("SHA256SUMS"), "");
             write(
                 &backup("meta.json"),
-                r#"{"schema": 1, "name": "", "time": "", "cluster_id": "c", "member_id": "m",
+                r#"{"schema": 1, "name": "", "time": "", "cluster_id": "c", "member_id": "a",
                     "server_version": "3.6.0", "size": 8, "sha256": "ab", "revision": 123, "pairs": 1,
                     "content_hash": 1, "key_hash": {"hash": 1, "revision": 123, "compact_revision": -1},
                     "provision_version": "0", "config_sha256": "ab"}"#,
@@ -454,6 +454,7 @@ pub(super) mod tests {
         fixture.observed.drift = Ok(Drift { files: 1, pending: 3 });
         fixture.observed.alarms = Ok(vec![Alarm::NoSpace]);
         fixture.observed.last_repair = Some(LastRepair {
+            has_removed: true,
             damage: String::new(),
             member_id: 1,
             started: 5,

@@ -64,7 +64,7 @@ fn exposition() -> String {
         not_after: i64::MAX,
         not_before: 0,
     };
-    let _connection = metrics.client_certificates.record("web", None, validity);
+    let _connection = metrics.client_certificates.record("web", None, "CN=ca", validity);
     metrics.text() + &prefix_metrics(&[(b"/a/".to_vec(), KeyUsage::default())])
 }
 

@@ -1,0 +1,180 @@
+//! Which versions of the cluster's file were deployed, when and by whom. Every host keeps a copy, so the record needs no
+//! quorum, and a restore does not roll it back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::ClusterFile;
+use super::file::Destination;
+use crate::config::MemberName;
+
+pub(crate) const PATH: &str = "/var/lib/provision/deployments.json";
+/// Enough for a branch that is months old.
+const DEPLOYMENTS_MAX: usize = 50;
+
+/// Other releases read this, so a new key needs a default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct History {
+    /// The cluster's name.
+    cluster: String,
+    /// The oldest first.
+    deployments: Vec<Deployment>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Deployment {
+    /// Orders the deployments, because the clocks of the operators' machines may differ.
+    number: u64,
+    /// In Unix seconds.
+    time: u64,
+    /// `USER@MACHINE`
+    by: String,
+    /// Of the file's text.
+    sha256: String,
+    /// See [`ClusterFile::entries`].
+    pub(crate) entries: BTreeMap<String, String>,
+}
+
+impl History {
+    /// The most advanced of the hosts' copies that belongs to the cluster of `file`.
+    pub(crate) fn newest<'a>(copies: impl IntoIterator<Item = &'a History>, file: &ClusterFile) -> History {
+        let own = copies.into_iter().filter(|copy| copy.cluster == file.name.as_str());
+        own.max_by_key(|copy| copy.last().map(|last| (last.number, last.time)))
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn last(&self) -> Option<&Deployment> {
+        self.deployments.last()
+    }
+
+    /// The ssh destination in the last deployed file that had this host.
+    pub(crate) fn destination(&self, host: &MemberName) -> Option<String> {
+        let value = self.deployments.iter().rev().find_map(|deployment| {
+            let get = |key: &str| deployment.entries.get(&format!("hosts.{host}.{key}"));
+            get("ssh").or(get("address"))
+        })?;
+        Destination::try_from(value.trim_matches('"').to_owned())
+            .ok()
+            .map(|it| it.0)
+    }
+
+    /// The deployment that has deleted this application, unless the last one has it.
+    pub(crate) fn deletion_of(&self, application: &str) -> Option<&Deployment> {
+        let has_it = |deployment: &Deployment| {
+            let mut tables = deployment.entries.keys().filter_map(|key| key.rsplit_once('.'));
+            tables.any(|(table, _)| table.strip_prefix("clients.") == Some(application))
+        };
+        self.deployments.get(self.deployments.iter().rposition(has_it)? + 1)
+    }
+
+    /// The history after a deployment of `file`. One with the same settings as the last is not recorded.
+    pub(crate) fn with(mut self, file: &ClusterFile, by: &str, time: u64) -> History {
+        if self.last().is_none_or(|last| last.entries != file.entries) {
+            self.deployments.push(Deployment {
+                number: self.last().map_or(1, |last| last.number + 1),
+                time,
+                by: by.to_owned(),
+                sha256: file.sha256.as_str().to_owned(),
+                entries: file.entries.clone(),
+            });
+            self.deployments
+                .drain(..self.deployments.len().saturating_sub(DEPLOYMENTS_MAX));
+        }
+        self.cluster = file.name.to_string();
+        self
+    }
+
+    /// One sentence for each deployment whose changes `file` would undo. A change is undone if the file returns a key to
+    /// a value that it had before.
+    pub(crate) fn undone_by(&self, file: &ClusterFile) -> Vec<String> {
+        let Some(last) = self.last() else {
+            return Vec::new();
+        };
+        let mut undone: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+        for key in BTreeSet::from_iter(last.entries.keys().chain(file.entries.keys())) {
+            let (present, wanted) = (last.entries.get(key), file.entries.get(key));
+            let earlier = self.deployments.iter().rposition(|it| it.entries.get(key) == wanted);
+            if let Some(earlier) = earlier.filter(|_| present != wanted) {
+                let show = |value: Option<&String>| value.map_or("not set", String::as_str).to_owned();
+                let change = format!("{key}: {} -> {}", show(present), show(wanted));
+                undone.entry(earlier + 1).or_default().push(change);
+            }
+        }
+        let describe = |(position, changes): (usize, Vec<String>)| {
+            format!(
+                "this file undoes what was deployed {}: {}",
+                self.deployments[position],
+                changes.join("; ")
+            )
+        };
+        undone.into_iter().map(describe).collect()
+    }
+}
+
+impl fmt::Display for Deployment {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "by {} at {}", self.by, timespec::format_utc(self.time))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    const WEB: &str = "clients = [{ name = 'web', write = ['/web/'] }]";
+
+    fn file(lines: &[&str]) -> ClusterFile {
+        let text = format!("hosts = [{{ name = 'a', address = 'a.test' }}]\n{}", lines.join("\n"));
+        ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
+    }
+
+    /// Ann has created the cluster, Bob has added an application, and a job has raised the quota.
+    fn history() -> History {
+        History::default()
+            .with(&file(&["storage.quota = '1GiB'"]), "ann", 0)
+            .with(&file(&["storage.quota = '1GiB'", WEB]), "bob", 60)
+            .with(&file(&["storage.quota = '2GiB'", WEB]), "job", 120)
+    }
+
+    #[test]
+    fn earlier_and_edited_earlier_files_name_what_they_undo() {
+        let bob = r#"this file undoes what was deployed by bob at 1970-01-01T00:01:00Z: clients.web.write: ["/web/"] -> not set"#;
+        let job =
+            r#"this file undoes what was deployed by job at 1970-01-01T00:02:00Z: storage.quota: "2GiB" -> "1GiB""#;
+        let check = |lines: &[&str], expected: &[&str]| assert_eq!(history().undone_by(&file(lines)), expected);
+        check(&["storage.quota = '2GiB'", WEB], &[]);
+        check(&["storage.quota = '3GiB'", WEB, "log.level = 'debug'"], &[]);
+        check(&["storage.quota = '1GiB'"], &[bob, job]);
+        check(&["storage.quota = '3GiB'", "log.level = 'debug'"], &[bob]);
+    }
+
+    #[test]
+    fn deleted_application_is_known_until_it_is_deployed_again() {
+        let deleted = history()
+            .with(&file(&[]), "eve", 180)
+            .with(&file(&["log.level = 'debug'"]), "job", 240);
+        assert_eq!(deleted.deletion_of("web").map(|it| it.by.as_str()), Some("eve"));
+        assert_eq!(deleted.deletion_of("dns"), None);
+        assert_eq!(deleted.with(&file(&[WEB]), "ann", 300).deletion_of("web"), None);
+    }
+
+    #[test]
+    fn only_changed_settings_are_recorded_and_secrets_never() {
+        let same = file(&["# A comment.", WEB, "[storage]", "quota = \"2GiB\""]);
+        assert_eq!(history().with(&same, "ann", 999), history());
+        let secret = history().with(&file(&["server.flags.discovery-password = 'hunter2'"]), "ann", 0);
+        assert!(!format!("{secret:?}").contains("hunter2"));
+    }
+
+    #[test]
+    fn newest_copy_of_the_same_cluster_counts_whatever_its_time() {
+        let later = history().with(&file(&[]), "ann", 5);
+        let other = later.clone().with(&file(&["cluster.token = 'other'"]), "ann", 999);
+        assert_eq!(History::newest([&history(), &later, &other], &file(&[])), later);
+    }
+}

@@ -1,0 +1,87 @@
+//! Compares this machine's credentials and key for the bucket with those of a host.
+
+use super::{Backups, find_backups};
+use crate::command::guard::{Consent, Loss};
+use crate::config::KeySource;
+use crate::deploy::DeployError;
+use crate::deploy::file::SecretFile;
+use crate::deploy::remote::{Remote, Script};
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SecretFiles {
+    /// Whether this machine has a file that the host lacks, or has with another content.
+    pub(crate) are_outdated: bool,
+    /// What copying the files would take from the host.
+    pub(crate) losses: Vec<Loss>,
+    /// The files that the host lacks, and this machine too.
+    pub(crate) unavailable: Vec<DeployError>,
+}
+
+pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, DeployError> {
+    let mut files = SecretFiles::default();
+    for file in &remote.entry.secret_files {
+        let present = remote.run(&Script::HashFile(&file.destination()))?;
+        match file.hash() {
+            Ok(hash) if present.starts_with(hash.as_str()) => {}
+            Ok(_) if present.is_empty() => files.are_outdated = true,
+            Ok(_) => {
+                files.are_outdated = true;
+                files.losses.extend(loss_by_replacing(remote, file)?);
+            }
+            Err(_) if !present.is_empty() && !file.from.exists() => {}
+            Err(error) => {
+                let text = format!("it needs a file of this machine for the bucket: {error}");
+                files.unavailable.push(remote.error(error.exit, &text));
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// The file on this machine may be an earlier one than the host's.
+fn loss_by_replacing(remote: &Remote, file: &SecretFile) -> Result<Option<Loss>, DeployError> {
+    let bucket = remote.entry.spec.backup.remote.as_ref();
+    let (key, problem) = if bucket.is_some_and(|it| it.credentials == KeySource::Secret(file.to.clone())) {
+        let Backups::Unknown(why) = find_backups(remote, None)? else {
+            return Ok(None);
+        };
+        ("credentials", format!("it cannot list the bucket ({why})"))
+    } else {
+        let own = std::fs::read_to_string(&file.from).unwrap_or_default();
+        if has_all_keys(&own, &remote.run(&Script::ReadFile(&file.destination()))?) {
+            return Ok(None);
+        }
+        let problem = "it lacks a key of theirs, so the backups for that key could no longer be decrypted";
+        ("identity", problem.to_owned())
+    };
+    Ok(Some(Loss {
+        consent: Consent::Disable(format!("backup.remote.{key}")),
+        text: format!(
+            "{} would replace the hosts' {key}, but {problem}. Get the current file, or delete this copy",
+            file.from.display()
+        ),
+    }))
+}
+
+/// Compares two identity files of age, which have a key on each line.
+fn has_all_keys(new: &str, old: &str) -> bool {
+    let mut keys = old
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    keys.all(|key| new.lines().any(|line| line.trim() == key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn identity_may_gain_keys_but_not_lose_one() {
+        let old = "# public key: age1a\nAGE-SECRET-KEY-A\n\n";
+        assert!(has_all_keys("AGE-SECRET-KEY-B\r\nAGE-SECRET-KEY-A\r\n", old));
+        for new in ["", "AGE-SECRET-KEY-B\n", "# AGE-SECRET-KEY-A\n"] {
+            assert!(!has_all_keys(new, old), "{new}");
+        }
+    }
+}

@@ -1,0 +1,725 @@
+//! Two operators and a CI job manage one cluster, with stale files and with stale or missing secrets, while hosts are
+//! lost and runs are interrupted. The real planners decide; a model of the hosts executes their steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::rotation::Next;
+use super::tests::{fresh, remote};
+use super::*;
+use crate::client::access::{AccessState, Grant};
+use crate::command::guard;
+use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage, quorum};
+use crate::deploy::ClusterFile;
+use crate::deploy::observe::{MemberState, NewestBackup, SeenClient};
+use crate::deploy::remote::Remote;
+use crate::pki::{PkiInventory, Rotation, RotationPhase};
+
+const HOSTS: [&str; 3] = ["a", "b", "c"];
+const APPLICATIONS: [&str; 2] = ["dns", "web"];
+const NAME: &str = "prod";
+/// The operators are 0 and 1. The job keeps no secrets.
+const JOB: usize = 2;
+
+/// Version N of the file has the first N applications.
+static FILES: LazyLock<Vec<ClusterFile>> = LazyLock::new(|| {
+    let file = |version: usize| {
+        let hosts = HOSTS.map(|name| format!("[[hosts]]\nname = '{name}'\naddress = '{name}.test'\n"));
+        let clients = APPLICATIONS.map(|name| format!("[[clients]]\nname = '{name}'\nwrite = ['/']\n"));
+        let text = format!(
+            "cluster.token = '{NAME}'\n{}{}",
+            hosts.concat(),
+            clients[..version].concat()
+        );
+        ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
+    };
+    (0..=APPLICATIONS.len()).map(file).collect()
+});
+
+/// A CA is named by the time of its creation.
+type Ca = u64;
+
+#[derive(Clone, Debug, Default)]
+struct Machine {
+    data: Option<(ClusterId, MemberId)>,
+    is_running: bool,
+    is_damaged: bool,
+    /// The newest first.
+    trusted: Vec<Ca>,
+    authority: Option<Ca>,
+    /// The CA of its certificates.
+    issuer: Option<Ca>,
+    /// The host at which it renews.
+    signer: Option<usize>,
+    rotation: Option<Rotation>,
+    recovery: Option<RecoveryRecord>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Cluster {
+    members: BTreeMap<usize, MemberId>,
+    users: BTreeSet<String>,
+    /// Whether it has the first cluster's keys.
+    has_data: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Operator {
+    version: usize,
+    cluster: Option<ClusterId>,
+    ca: Option<Ca>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Command {
+    Deploy,
+    Restore,
+    Recover,
+    Rotate,
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    /// Without a flag, except for the confirmation that a restore and a recovery always need. The run is interrupted
+    /// after this many changes.
+    Run(usize, Command, usize),
+    Pull(usize),
+    AddApplication(usize),
+    LoseSecrets(usize),
+    ShareSecrets(usize),
+    Reinstall(usize),
+    LoseAllHosts,
+    Stop(usize),
+    Damage(usize),
+    /// The application gets the files that were issued last.
+    CopyFiles(usize),
+}
+
+#[derive(Default)]
+struct World {
+    remotes: Vec<Arc<Remote>>,
+    clock: u64,
+    machines: [Machine; 3],
+    clusters: BTreeMap<ClusterId, Cluster>,
+    backup: Option<(Cluster, NewestBackup)>,
+    operators: [Operator; 3],
+    newest_version: usize,
+    /// The CA of each connected application, and of the files that were last issued for it.
+    connected: BTreeMap<String, Ca>,
+    issued: BTreeMap<String, Ca>,
+    revoked: BTreeSet<Ca>,
+    changes_left: usize,
+    flags: Intent,
+    /// The present run's operator, and whether it has changed a host.
+    operator: usize,
+    has_begun: bool,
+}
+
+/// What the operator reads: a refusal, a pause or an interruption.
+type Stop = String;
+
+fn position(name: &str) -> usize {
+    HOSTS.iter().position(|it| *it == name).expect("a host")
+}
+
+fn stop(error: DeployError) -> Stop {
+    error.problems.into_iter().collect::<Vec<_>>().join("\n")
+}
+
+impl World {
+    fn new() -> World {
+        let mut world = World {
+            remotes: FILES[0].hosts.iter().map(remote).collect(),
+            ..World::default()
+        };
+        world.run(0, Command::Deploy, usize::MAX).expect("a new cluster");
+        world.clusters.values_mut().for_each(|cluster| cluster.has_data = true);
+        world.back_up();
+        world
+    }
+
+    fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+
+    fn is_up(&self, host: usize, id: ClusterId) -> bool {
+        let (machine, own) = (&self.machines[host], self.clusters[&id].members.get(&host));
+        machine.is_running && own.is_some_and(|own| machine.data == Some((id, *own)))
+    }
+
+    /// The cluster with a quorum, and its serving hosts.
+    fn serving(&self) -> Option<(ClusterId, Vec<usize>)> {
+        let mut with_quorum = self.clusters.iter().filter_map(|(id, cluster)| {
+            let up: Vec<usize> = (0..HOSTS.len()).filter(|host| self.is_up(*host, *id)).collect();
+            (up.len() >= quorum(cluster.members.len())).then_some((*id, up))
+        });
+        let first = with_quorum.next();
+        assert_eq!(with_quorum.next(), None, "two clusters serve");
+        first
+    }
+
+    fn back_up(&mut self) {
+        if let Some((id, up)) = self.serving() {
+            let backup = NewestBackup {
+                time: self.tick(),
+                ca_fingerprint: self.machines[up[0]].trusted.first().map(Ca::to_string),
+                is_encrypted: false,
+            };
+            self.backup = Some((self.clusters[&id].clone(), backup));
+        }
+    }
+
+    fn observe(&self) -> Vec<Host> {
+        let serving = self.serving();
+        let observe = |(index, machine): (usize, &Machine)| {
+            let mut host = fresh(self.remotes[index].clone());
+            (host.needs_install, host.needs_apply) = (false, false);
+            host.recovery.clone_from(&machine.recovery);
+            host.state.pki = self.inventory(index);
+            host.state.running_version = machine.is_running.then(String::new);
+            host.state.damage = machine.is_damaged.then(|| "page 2".to_owned());
+            if let Some((cluster_id, id)) = machine.data {
+                host.present = Some(host.spec().clone());
+                host.state.has_data = true;
+                host.state.record = Some(ClusterRecord {
+                    stage: Stage::Member,
+                    cluster_id: Some(cluster_id),
+                    member_id: Some(id),
+                    members: HOSTS
+                        .map(|name| RecordedMember {
+                            name: name.to_owned(),
+                            peer: String::new(),
+                        })
+                        .into(),
+                });
+                if serving.as_ref().is_some_and(|(_, up)| up.contains(&index)) {
+                    host.state.member = Some(MemberState {
+                        id,
+                        cluster_id,
+                        ..MemberState::default()
+                    });
+                    self.observe_cluster(cluster_id, &mut host);
+                }
+            }
+            host
+        };
+        self.machines.iter().enumerate().map(observe).collect()
+    }
+
+    fn inventory(&self, index: usize) -> PkiInventory {
+        let machine = &self.machines[index];
+        let joined = (0..HOSTS.len()).filter(|other| self.machines[*other].signer == Some(index));
+        PkiInventory {
+            trusted: machine.trusted.iter().map(Ca::to_string).collect(),
+            authority: machine.authority.map(|ca| ca.to_string()),
+            authority_created: machine.authority,
+            renewable: joined.map(|other| HOSTS[other].to_owned()).collect(),
+            peer: Some(HOSTS[index].to_owned()),
+            signer: machine.signer.map(|signer| self.remotes[signer].entry.signer_address()),
+            is_incomplete: machine.issuer.is_none(),
+            rotation: machine.rotation.clone(),
+            ..PkiInventory::default()
+        }
+    }
+
+    fn observe_cluster(&self, id: ClusterId, host: &mut Host) {
+        let cluster = &self.clusters[&id];
+        host.state
+            .members
+            .extend(cluster.members.iter().map(|(index, member)| ClusterMember {
+                id: *member,
+                name: HOSTS[*index].to_owned(),
+                peer_urls: Vec::from_iter(self.remotes[*index].entry.peer_url()),
+                client_urls: vec![self.remotes[*index].entry.client_url().to_string()],
+                is_serving: self.is_up(*index, id),
+                ..ClusterMember::default()
+            }));
+        let users = cluster.users.iter();
+        host.state.access = Some(Ok(AccessState {
+            is_enabled: true,
+            users: users
+                .clone()
+                .map(|name| (name.clone(), [format!("provision:{name}")].into()))
+                .collect(),
+            managed: users
+                .map(|name| (name.clone(), [Grant::for_prefix("/", true)].into()))
+                .collect(),
+        }));
+        host.state
+            .clients
+            .extend(self.connected.iter().map(|(name, ca)| SeenClient {
+                name: name.clone(),
+                address: None,
+                ca: Some(ca.to_string()),
+                is_connected: true,
+            }));
+    }
+
+    fn intent(&self) -> Intent {
+        let operator = self.operators[self.operator];
+        let is_empty = self.machines.iter().all(|machine| machine.data.is_none());
+        let backup = self.backup.clone().filter(|_| is_empty);
+        Intent {
+            file: "c.toml".to_owned(),
+            has_begun: self.has_begun,
+            known_cluster: operator.cluster,
+            saved_ca: operator.ca.map(|ca| CaIdentity {
+                fingerprint: ca.to_string(),
+                created: ca,
+            }),
+            backups: backup.map_or(Backups::None, |(_, backup)| Backups::Newest(backup)),
+            ..self.flags.clone()
+        }
+    }
+
+    fn require_consent(&self, losses: &[Loss]) -> Result<(), Stop> {
+        match &guard::without_consent(losses, &self.flags.consents)[..] {
+            [] => Ok(()),
+            open => Err(guard::refusal(open).join("\n")),
+        }
+    }
+
+    /// Precedes each change.
+    fn proceed(&mut self) -> Result<(), Stop> {
+        self.changes_left = self.changes_left.checked_sub(1).ok_or("interrupted")?;
+        self.has_begun = true;
+        Ok(())
+    }
+
+    /// Makes `hosts` the members of a new cluster.
+    fn found(&mut self, hosts: &[usize], content: Cluster) {
+        let id = ClusterId(self.tick());
+        self.clusters.insert(
+            id,
+            Cluster {
+                members: BTreeMap::new(),
+                ..content
+            },
+        );
+        hosts.iter().for_each(|host| self.join(*host, id));
+    }
+
+    fn join(&mut self, host: usize, id: ClusterId) {
+        let member = MemberId(self.tick());
+        self.clusters
+            .get_mut(&id)
+            .expect("a cluster")
+            .members
+            .insert(host, member);
+        let machine = &mut self.machines[host];
+        assert!(machine.issuer.is_some(), "a member has no certificate");
+        (machine.data, machine.is_running, machine.is_damaged) = (Some((id, member)), true, false);
+    }
+
+    fn execute(&mut self, steps: &[Step<'_>]) -> Result<(), Stop> {
+        for Step { action, hosts } in steps {
+            self.proceed()?;
+            let indexes: Vec<usize> = hosts.iter().map(|host| position(host.name())).collect();
+            if *action == Action::Bootstrap && self.machines.iter().all(|machine| machine.data.is_none()) {
+                self.found(&indexes, Cluster::default());
+            }
+            for index in indexes {
+                self.execute_on(action, index);
+            }
+        }
+        Ok(())
+    }
+
+    fn execute_on(&mut self, action: &Action<'_>, index: usize) {
+        let (now, serving) = (self.tick(), self.serving().map(|(id, _)| id));
+        let (machine, operator) = (&mut self.machines[index], &mut self.operators[self.operator]);
+        match action {
+            Action::DiscardCertificates => {
+                machine.trusted.clear();
+                (machine.authority, machine.issuer, machine.signer, machine.rotation) = (None, None, None, None);
+            }
+            Action::RestoreCa => machine.authority = operator.ca,
+            Action::InitCa => {
+                assert!(
+                    machine.authority.is_some() || machine.trusted.is_empty(),
+                    "pki init would fail"
+                );
+                let ca = *machine.authority.get_or_insert(now);
+                machine.trusted.extend(machine.trusted.is_empty().then_some(ca));
+                machine.issuer.get_or_insert(ca);
+                operator.ca = Some(ca);
+            }
+            Action::GetCertificates(signer) => {
+                let signer = position(signer.name());
+                let Machine { trusted, authority, .. } = self.machines[signer].clone();
+                let (machine, ca) = (&mut self.machines[index], authority.expect("a signer has a CA"));
+                assert!(
+                    machine.trusted.is_empty() || machine.trusted.contains(&ca),
+                    "pki join would fail"
+                );
+                (machine.trusted, machine.issuer, machine.signer) = (trusted, authority, Some(signer));
+            }
+            Action::Bootstrap => machine.is_running = !machine.is_damaged,
+            Action::RemoveLost(name) => {
+                let cluster = self.clusters.get_mut(&serving.expect("a quorum")).expect("a cluster");
+                cluster.members.remove(&position(name));
+            }
+            Action::Join | Action::Replace => {
+                let is_given_up = machine.data.is_none_or(|(id, _)| Some(id) != serving);
+                assert!(
+                    is_given_up || self.flags.replace.iter().any(|it| it == HOSTS[index]),
+                    "data was replaced"
+                );
+                self.join(index, serving.expect("a quorum"));
+            }
+            Action::Check | Action::Apply { .. } => {}
+            other => panic!("unexpected: {other:?}"),
+        }
+    }
+
+    fn run(&mut self, operator: usize, command: Command, changes: usize) -> Result<(), Stop> {
+        (self.operator, self.changes_left, self.has_begun) = (operator, changes, false);
+        if operator == JOB {
+            (self.operators[JOB].cluster, self.operators[JOB].ca) = (None, None);
+        }
+        match command {
+            Command::Deploy => self.deploy(),
+            Command::Restore | Command::Recover => self.recover(command),
+            Command::Rotate => self.rotate(),
+        }
+    }
+
+    fn deploy(&mut self) -> Result<(), Stop> {
+        let file = &FILES[self.operators[self.operator].version];
+        for _ in 0..5 {
+            let hosts = self.observe();
+            let plan = deployment(&hosts, &self.intent()).map_err(stop)?;
+            self.require_consent(&plan.losses)?;
+            if !plan.steps.is_empty() {
+                self.execute(&plan.steps)?;
+                continue;
+            }
+            self.require_consent(&applications::plan(file, &hosts, plan.signer).map_err(stop)?.losses)?;
+            self.proceed()?;
+            let (id, _) = self.serving().expect("a cluster that matches its file");
+            self.clusters.get_mut(&id).expect("a cluster").users =
+                file.clients.iter().map(|it| it.name.clone()).collect();
+            self.machines.iter_mut().for_each(|machine| machine.recovery = None);
+            self.operators[self.operator].cluster = Some(id);
+            if let Some(signer) = plan.signer {
+                self.issue_files(signer);
+            }
+            self.back_up();
+            return Ok(());
+        }
+        panic!("the run does not converge");
+    }
+
+    fn issue_files(&mut self, signer: &Host) {
+        let (machine, operator) = (
+            &self.machines[position(signer.name())],
+            &mut self.operators[self.operator],
+        );
+        operator.ca = machine.authority.or(operator.ca);
+        let next = machine.rotation.as_ref().map(|it| it.new.parse().expect("a CA"));
+        let ca = next.or(machine.authority).expect("a signer has a CA");
+        self.issued.extend(
+            FILES[operator.version]
+                .clients
+                .iter()
+                .map(|client| (client.name.clone(), ca)),
+        );
+    }
+
+    fn recover(&mut self, command: Command) -> Result<(), Stop> {
+        let (hosts, task) = (self.observe(), format!("{command:?}"));
+        let is_done = RecoveryRecord::find(&hosts).is_some_and(|(host, record)| match command {
+            Command::Restore => record.request == task,
+            _ => host.state.member.is_some(),
+        });
+        if is_done {
+            return self.deploy();
+        }
+        let (best, content) = if command == Command::Restore {
+            let plan = before_restore(&hosts, &self.intent()).map_err(stop)?;
+            self.require_consent(&plan.losses)?;
+            self.execute(&plan.steps)?;
+            (0, self.backup.clone().expect("a backup").0)
+        } else {
+            let plan = before_recovery(&hosts, &self.intent()).map_err(stop)?;
+            self.require_consent(&plan.losses)?;
+            if self.serving().is_some() {
+                return Err("the cluster has a leader".to_owned());
+            }
+            let survivors = hosts.iter().filter(|host| host.has_usable_data());
+            let best = survivors
+                .max_by_key(|host| host.state.cluster_id())
+                .ok_or("no usable data; add --restore latest")?;
+            self.execute(&plan.steps)?;
+            (
+                position(best.name()),
+                self.clusters[&best.state.cluster_id().expect("data")].clone(),
+            )
+        };
+        self.proceed()?;
+        for machine in &mut self.machines {
+            (machine.is_running, machine.recovery) = (false, None);
+        }
+        self.machines[best].recovery = Some(RecoveryRecord::new(&task, &hosts));
+        self.proceed()?;
+        self.found(&[best], content);
+        self.deploy()
+    }
+
+    fn rotate(&mut self) -> Result<(), Stop> {
+        let (mut has_installed_key, mut is_done) = (false, false);
+        for _ in 0..9 {
+            let hosts = self.observe();
+            let next = rotation::next(&hosts, &self.intent(), has_installed_key).map_err(stop)?;
+            self.proceed()?;
+            match next {
+                Next::Execute(steps) => self.execute(&steps)?,
+                Next::Start(signer) if is_done => {
+                    self.issue_files(signer);
+                    return Ok(());
+                }
+                Next::Start(signer) | Next::StartWithoutKey(signer) => self.start_rotation(position(signer.name())),
+                Next::Distribute { signer, to } => {
+                    let new = signer
+                        .state
+                        .pki
+                        .rotation
+                        .as_ref()
+                        .expect("a rotation")
+                        .new
+                        .parse()
+                        .expect("a CA");
+                    to.iter()
+                        .for_each(|host| self.machines[position(host.name())].trusted.insert(0, new));
+                }
+                Next::Switch {
+                    signer,
+                    rotation,
+                    losses,
+                } => {
+                    self.issue_files(signer);
+                    self.require_consent(&losses)
+                        .map_err(|refusal| format!("Paused: {refusal}"))?;
+                    self.back_up();
+                    let phase = RotationPhase::LeavesReissued;
+                    self.machines[position(signer.name())].rotation = Some(Rotation {
+                        phase,
+                        ..rotation.clone()
+                    });
+                }
+                Next::InstallKey(signer) => {
+                    let machine = &mut self.machines[position(signer.name())];
+                    machine.authority = machine.rotation.as_ref().map(|it| it.new.parse().expect("a CA"));
+                    (machine.issuer, self.operators[self.operator].ca) = (machine.authority, machine.authority);
+                    has_installed_key = true;
+                }
+                Next::Complete {
+                    signer,
+                    rotation,
+                    losses,
+                } => {
+                    self.require_consent(&losses)?;
+                    let (signer, new) = (position(signer.name()), rotation.new.parse().expect("a CA"));
+                    self.revoked
+                        .extend(self.machines[signer].trusted.iter().filter(|ca| **ca != new));
+                    for member in rotation::members(&hosts) {
+                        let machine = &mut self.machines[position(member.name())];
+                        (machine.trusted, machine.issuer) = (vec![new], Some(new));
+                    }
+                    (self.machines[signer].authority, self.machines[signer].rotation) = (Some(new), None);
+                    (self.operators[self.operator].ca, is_done) = (Some(new), true);
+                }
+            }
+        }
+        panic!("the rotation does not end");
+    }
+
+    fn start_rotation(&mut self, signer: usize) {
+        let new = self.tick();
+        self.machines.iter_mut().for_each(|machine| machine.signer = None);
+        let machine = &mut self.machines[signer];
+        let old = machine.authority.filter(|ca| machine.trusted.contains(ca));
+        if old.is_some() {
+            machine.trusted.insert(0, new);
+        }
+        machine.rotation = Some(Rotation {
+            phase: RotationPhase::BundleHasBoth,
+            old: old.map(|ca| ca.to_string()).unwrap_or_default(),
+            new: new.to_string(),
+            replaces_keys: true,
+        });
+    }
+
+    /// Whether the serving cluster accepts the application with a certificate of `ca`.
+    fn accepts(&self, name: &str, ca: Ca) -> Option<bool> {
+        let (id, up) = self.serving()?;
+        let is_trusted = up.iter().all(|host| self.machines[*host].trusted.contains(&ca));
+        Some(is_trusted && self.clusters[&id].users.contains(name))
+    }
+
+    fn apply(&mut self, event: &Event) {
+        match *event {
+            // A refusal is a valid result.
+            Event::Run(operator, command, changes) => drop(self.run(operator, command, changes)),
+            Event::Pull(operator) => self.operators[operator].version = self.newest_version,
+            Event::AddApplication(operator) => {
+                self.newest_version = APPLICATIONS.len().min(self.newest_version + 1);
+                self.operators[operator].version = self.newest_version;
+            }
+            Event::LoseSecrets(operator) => {
+                (self.operators[operator].cluster, self.operators[operator].ca) = (None, None);
+            }
+            Event::ShareSecrets(from) => {
+                self.operators[1 - from] = Operator {
+                    version: self.operators[1 - from].version,
+                    ..self.operators[from]
+                };
+            }
+            Event::Reinstall(host) => {
+                self.machines[host] = Machine::default();
+                // Its successor knows none of the hosts that have joined it.
+                self.machines
+                    .iter_mut()
+                    .for_each(|it| it.signer = it.signer.filter(|signer| *signer != host));
+            }
+            Event::LoseAllHosts => self.machines = Default::default(),
+            Event::Stop(host) => self.machines[host].is_running = false,
+            Event::Damage(host) => {
+                let machine = &mut self.machines[host];
+                (machine.is_running, machine.is_damaged) = (false, machine.data.is_some());
+            }
+            Event::CopyFiles(application) => self.copy_files(APPLICATIONS[application]),
+        }
+    }
+
+    fn copy_files(&mut self, name: &str) {
+        if let Some(ca) = self
+            .issued
+            .get(name)
+            .copied()
+            .filter(|ca| self.accepts(name, *ca) == Some(true))
+        {
+            self.connected.insert(name.to_owned(), ca);
+        }
+    }
+
+    fn assert_no_revoked_key_or_lost_data(&self) {
+        let Some((id, up)) = self.serving() else { return };
+        assert!(self.clusters[&id].has_data, "an empty cluster serves");
+        for host in up {
+            assert!(
+                self.machines[host].trusted.iter().all(|ca| !self.revoked.contains(ca)),
+                "a revoked key works"
+            );
+        }
+    }
+
+    /// Stops the hosts of all other clusters, and gives up their data.
+    fn keep_newest_cluster(&mut self) {
+        let cluster = |machine: &Machine| machine.data.map(|(id, _)| id);
+        let intact = self.machines.iter().filter(|machine| !machine.is_damaged);
+        let newest = intact.filter_map(cluster).max();
+        for (name, machine) in HOSTS.iter().zip(&mut self.machines) {
+            if machine.data.is_some() && cluster(machine) != newest {
+                machine.is_running = false;
+                self.flags.replace.push((*name).to_owned());
+            }
+        }
+    }
+
+    /// Does what each message says, but never creates an empty cluster.
+    fn follow_advice(&mut self, operator: usize) {
+        let (mut command, mut messages) = (Command::Deploy, Vec::new());
+        for _ in 0..12 {
+            let message = match self.run(operator, command, usize::MAX) {
+                Ok(()) if command == Command::Deploy => return,
+                Ok(()) => String::new(),
+                Err(message) => message,
+            };
+            let words: Vec<&str> = message.split_whitespace().collect();
+            let flags_before = format!("{:?}", self.flags);
+            for pair in words.windows(2).filter(|_| !message.contains("--restore latest")) {
+                match (pair[0], pair[1].trim_end_matches('.')) {
+                    ("--allow", value) => self.flags.consents.push(value.parse().expect("a consent")),
+                    ("--replace", name) if HOSTS.contains(&name) => self.flags.replace.push(name.to_owned()),
+                    ("--accept-cluster", id) => self.flags.accepted_cluster = id.parse().ok(),
+                    _ => {}
+                }
+            }
+            if message.contains("whose data you give up") {
+                self.keep_newest_cluster();
+            }
+            command = match () {
+                () if flags_before != format!("{:?}", self.flags) => command,
+                () if message.contains("--restore latest") => Command::Restore,
+                () if message.contains("recover-quorum") => Command::Recover,
+                () if message.contains("rotate-ca") => Command::Rotate,
+                () => Command::Deploy,
+            };
+            messages.push(message);
+        }
+        panic!("the advice leads nowhere: {messages:#?}\n{:#?}", self.machines);
+    }
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let (operator, host) = (0..=JOB, 0..HOSTS.len());
+    let commands = [
+        Command::Deploy,
+        Command::Deploy,
+        Command::Rotate,
+        Command::Rotate,
+        Command::Restore,
+        Command::Recover,
+    ];
+    let changes = prop_oneof![Just(usize::MAX), 0..10_usize];
+    prop_oneof![
+        14 => (operator.clone(), proptest::sample::select(commands.to_vec()), changes)
+            .prop_map(|(operator, command, changes)| Event::Run(operator, command, changes)),
+        1 => operator.prop_map(Event::Pull),
+        2 => (0..JOB).prop_map(Event::AddApplication),
+        1 => (0..JOB).prop_map(Event::LoseSecrets),
+        1 => (0..JOB).prop_map(Event::ShareSecrets),
+        2 => host.clone().prop_map(Event::Reinstall),
+        1 => Just(Event::LoseAllHosts),
+        1 => host.clone().prop_map(Event::Stop),
+        1 => host.prop_map(Event::Damage),
+        4 => (0..APPLICATIONS.len()).prop_map(Event::CopyFiles),
+    ]
+}
+
+/// `PROPTEST_RNG_SEED` selects other events, and `PROPTEST_CASES` more of them.
+fn seeded() -> ProptestConfig {
+    let mut config = ProptestConfig::default();
+    if config.rng_seed == RngSeed::Random {
+        config.rng_seed = RngSeed::Fixed(1);
+    }
+    config
+}
+
+proptest! {
+    #![proptest_config(seeded())]
+
+    #[test]
+    fn team_does_no_harm_without_a_flag_and_the_advice_leads_to_health(
+        events in proptest::collection::vec(event(), 0..30),
+        helper in 0..=JOB,
+    ) {
+        let mut world = World::new();
+        for event in &events {
+            world.apply(event);
+            world.assert_no_revoked_key_or_lost_data();
+            for (name, ca) in &world.connected {
+                assert_ne!(world.accepts(name, *ca), Some(false), "{name} has lost its access");
+            }
+        }
+        world.follow_advice(helper);
+        world.assert_no_revoked_key_or_lost_data();
+        assert_eq!(world.serving().map(|(_, up)| up.len()), Some(HOSTS.len()));
+    }
+}
