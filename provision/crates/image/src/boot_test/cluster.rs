@@ -80,6 +80,14 @@ impl BootTest<'_> {
             members.push(self.member(&setup, index, seed)?);
         }
         self.wait_until_serving(&mut members)?;
+        let log = members[1].machine.plan().serial_log();
+        self.run_case(PART, "the initrd does not wait for the interface of ip=", || {
+            let printed = fs::read(&log).map_err(file_error("read", &log))?;
+            if String::from_utf8_lossy(&printed).contains("ipconfig:") {
+                return Err(failed("the initrd", "has tried to configure the network"));
+            }
+            Ok(String::new())
+        });
         self.check_replication(&members)?;
         self.test_disk_removal(&mut members[1])?;
         self.check_in_guest(&members[1]);
