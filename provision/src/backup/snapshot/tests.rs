@@ -257,9 +257,10 @@ fn pruning_keeps_last_backup_of_previous_cluster() {
         write_verified(cluster, dir, &name.to_string());
         name.to_string()
     };
-    let (older, last) = (made("right", 400), made("right", 300));
-    let (first, newest) = (made("mistake", 200), made("mistake", 100));
-    let expired = made("long gone", 90 * 24 * 3600);
+    let (right, mistake, long_gone) = ("a", "b", "c");
+    let (older, last) = (made(right, 400), made(right, 300));
+    let (first, newest) = (made(mistake, 200), made(mistake, 100));
+    let expired = made(long_gone, 90 * 24 * 3600);
     let mut removed = prune_to_days(dir, 0, false);
     removed.sort();
     assert_eq!(removed, [expired, older, first]);
