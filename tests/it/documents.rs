@@ -106,6 +106,7 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     "packer",
     "podman",
     "printf",
+    "rm",
     "sha256sum",
     "ssh-keygen",
     "systemctl",
