@@ -81,30 +81,28 @@ async fn thousands_of_expired_leases_are_revoked_within_a_few_seconds() {
         .start_with(Product::Holdfast, &flags)
         .await;
     let client = member.client();
-    let mut ttl = 5;
-    retry(async || {
-        while !leases(&client).await.is_empty() {
+    let wait_for_at_most = async |count| {
+        while leases(&client).await.len() > count {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        ttl *= 2;
-        grant_all(&client, LEASES, ttl).await?;
-        if leases(&client).await.len() < LEASES as usize {
-            return Err(Status::unknown("some expired before all were granted"));
+    };
+    // A busy machine needs a longer TTL to grant all leases before the first expires.
+    for ttl in [10, 20, 40, 80, 160] {
+        wait_for_at_most(0).await;
+        if grant_all(&client, LEASES, ttl).await.is_err() || leases(&client).await.len() < LEASES as usize {
+            continue;
         }
         // All leases expire during the pause.
         member.signal(Signal::SIGSTOP);
         tokio::time::sleep(Duration::from_secs(ttl as u64)).await;
         member.signal(Signal::SIGCONT);
-        grant(&client, NEW, 4).await?;
-        while leases(&client).await.len() > 1 {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+        retry(async || grant(&client, NEW, 4).await).await;
+        wait_for_at_most(1).await;
+        if renew(&client, &[NEW]).await.is_ok_and(|left| left != [0]) {
+            return;
         }
-        match renew(&client, &[NEW]).await?[..] {
-            [0] => Err(Status::unknown("the new lease has expired, too")),
-            _ => Ok(()),
-        }
-    })
-    .await;
+    }
+    panic!("the expired leases outlived the new one in every attempt");
 }
 
 #[test]

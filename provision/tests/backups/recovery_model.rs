@@ -361,7 +361,9 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
         let keys = keys_at(&node.member, revision);
         model.check(second, &keys, &format!("restore on {}", node.name));
     }
-    let mut any_second = || rng.u64(kept_from..=last);
+    // On a busy machine the archivers can take so long to stop that they prune every second up to `last`.
+    let archived = *fixture.nodes[0].host.spans(&["--remote"]).pop().expect("a span").end();
+    let mut any_second = || rng.u64(kept_from.min(archived)..=archived);
     let second = any_second();
     let at = format!("@{second}");
     let undo = ["undo", "/model/", "--prefix", "--yes", "--to", &at];
