@@ -20,6 +20,7 @@ fn crate_dependencies_follow_the_layering() {
         ("certificates", &[]),
         ("dialer", &["certificates"]),
         ("timespec", &[]),
+        ("majority", &[]),
         ("storage", &["raft_types"]),
         ("transport", &[]),
         ("mvcc", &["storage"]),
@@ -45,6 +46,7 @@ fn crate_dependencies_follow_the_layering() {
         (
             "holdfast-server",
             &[
+                "majority",
                 "certificates",
                 "consensus",
                 "dialer",
@@ -66,6 +68,7 @@ fn crate_dependencies_follow_the_layering() {
                 "build_version",
                 "certificates",
                 "dialer",
+                "majority",
                 "provision-base",
                 "timespec",
                 "proto",

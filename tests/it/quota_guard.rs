@@ -2,11 +2,13 @@
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry};
+use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry, retry_delete};
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests::{get, op, op_put, txn};
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{AlarmRequest, AlarmType, MemberRemoveRequest};
 use proto::holdfastpb::{ConditionsRequest, ConditionsResponse};
 use tonic::{Code, Status};
 
@@ -31,16 +33,18 @@ async fn accepts(client: &Client, key: &str, bytes: usize) -> bool {
     .await
 }
 
-/// Puts until one is refused. With so small a quota, a client could outrun the scans on a busy machine, so it waits for
-/// the first verdict.
+/// Puts until one is refused. With so small a quota, a client could outrun the scans on a busy machine, so near the
+/// quota it writes no faster than the leader decides.
 async fn fill(member: &Member, key: impl Fn(usize) -> String) {
     let client = member.client();
     for number in 0..PUTS_MAX {
         if !accepts(&client, &key(number), VALUE_BYTES).await {
             return;
         }
-        if client.status().await.db_size_in_use > 28 << 20 {
+        if client.status().await.db_size_in_use > 27 << 20 {
             member.wait_for_log_line("\"prefix\":", 0).await;
+            // Like the leader's decision, this goes through the log.
+            retry(async || client.maintenance.clone().alarm(AlarmRequest::default()).await).await;
         }
     }
     panic!("no put was refused");
@@ -77,7 +81,10 @@ async fn cluster_and_follower(flags: &[&str]) -> (Cluster, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_filling_prefix_is_refused_until_its_keys_are_deleted() {
-    let (mut cluster, follower) = cluster_and_follower(&GUARDED).await;
+    let (mut cluster, follower) = cluster_and_follower(&[&GUARDED[..], &SMALL_LOG].concat()).await;
+    // This member learns of the refusal from a snapshot.
+    let absent = (follower + 1) % 3;
+    cluster.members[absent].terminate();
     let client = cluster.members[follower].client();
     for number in 0..280 {
         assert!(accepts(&client, &format!("/registry/pods/web/{number}"), VALUE_BYTES).await);
@@ -107,7 +114,10 @@ async fn only_the_filling_prefix_is_refused_until_its_keys_are_deleted() {
         .await;
     assert_contains(&line, "/registry/x.io/reports/ci/");
 
-    cluster.members[follower].restart().await;
+    cluster.members[absent].launch();
+    cluster.members[absent].wait_until_ready().await;
+    let leader = cluster.leader_index().await;
+    cluster.members[leader].restart().await;
     for client in cluster.clients() {
         assert_eq!(refused_prefixes(&client).await, ["/registry/x.io/reports/ci/"]);
         assert_eq!(
@@ -171,7 +181,7 @@ async fn budget_counts_current_values_on_every_member() {
     }
     let lease = retry(async || client.grant_lease(0, 600).await).await.id;
     retry(async || client.put_with_lease("a/leased", "", lease).await).await;
-    holdfast_tests::cluster::retry_delete(async || client.revoke_lease(lease).await).await;
+    retry_delete(async || client.revoke_lease(lease).await).await;
 
     cluster.members[absent].launch();
     cluster.members[absent].wait_until_ready().await;
@@ -181,4 +191,22 @@ async fn budget_counts_current_values_on_every_member() {
         let used: Vec<u64> = conditions(&client).await.budgets.iter().map(|it| it.bytes).collect();
         assert_eq!(used, [4200, 3200]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn alarms_of_a_removed_member_are_cleared() {
+    let (cluster, follower) = cluster_and_follower(&[]).await;
+    let client = cluster.members[(follower + 1) % 3].client();
+    let id = cluster.members[follower].id().await;
+    for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
+        let request = AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: id,
+            alarm: alarm.into(),
+        };
+        retry(async || client.maintenance.clone().alarm(request).await).await;
+    }
+    client.put("k", "v").await.expect_err("the alarms refuse it");
+    retry_delete(async || client.cluster.clone().member_remove(MemberRemoveRequest { id }).await).await;
+    retry(async || client.put("k", "v").await).await;
 }

@@ -53,6 +53,7 @@ async fn assert_stops(cluster: &mut Cluster, index: usize) {
     .await;
     assert_eq!(status.code(), Some(3));
     assert_contains(&damaged.log(), "this member is damaged");
+    assert_contains(&damaged.log(), "--initial-cluster-state=existing");
     damaged.kill_process();
     damaged.launch();
     assert_eq!(damaged.wait_for_exit(30).code(), Some(3));
@@ -157,6 +158,46 @@ async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
         member.wait_for_log_line(KEEPS_RUNNING, 0).await;
         assert_eq!(member.exited(), None);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_is_confirmed_as_soon_as_an_absent_voter_returns() {
+    let mut cluster = filled(3, &SMALL_LOG).await;
+    cluster.members[2].terminate();
+    let client = cluster.members[0].client();
+    for _ in 0..200 {
+        retry(async || client.put("later", "").await).await;
+    }
+    let marker = cluster.members[2].dir().data().join("member/unconfirmed");
+    std::fs::write(&marker, "").expect("a marker of an earlier release");
+    cluster.members[1].terminate();
+    let from = cluster.members[2].log().len();
+    cluster.members[2].launch();
+    cluster.members[2]
+        .wait_for_log_line("too few members took part", from)
+        .await;
+    assert!(marker.exists());
+    cluster.members[1].launch();
+    cluster.members[2].wait_for_log_line(SOUND, from).await;
+    assert!(!marker.exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn healthy_member_passes_the_initial_check_and_outvotes_the_damaged_one() {
+    let mut cluster = filled(3, &["--feature-gates=InitialCorruptCheck=true"]).await;
+    cluster.members[0].terminate();
+    flush(&cluster.members[1..]).await;
+    flip(&cluster.members[2].dir().database(), "value-042", Bit::InText);
+    cluster.members[2]
+        .client()
+        .conditions
+        .scrub(ScrubRequest {})
+        .await
+        .expect("started");
+    cluster.members[2].wait_for_log_line(KEEPS_RUNNING, 0).await;
+    cluster.members[0].launch();
+    cluster.members[0].wait_until_ready().await;
+    assert_stops(&mut cluster, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

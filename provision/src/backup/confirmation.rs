@@ -1,71 +1,133 @@
-//! Compares a new backup with another member. Its own hashes cannot show that its source was damaged.
+//! Compares a new backup with the other members. Its own hashes cannot show that its source was damaged.
+
+use majority::{Verdict, Vote};
 
 use super::{BackupError, BackupOptions, CreatedBackup, create};
+use crate::client::hash_votes::{HashVotes, Witness, collect_votes};
 use crate::client::{Alarm, KeyHash, MEMBER_TIMEOUT, MemberClient, reach_member};
 use crate::config::Spec;
 
-/// A compaction between the hash and the snapshot makes them incomparable, and both are then repeated.
+/// A compaction between the hashes and the snapshot makes them incomparable, and both are then repeated.
 const ATTEMPTS: usize = 4;
 
 /// What a snapshot is compared with.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Reference {
+#[derive(Clone, Copy)]
+pub(crate) enum Reference<'a> {
     /// The source is the only voter.
     NotNeeded,
     Unavailable,
-    /// The hash of another member, from just before the snapshot.
-    Hash(KeyHash),
+    Votes(&'a Comparison<'a>),
 }
 
-/// Saves a snapshot that one of the other members confirms. If none provides a hash, the backup is marked as
-/// unconfirmed: it may be the only copy.
+/// The hashes of the other voters, from just before the snapshot.
+pub(crate) struct Comparison<'a> {
+    others: HashVotes,
+    witnesses: &'a [Witness],
+    voters: usize,
+    name: &'a str,
+    /// The vote of the source, without its hash.
+    source: Vote<u32>,
+    /// What the source's scrub has found; empty if nothing.
+    damage: &'a str,
+}
+
+impl Comparison<'_> {
+    pub(crate) fn position(&self) -> KeyHash {
+        self.others.first
+    }
+
+    /// Whether a snapshot with this hash is confirmed. `None` stands for one that lacks the revision.
+    ///
+    /// # Errors
+    /// If no majority has the snapshot's data, and there are signs of damage.
+    pub(crate) fn confirms(&self, hash: Option<u32>) -> Result<bool, BackupError> {
+        let votes = &self.others.votes;
+        let why = match majority::judge(&Vote { hash, ..self.source }, votes, self.voters) {
+            // The hash does not cover all that a scrub compares.
+            Verdict::Confirmed => return Ok(self.damage.is_empty()),
+            Verdict::Contested => return Ok(false),
+            Verdict::Unconfirmed if self.damage.is_empty() || votes.len() >= self.voters / 2 => return Ok(false),
+            Verdict::Unconfirmed => self.damage.to_owned(),
+            Verdict::Disputed | Verdict::Outvoted => {
+                let differs = |witness: &&Witness| votes.iter().any(|it| it.member == witness.id && it.hash != hash);
+                let names: Vec<&str> = self.witnesses.iter().filter(differs).map(|it| &*it.name).collect();
+                format!("its data differs from that of {}", names.join(" and "))
+            }
+        };
+        let name = self.name.to_owned();
+        Err(BackupError::SuspectSource { name, why })
+    }
+}
+
+/// Saves a snapshot that a majority confirms. If too few members provide a hash, the backup is marked as unconfirmed: it
+/// may be the only copy.
 pub(crate) fn create_confirmed(
     spec: &Spec,
     source: &mut MemberClient,
     options: &BackupOptions<'_>,
 ) -> Result<CreatedBackup, BackupError> {
     let own = source.status()?;
-    let mut others = source.members()?;
-    let listed = others.iter().find(|member| member.id == own.member_id);
+    let members = source.members()?;
+    let listed = members.iter().find(|member| member.id == own.member_id);
     let name = listed.map_or_else(|| format!("{:x}", own.member_id), |member| member.name.clone());
-    let suspect = |why: String| Err(BackupError::SuspectSource { name, why });
+    let suspect = |why: &str| BackupError::SuspectSource {
+        name: name.clone(),
+        why: why.to_owned(),
+    };
     if own.raised_alarms().contains(&(own.member_id, Alarm::Corrupt)) {
-        return suspect("the alarm CORRUPT names it".to_owned());
+        return Err(suspect("the alarm CORRUPT names it"));
     }
-    let damage = source.conditions()?.damage;
-    if !damage.is_empty() {
-        return suspect(damage);
+    let conditions = source.conditions()?;
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    let others = || voters().filter(|member| member.id != own.member_id);
+    let mut witnesses = Vec::new();
+    for other in others() {
+        let reached = reach_member(spec, other, MEMBER_TIMEOUT).ok();
+        witnesses.extend(
+            reached
+                .filter(|it| it.status.cluster_id == own.cluster_id)
+                .map(|it| Witness {
+                    name: other.name.clone(),
+                    id: other.id,
+                    client: it.client,
+                }),
+        );
     }
-    others.retain(|member| member.id != own.member_id && !member.is_learner);
-    if others.is_empty() {
-        return create(source, options, Reference::NotNeeded);
-    }
-    let mut differing = Vec::new();
-    for other in others {
-        let reached = reach_member(spec, &other, MEMBER_TIMEOUT).ok();
-        let Some(mut reached) = reached.filter(|it| it.status.cluster_id == own.cluster_id) else {
-            continue;
+    for _ in 0..ATTEMPTS {
+        options.bar.message("hashing the data of the other members");
+        let Some(others) = collect_votes(&mut witnesses, || options.deadline.remaining()) else {
+            break;
         };
-        for _ in 0..ATTEMPTS {
-            options.bar.message(&format!("hashing the data of {}", other.name));
-            let Ok(hash) = reached.client.current_hash(options.deadline.remaining()) else {
-                break;
-            };
-            match create(source, options, Reference::Hash(hash)) {
-                Err(BackupError::CompactedMeanwhile) => {}
-                Err(BackupError::HashDiffers) => {
-                    // The damaged one of the two then stops. Members that run etcd have no scrub.
-                    let _ = source.start_scrub();
-                    let _ = reached.client.start_scrub();
-                    differing.push(other.name);
-                    break;
-                }
-                result => return result,
+        let is_unanimous = others.votes.iter().all(|it| it.hash == Some(others.first.hash));
+        let comparison = Comparison {
+            others,
+            witnesses: &witnesses,
+            voters: voters().count(),
+            name: &name,
+            source: Vote {
+                member: own.member_id,
+                is_voter: listed.is_some_and(|it| !it.is_learner),
+                hash: None,
+                copy_of: conditions.copy_of,
+            },
+            damage: &conditions.damage,
+        };
+        let result = create(source, options, Reference::Votes(&comparison));
+        if !is_unanimous || matches!(result, Err(BackupError::SuspectSource { .. })) {
+            // The damaged member then stops. Members that run etcd have no scrub.
+            for client in witnesses.iter_mut().map(|it| &mut it.client).chain([&mut *source]) {
+                let _ = client.start_scrub();
             }
         }
+        if !matches!(result, Err(BackupError::CompactedMeanwhile)) {
+            return result;
+        }
     }
-    if differing.is_empty() {
-        return create(source, options, Reference::Unavailable);
+    if !conditions.damage.is_empty() {
+        Err(suspect(&conditions.damage))
+    } else if others().next().is_none() {
+        create(source, options, Reference::NotNeeded)
+    } else {
+        create(source, options, Reference::Unavailable)
     }
-    suspect(format!("its data differs from that of {}", differing.join(" and ")))
 }

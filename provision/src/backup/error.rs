@@ -27,8 +27,6 @@ pub(crate) enum BackupError {
         "the member {name} may be damaged: {why}; no backup was made, the old ones are kept. See provision status, and save another member with: provision backup create --endpoint URL"
     )]
     SuspectSource { name: String, why: String },
-    #[error("the snapshot differs from the data of another member")]
-    HashDiffers,
     #[error("the store was compacted before the snapshot could be compared")]
     CompactedMeanwhile,
     #[error("the server's tool could not examine the data: {0}")]
@@ -55,10 +53,9 @@ impl Failure for BackupError {
     fn exit(&self) -> Exit {
         match self {
             BackupError::Member(MemberError::Unreachable { .. }) => Exit::Unhealthy,
-            BackupError::InvalidSnapshot(_)
-            | BackupError::SuspectSource { .. }
-            | BackupError::HashDiffers
-            | BackupError::Damaged { .. } => Exit::VerificationFailed,
+            BackupError::InvalidSnapshot(_) | BackupError::SuspectSource { .. } | BackupError::Damaged { .. } => {
+                Exit::VerificationFailed
+            }
             BackupError::Refused(_) => Exit::RefusedForSafety,
             BackupError::Member(_)
             | BackupError::CompactedMeanwhile

@@ -6,6 +6,7 @@ mod coordination;
 pub(crate) mod dns;
 mod gather;
 mod grpc;
+pub(crate) mod hash_votes;
 pub(crate) mod health;
 #[cfg(test)]
 mod hostile_tests;

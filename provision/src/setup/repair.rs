@@ -3,10 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use majority::{Verdict, Vote};
 use serde::{Deserialize, Serialize};
 
 use super::membership::ClusterError;
-use crate::client::{ClusterView, KeyHash, MemberClient, MemberError, MemberHealth};
+use crate::client::hash_votes::{Witness, collect_votes};
+use crate::client::{ClusterView, MemberClient, MemberHealth};
 use crate::config::quorum;
 use crate::host::HostError;
 use crate::host::maintenance::runs::{read_history, write_history};
@@ -15,8 +17,6 @@ use crate::paths;
 /// Damage that comes back this soon is in the hardware, and each repair leaves a copy of the data.
 const PAUSE_SECONDS: u64 = 24 * 3600;
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
-/// A compaction makes two hashes incomparable.
-const HASH_ATTEMPTS: usize = 5;
 
 /// Times are in seconds since 1970.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Res
     }
     let healthy: Vec<_> = others()
         .filter(|it| it.health() == MemberHealth::Healthy)
-        .filter_map(|it| Some((it.name(), it.address.as_ref()?)))
+        .filter_map(|it| Some((it, it.address.as_ref()?)))
         .collect();
     let needed = quorum(view.voters()).max(2);
     if healthy.len() < needed {
@@ -78,50 +78,39 @@ pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Res
             healthy.len()
         )));
     }
-    let (first_name, first) = &healthy[0];
-    let mut first = MemberClient::connect(first)?;
-    for (name, address) in &healthy[1..] {
-        match have_same_data(&mut first, &mut MemberClient::connect(address)?)? {
-            Some(true) => {}
-            Some(false) => {
-                return Err(ClusterError::Unsafe(format!(
-                    "the data of {first_name} and {name} differs too, so nothing was changed"
-                )));
-            }
-            None => {
-                return Err(ClusterError::Busy(
-                    "compactions prevent a comparison of the members".to_owned(),
-                ));
-            }
-        }
+    let mut witnesses = Vec::new();
+    for (member, address) in healthy {
+        witnesses.push(Witness {
+            name: member.name().to_string(),
+            id: member.listed.id,
+            client: MemberClient::connect(address)?,
+        });
     }
-    Ok(())
-}
-
-/// `None` if their hashes were never comparable.
-fn have_same_data(first: &mut MemberClient, second: &mut MemberClient) -> Result<Option<bool>, MemberError> {
-    for _ in 0..HASH_ATTEMPTS {
-        let expected = first.current_hash(HASH_TIMEOUT)?;
-        let revision = expected.revision.cast_signed();
-        let found = if revision == expected.compact_revision {
-            second.current_hash(HASH_TIMEOUT)?
-        } else {
-            second.check_linearizable_read()?;
-            match second.hash_kv(revision, HASH_TIMEOUT) {
-                Ok((hash, compact_revision)) => KeyHash {
-                    hash,
-                    compact_revision,
-                    ..expected
-                },
-                Err(MemberError::Refused { message, .. }) if message.contains("compacted") => continue,
-                Err(error) => return Err(error),
-            }
-        };
-        if (found.revision, found.compact_revision) == (expected.revision, expected.compact_revision) {
-            return Ok(Some(found.hash == expected.hash));
-        }
+    let votes = collect_votes(&mut witnesses, || HASH_TIMEOUT).map_or_else(Vec::new, |it| it.votes);
+    if votes.len() < witnesses.len() {
+        return Err(ClusterError::Busy(
+            "compactions or failed requests prevent a comparison of the members".to_owned(),
+        ));
     }
-    Ok(None)
+    let is_suspect = |(_, vote): &(&Witness, &Vote<u32>)| {
+        !matches!(
+            majority::judge(vote, &votes, view.voters()),
+            Verdict::Confirmed | Verdict::Unconfirmed
+        )
+    };
+    let suspects: Vec<&str> = witnesses
+        .iter()
+        .zip(&votes)
+        .filter(is_suspect)
+        .map(|(it, _)| &*it.name)
+        .collect();
+    if suspects.is_empty() {
+        return Ok(());
+    }
+    Err(ClusterError::Unsafe(format!(
+        "the data of {} differs too, so nothing was changed",
+        suspects.join(" and ")
+    )))
 }
 
 #[cfg(test)]

@@ -183,7 +183,7 @@ fn progress_bar_is_shown_only_on_a_terminal() {
 }
 
 #[test]
-fn backup_needs_the_hash_of_one_other_member() {
+fn backup_needs_the_hash_of_a_majority() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &["--scrub-interval=0"]);
     members[0].put("limit", "replicas=1000");
@@ -199,6 +199,17 @@ fn backup_needs_the_hash_of_one_other_member() {
     assert_eq!(host.names().len(), 0);
     for healthy in [1, 2] {
         assert_eq!(save(healthy).expect(0).result()["backup"]["is_confirmed"], true);
+    }
+
+    // If one of the two is a copy of the other, they are still saved, but they confirm nothing.
+    let sender = format!("{:016x}", members[1].id());
+    members[2].stop(Signal::SIGTERM);
+    std::fs::write(members[2].data.join("member/unconfirmed"), sender).expect("a marker");
+    members[2].restart();
+    members[2].wait_until_ready();
+    for member in &members[1..] {
+        let saved = host.backup("create", &["--endpoint", &member.url]).expect(0);
+        assert_eq!(saved.result()["backup"]["is_confirmed"], false);
     }
 }
 

@@ -7,7 +7,7 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 use protox::prost_reflect::{DescriptorPool, MethodDescriptor, Value};
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "auth.proto",
     "election.proto",
     "health.proto",
@@ -17,6 +17,7 @@ const FILES: [&str; 13] = [
     "lock.proto",
     "membership.proto",
     "past.proto",
+    "quota.proto",
     "raft_internal.proto",
     "rpc.proto",
     "space.proto",

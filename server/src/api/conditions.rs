@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use proto::holdfastpb::{
-    BudgetUsage, ClientCertificate, ClientIssuer, ConditionsRequest, ConditionsResponse, FillingPrefix, ScrubRequest,
-    ScrubResponse, conditions_server,
+    BudgetUsage, ClientCertificate, ClientIssuer, ConditionsRequest, ConditionsResponse, ScrubRequest, ScrubResponse,
+    conditions_server,
 };
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::handle::local_member::LocalMember;
-use crate::space::{Cause, used_bytes};
+use crate::space::{rule, used_bytes};
 use crate::sys::clock;
 
 pub(super) struct ConditionsService {
@@ -22,18 +22,8 @@ impl conditions_server::Conditions for ConditionsService {
         let member = &self.member;
         let state = member.state();
         member.caller(&request)?.require_root(&state)?;
-        let used = used_bytes(&state.view);
-        let quota = member.space.quota.unwrap_or_default();
-        let filling = member.space.filling_prefixes(used).into_iter().map(|it| FillingPrefix {
-            is_history: it.cause == Cause::History,
-            bytes: it.bytes,
-            bytes_per_hour: (it.bytes_per_second * 3600.0) as u64,
-            is_refused: it.is_refused(used, quota),
-            seconds_left: it
-                .time_left(used, quota)
-                .map_or(-1, |left| left.as_secs().cast_signed()),
-            prefix: it.prefix.into(),
-        });
+        let (used, second) = (used_bytes(&state.view), member.transport.cluster_time().as_secs());
+        let report = |quota| rule::report(quota, &state.quota_record, used, second);
         let budgets = member.space.budgets.iter().map(|(budget, bytes)| BudgetUsage {
             prefix: budget.prefix.clone().into(),
             bytes,
@@ -59,10 +49,11 @@ impl conditions_server::Conditions for ConditionsService {
             header: member.header(state.view.revision()),
             damage: member.scrub.damage.load().as_deref().cloned().unwrap_or_default(),
             scrubbed: member.metrics.scrub.last_success.get(),
-            filling: filling.collect(),
+            filling: member.space.quota.map(report).unwrap_or_default(),
             budgets: budgets.collect(),
             certificates: certificates.collect(),
             clients: clients.collect(),
+            copy_of: member.scrub.copy_marker.sender(),
         }))
     }
 

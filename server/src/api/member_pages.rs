@@ -12,13 +12,13 @@ use state_machine::AlarmKind;
 use crate::config::{Config, ListenTls};
 use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
-use crate::tasks::prefix_sizes::PrefixSizes;
+use crate::tasks::prefix_metrics::PrefixMetricsCache;
 use crate::telemetry::metrics::Metrics;
 
 /// The data source for one member's HTTP endpoints.
 pub(crate) struct MemberPages {
     pub member: Arc<LocalMember>,
-    prefix_sizes: Arc<PrefixSizes>,
+    prefix_sizes: Arc<PrefixMetricsCache>,
     prefix_metrics: PrefixMetrics,
 }
 

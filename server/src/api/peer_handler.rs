@@ -352,5 +352,9 @@ async fn hash_kv(member: &LocalMember, request: &Request<Bytes>) -> Result<Respo
             body[name] = value.into();
         }
     }
+    // etcd ignores this field.
+    if let Some(sender) = member.scrub.copy_marker.sender() {
+        body["copy_of"] = sender.into();
+    }
     Ok(json_response(body.to_string().into_bytes()))
 }

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, async_trait};
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::rpc::prefix::prefix_range;
-use crate::telemetry::usage::{KeyUsage, UsageByDir, total};
+use crate::telemetry::usage::{KeyUsage, ScanOptions, UsageByPrefix, directory, total};
 
 /// Maximum concurrent scans; further callers wait.
 const CONCURRENT_SCANS_MAX: usize = 1;
@@ -56,7 +56,12 @@ impl space_server::Space for SpaceService {
                     *writers.entry(user).or_default() += 1;
                 }
             };
-            let dirs = UsageByDir::scan(&state.view, &prefix, minute_ago, on_recent_change)?;
+            let options = ScanOptions {
+                prefix: &prefix,
+                minute_ago,
+                horizon: None,
+            };
+            let dirs = UsageByPrefix::scan(&state.view, &options, directory, on_recent_change)?;
             Ok((dirs.rows(), writers))
         });
         let scanned = scanned.await?;

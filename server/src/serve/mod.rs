@@ -24,7 +24,7 @@ use crate::startup::start_error::StartError;
 use crate::sys::own_address::own_address;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{
-    auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm, quota_guard, scrub,
+    alarm_disarm, auto_compaction, change_times, cluster_version, corruption, lease_expiry, quota_guard, scrub,
 };
 use crate::telemetry::logging::{self, format_size};
 use crate::telemetry::metrics::Metrics;
@@ -296,16 +296,15 @@ async fn run_background_tasks(
     notify: &ServiceNotify,
 ) -> Result<(), ServeError> {
     let compaction = auto_compaction::run(config.auto_compaction, member.clone());
-    let nospace_disarm = nospace_disarm::run(config.nospace_auto_disarm, member.clone());
+    let alarm_disarm = alarm_disarm::run(config.nospace_auto_disarm, member.clone());
     let corruption = corruption::run(config.corruption_checks, member.clone());
     tokio::select! {
         () = corruption => unreachable!("corruption checks never end"),
         () = scrub::run(config.corruption_checks, member.clone()) => unreachable!("it never ends"),
-        () = quota_guard::run(member.clone()) => unreachable!("it never ends"),
-        () = auto_compaction::run_early(config, member) => unreachable!("it never ends"),
+        () = quota_guard::run(config, member) => unreachable!("it never ends"),
         () = cluster_version::run(member.clone()) => unreachable!("it never ends"),
         () = change_times::run(member.clone()) => unreachable!("it never ends"),
-        () = nospace_disarm => unreachable!("it never ends"),
+        () = alarm_disarm => unreachable!("it never ends"),
         () = compaction => unreachable!("compaction never ends"),
         () = lease_expiry::run(member.clone()) => unreachable!("expiring leases never ends"),
         () = feed_watchdog(notify, member) => unreachable!("the watchdog never ends"),

@@ -4,13 +4,11 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mvcc::{MvccError, RevisionEvents, View};
-use state_machine::key_range;
 
 use crate::config::PrefixBudget;
-use crate::rpc::prefix::prefix_range;
+use crate::telemetry::usage::{ScanOptions, UsageByPrefix};
 
 /// Only `apply_thread` updates the sizes, before it responds to a write.
-#[derive(Default)]
 pub(crate) struct Budgets(Vec<(PrefixBudget, AtomicU64)>);
 
 impl Budgets {
@@ -34,14 +32,22 @@ impl Budgets {
         self.0.is_empty()
     }
 
-    /// Reads all keys that have a budget.
+    /// Reads the whole store, if there is a budget.
     pub(crate) fn measure(&self, view: &View) -> Result<(), MvccError> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let longest_match = |key: &[u8]| {
+            let prefixes = self.0.iter().map(|(budget, _)| budget.prefix.as_bytes());
+            prefixes.filter(|it| key.starts_with(it)).map(<[u8]>::len).max()
+        };
+        let options = ScanOptions::default();
+        let usage = UsageByPrefix::scan(view, &options, |key| &key[..longest_match(key).unwrap_or(0)], drop)?;
         for (budget, used) in &self.0 {
-            let (first, end) = prefix_range(budget.prefix.as_bytes());
-            used.store(
-                view.live_bytes(&key_range(first.into(), end.into()))?,
-                Ordering::Relaxed,
-            );
+            let under = usage
+                .iter()
+                .filter(|(prefix, _)| prefix.starts_with(budget.prefix.as_bytes()));
+            used.store(under.map(|(_, usage)| usage.bytes).sum(), Ordering::Relaxed);
         }
         Ok(())
     }
@@ -60,7 +66,7 @@ impl Budgets {
                 if event.kind == mvcc::EventKind::Put {
                     bytes += (key.len() + event.pair.value().len()) as u64;
                 }
-                bytes = bytes.saturating_sub(before.pair_bytes(key)?.unwrap_or(0));
+                bytes = bytes.saturating_sub(before.current_record(key)?.map_or(0, |it| it.bytes));
             }
             used.store(bytes, Ordering::Relaxed);
         }

@@ -14,10 +14,9 @@ use mvcc::Revision;
 use proto::etcdserverpb::CompactionRequest;
 use tonic::Code;
 
-use crate::config::{AutoCompaction, Config};
+use crate::config::AutoCompaction;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
-use crate::space::{COMPACT_PERCENT, KUBERNETES_COMPACTION_KEY, percent, used_bytes};
 use crate::sys::clock;
 
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -26,9 +25,6 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 /// How many times per interval the revision is sampled.
 const SAMPLES_PER_INTERVAL: u32 = 10;
-/// Each compaction reads the whole store, so early ones are limited: to one a minute with the default minimum history.
-const EARLY_COMPACTIONS_PER_INTERVAL: u32 = 5;
-const EARLY_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Runs automatic compaction in the given mode until the future is dropped.
 pub(crate) async fn run(mode: AutoCompaction, member: Arc<LocalMember>) {
@@ -36,30 +32,6 @@ pub(crate) async fn run(mode: AutoCompaction, member: Arc<LocalMember>) {
         AutoCompaction::Off => std::future::pending().await,
         AutoCompaction::Periodic(period) => periodic(period, &member).await,
         AutoCompaction::Revisions(keep) => by_revisions(keep, &member).await,
-    }
-}
-
-/// Compacts down to the minimum history while the store is near its quota, until the future is dropped.
-pub(crate) async fn run_early(config: &Config, member: &LocalMember) {
-    let Some(quota) = member.space.quota else {
-        return std::future::pending().await;
-    };
-    let mut history = RevisionSamples::new(config.quota_min_history);
-    let sample_interval = (history.interval / EARLY_COMPACTIONS_PER_INTERVAL).max(EARLY_PAUSE_MIN);
-    loop {
-        tokio::time::sleep(sample_interval).await;
-        let view = member.state().view.clone();
-        let old = history.sample(clock::monotonic(), view.revision());
-        // Where nothing compacts regularly, clients may rely on the whole history.
-        let is_in_use = config.auto_compaction != AutoCompaction::Off
-            || matches!(view.pair_bytes(KUBERNETES_COMPACTION_KEY), Ok(Some(_)));
-        let is_needed = used_bytes(&view) >= percent(quota, COMPACT_PERCENT) && old > view.compact_revision();
-        drop(view);
-        if let Some(old) = old.filter(|_| is_in_use && is_needed)
-            && compact(old, member).await
-        {
-            tracing::warn!(revision = old.0, "compacted early, because the store is near its quota");
-        }
     }
 }
 
@@ -90,7 +62,7 @@ async fn by_revisions(keep: NonZeroU64, member: &LocalMember) {
 }
 
 /// Compacts at `revision` if this member is the leader. Returns whether the history before `revision` is now compacted.
-async fn compact(revision: Revision, member: &LocalMember) -> bool {
+pub(super) async fn compact(revision: Revision, member: &LocalMember) -> bool {
     if !member.is_leader() {
         return false;
     }

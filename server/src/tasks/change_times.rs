@@ -105,16 +105,31 @@ impl LocalMember {
         })
     }
 
+    /// The revision that the store had `age` ago, or up to two seconds earlier; `None` if this member has no record
+    /// of it. The records have whole seconds, and the result is interpolated so that it advances evenly.
+    pub(crate) fn revision_before(&self, age: Duration) -> Option<Revision> {
+        let now = self.transport.cluster_time();
+        let newest = self.state().view.revision().0;
+        let at = |second: u64| match self
+            .revision_log
+            .times
+            .revision_at(second, now.as_secs(), newest)
+            .ok()?
+        {
+            RevisionAt::Exact(revision) | RevisionAt::AtLeast(revision) => Some(revision),
+            RevisionAt::Unknown(_) => None,
+        };
+        let then = now.saturating_sub(age);
+        let later = at(then.as_secs())?;
+        let earlier = at(then.as_secs().saturating_sub(1)).unwrap_or(later);
+        Some(Revision(
+            earlier + (later - earlier) * i64::from(then.subsec_millis()) / 1000,
+        ))
+    }
+
     /// The store's approximate revision one minute ago; `None` if this member has no record of it.
     pub(crate) fn revision_a_minute_ago(&self) -> Option<Revision> {
-        let now = self.transport.cluster_time().as_secs();
-        let newest = self.state().view.revision().0;
-        let times = &self.revision_log.times;
-        let found = times.revision_at(now.saturating_sub(60), now, newest);
-        match found.ok()? {
-            RevisionAt::Exact(revision) | RevisionAt::AtLeast(revision) => Some(Revision(revision)),
-            RevisionAt::Unknown(_) => None,
-        }
+        self.revision_before(Duration::from_secs(60))
     }
 
     /// Builds the response body for [`TIMES_ROUTE`].

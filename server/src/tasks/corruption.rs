@@ -5,65 +5,87 @@
 //! periodically. The periodic check either hashes the whole history, which requires reading all of it, or uses the
 //! hashes that every member computes during compactions anyway. A difference raises the alarm CORRUPT.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
+use majority::{Verdict, Vote};
 use mvcc::Revision;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use serde::Deserialize;
 use state_machine::{Alarm, AlarmKind, MemberId};
+use storage::DAMAGE_ADVICE;
 
 use crate::config::CorruptionChecks;
 use crate::handle::caller::Caller;
-use crate::handle::local_member::{HashKv, LocalMember};
+use crate::handle::local_member::LocalMember;
+use crate::sys::clock;
 
 /// Timeout for a hash request. It is long because a member may have to read its whole history before responding.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a starting member waits for more votes if a hash differs, and how often it requests them.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const START_RETRY: Duration = Duration::from_secs(1);
 
-/// Another member's response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+/// Another member's hash, and its revisions when it responded.
 struct PeerHash {
+    vote: Vote<u32>,
+    revision: i64,
+    compact_revision: i64,
+}
+
+#[derive(Deserialize)]
+struct HashResponse {
     header: PeerHashHeader,
     #[serde(default)]
     hash: u32,
     #[serde(default)]
     compact_revision: i64,
+    copy_of: Option<u64>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Deserialize)]
 struct PeerHashHeader {
     #[serde(default)]
     revision: i64,
 }
 
-/// Compares this member's hash with its peers' hashes once, before it serves clients.
+/// Compares this member's hash with those of its peers, before it serves clients.
 ///
 /// # Errors
-/// If the hashes differ. The error names the member whose hash differs.
+/// If a hash differs, and no majority has this member's. The error names a member whose hash differs.
 pub(crate) async fn check_at_start(member: &LocalMember) -> Result<(), String> {
-    let own = member
-        .hash_kv(Revision(0))
-        .await
-        .map_err(|status| status.message().to_owned())?;
-    for (id, response) in fetch_peer_hashes(member, own.current).await {
-        let is_comparable = response.compact_revision == own.compact_revision;
-        if is_comparable && response.hash != own.hash {
-            return Err(format!(
-                "{} found data inconsistency with peers: its history up to revision {} has hash {}, that of member \
-                 {id} has {}: one of the two is corrupted; compare with the other members \
-                 (etcdctl endpoint hashkv --cluster), and replace the corrupted one",
-                member.identity().member,
-                own.current.0,
-                own.hash,
-                response.hash
-            ));
-        }
+    let deadline = clock::monotonic() + START_TIMEOUT;
+    loop {
+        let hashed = member.hash_kv(Revision(0)).await;
+        let hashed = hashed.map_err(|status| status.message().to_owned())?;
+        let mut responses = fetch_peer_hashes(member, hashed.current).await;
+        responses.retain(|it| it.compact_revision == hashed.compact_revision);
+        let others: Vec<_> = responses.iter().map(|it| it.vote).collect();
+        let (own, voters) = own_vote(member, Some(hashed.hash));
+        let advice = match majority::judge(&own, &others, voters) {
+            Verdict::Confirmed | Verdict::Unconfirmed | Verdict::Contested => return Ok(()),
+            // Meanwhile this member gives the cluster its quorum, and its hash to the voter that starts next.
+            Verdict::Disputed if others.len() + 1 < voters && clock::monotonic() < deadline => {
+                tokio::time::sleep(START_RETRY).await;
+                continue;
+            }
+            Verdict::Disputed => "start all members, so that a majority decides, or compare their values",
+            Verdict::Outvoted => &format!("the majority differs from this member, so {DAMAGE_ADVICE}"),
+        };
+        let other = others.iter().find(|it| it.hash != own.hash).expect("a hash differs");
+        return Err(format!(
+            "{} found data inconsistency with peers: its history up to revision {} has hash {}, that of member {} has \
+             {}: one of the two is corrupted; {advice}",
+            member.identity().member,
+            hashed.current.0,
+            hashed.hash,
+            MemberId(other.member),
+            other.hash.unwrap_or_default()
+        ));
     }
-    Ok(())
 }
 
 /// Runs the periodic corruption checks at their configured intervals, until the future is dropped.
@@ -110,47 +132,22 @@ async fn compare_full_history(member: &LocalMember) {
         return;
     };
     let view = member.state().view.clone();
-    let newest = LatestPosition {
-        revision: view.revision().0,
-        compacted: view.compact_revision().map_or(-1, |revision| revision.0),
+    let compacted = view.compact_revision().map_or(-1, |revision| revision.0);
+    if before.compact_revision == after.compact_revision && before.hash != after.hash {
+        return raise_alarm(member, member.identity().member).await;
+    }
+    let vote = |it: &PeerHash| {
+        if it.revision > view.revision().0 || it.compact_revision > compacted {
+            Some(Vote { hash: None, ..it.vote })
+        } else {
+            (it.compact_revision == before.compact_revision).then_some(it.vote)
+        }
     };
-    let own = member.identity().member;
-    let members = member.state().members.iter().count();
-    for suspect in suspects(own, (before, after), newest, &responses, members) {
+    let (own, voters) = own_vote(member, Some(before.hash));
+    let votes: Vec<_> = responses.iter().filter_map(vote).chain([own]).collect();
+    for suspect in suspects(&votes, voters) {
         raise_alarm(member, suspect).await;
     }
-}
-
-/// This member's position after all peers have responded.
-#[derive(Debug, Clone, Copy)]
-struct LatestPosition {
-    revision: i64,
-    compacted: i64,
-}
-
-/// The members that are corrupted: their hash of a past revision has changed, or they are outvoted. A peer differs from
-/// the leader if its hash does at the same compact revision, or if it is ahead. `hashes` holds this member's own
-/// hashes, computed before and after it queried the peers.
-fn suspects(
-    own: MemberId,
-    hashes: (HashKv, HashKv),
-    newest: LatestPosition,
-    responses: &[(MemberId, PeerHash)],
-    members: usize,
-) -> Vec<MemberId> {
-    let (before, after) = hashes;
-    if before.compact_revision == after.compact_revision && before.hash != after.hash {
-        return vec![own];
-    }
-    let mut votes = vec![(own, Some(before.hash))];
-    for (id, response) in responses {
-        if response.header.revision > newest.revision || response.compact_revision > newest.compacted {
-            votes.push((*id, None));
-        } else if response.compact_revision == before.compact_revision {
-            votes.push((*id, Some(response.hash)));
-        }
-    }
-    minority(&votes, members)
 }
 
 /// Compares the hashes computed during compactions, from the newest compaction back to the last one already compared.
@@ -163,14 +160,12 @@ async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
         checked += 1;
         let responses = fetch_peer_hashes(member, own.revision).await;
         let before = own.compact_revision.map_or(-1, |revision| revision.0);
-        let comparable: Vec<(MemberId, u32)> = responses
+        let comparable = responses
             .iter()
-            .filter(|(_, response)| response.compact_revision.max(0) == before.max(0))
-            .map(|(id, response)| (*id, response.hash))
-            .chain([(member.identity().member, own.hash)])
-            .collect();
-        let members = member.state().members.iter().count();
-        let suspects = minority(&comparable, members);
+            .filter(|it| it.compact_revision.max(0) == before.max(0));
+        let (own_vote, voters) = own_vote(member, Some(own.hash));
+        let votes: Vec<_> = comparable.map(|it| it.vote).chain([own_vote]).collect();
+        let suspects = suspects(&votes, voters);
         if !suspects.is_empty() {
             // Differing hashes are compared again in every check: raising the alarm may have failed, or the alarm may
             // be disarmed too early.
@@ -179,7 +174,7 @@ async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
             }
             break;
         }
-        if comparable.len() == members {
+        if votes.len() == member.state().members.iter().count() {
             *compared = own.revision;
             break;
         }
@@ -187,29 +182,33 @@ async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
     tracing::info!("number-of-hashes-checked" = checked, "finished compaction hash check");
 }
 
-/// The members whose hash differs from the hash of a majority of the cluster. If no hash has a majority, returns id 0,
-/// which stands for all members: among the members that responded, identically corrupted ones may outnumber the healthy
-/// ones.
-fn minority<H: Ord + Copy>(hashes: &[(MemberId, H)], members: usize) -> Vec<MemberId> {
-    let mut groups: BTreeMap<H, usize> = BTreeMap::new();
-    for (_, hash) in hashes {
-        *groups.entry(*hash).or_default() += 1;
-    }
-    if groups.len() < 2 {
-        return Vec::new();
-    }
-    let Some((majority, _)) = groups.iter().find(|(_, count)| **count > members / 2) else {
-        return vec![MemberId(0)];
+/// This member's vote with the given hash, and the number of voters.
+pub(super) fn own_vote<H>(member: &LocalMember, hash: Option<H>) -> (Vote<H>, usize) {
+    let members = member.state().members.clone();
+    let vote = Vote {
+        member: member.identity.member.0,
+        is_voter: members.get(member.identity.member).is_some_and(|it| !it.learner),
+        hash,
+        copy_of: member.scrub.copy_marker.sender(),
     };
-    hashes
-        .iter()
-        .filter(|(_, hash)| hash != majority)
-        .map(|(id, _)| *id)
-        .collect()
+    (vote, members.iter().filter(|it| !it.learner).count())
+}
+
+/// The members that are outvoted. If there is a difference that no majority decides, returns id 0, which stands for all
+/// members.
+fn suspects(votes: &[Vote<u32>], voters: usize) -> Vec<MemberId> {
+    let suspect = |vote: &Vote<u32>| match majority::judge(vote, votes, voters) {
+        Verdict::Outvoted => Some(MemberId(vote.member)),
+        Verdict::Disputed => Some(MemberId(0)),
+        Verdict::Confirmed | Verdict::Unconfirmed | Verdict::Contested => None,
+    };
+    let mut suspects: Vec<_> = votes.iter().filter_map(suspect).collect();
+    suspects.dedup();
+    suspects
 }
 
 /// The hashes of all other members that respond, at `revision`.
-async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<(MemberId, PeerHash)> {
+async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<PeerHash> {
     let state = member.state();
     let own = member.identity();
     let request = Bytes::from(format!("{{\"revision\":{}}}", revision.0));
@@ -223,8 +222,17 @@ async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<(Mem
                 .await;
             match result {
                 Ok(response) if response.status() == StatusCode::OK => {
-                    if let Ok(answer) = serde_json::from_slice(response.body()) {
-                        responses.push((other.id, answer));
+                    if let Ok(response) = serde_json::from_slice::<HashResponse>(response.body()) {
+                        responses.push(PeerHash {
+                            vote: Vote {
+                                member: other.id.0,
+                                is_voter: !other.learner,
+                                hash: Some(response.hash),
+                                copy_of: response.copy_of,
+                            },
+                            revision: response.header.revision,
+                            compact_revision: response.compact_revision,
+                        });
                     }
                     break;
                 }
@@ -273,60 +281,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_ahead_in_revision_or_with_a_different_hash_are_suspected_of_corruption() {
-        let hash = |hash, compact_revision| HashKv {
-            current: Revision(100),
-            revision: Revision(100),
-            hash,
-            compact_revision,
+    fn alarm_names_the_outvoted_members_or_all() {
+        let check = |hashes: &[Option<u32>], voters, expected: &[u64]| {
+            let vote = |(hash, member): (&Option<u32>, u64)| Vote {
+                member,
+                is_voter: true,
+                hash: *hash,
+                copy_of: None,
+            };
+            let votes: Vec<_> = hashes.iter().zip(1..).map(vote).collect();
+            let found: Vec<u64> = suspects(&votes, voters).into_iter().map(|id| id.0).collect();
+            assert_eq!(found, expected, "{hashes:?}");
         };
-        let response = |revision, hash, compact_revision| PeerHash {
-            header: PeerHashHeader { revision },
-            hash,
-            compact_revision,
-        };
-        let newest = LatestPosition {
-            revision: 110,
-            compacted: 50,
-        };
-        let check = |after, second, expected: &[u64]| {
-            let responses = [(MemberId(2), second), (MemberId(3), response(105, 7, 50))];
-            let found: Vec<u64> = suspects(MemberId(1), (hash(7, 50), after), newest, &responses, 3)
-                .into_iter()
-                .map(|id| id.0)
-                .collect();
-            assert_eq!(found, expected);
-        };
-        check(hash(7, 50), response(105, 7, 50), &[]);
-        check(hash(8, 50), response(105, 7, 50), &[1]);
-        check(hash(7, 50), response(105, 8, 50), &[2]);
-        check(hash(7, 50), response(111, 7, 50), &[2]);
-        check(hash(7, 50), response(105, 7, 51), &[2]);
-        // The peer has not compacted yet.
-        check(hash(7, 50), response(105, 8, 40), &[]);
-
-        let followers = [2, 3].map(|id| (MemberId(id), response(105, 8, 50)));
-        let of_damaged_leader = |responses| suspects(MemberId(1), (hash(7, 50), hash(7, 50)), newest, responses, 3);
-        assert_eq!(of_damaged_leader(&followers[..]), [MemberId(1)]);
-        assert_eq!(of_damaged_leader(&followers[..1]), [MemberId(0)]);
-    }
-
-    #[test]
-    fn members_differing_from_majority_are_suspects() {
-        fn of_members(hashes: &[u32], members: usize) -> Vec<u64> {
-            let hashes: Vec<_> = hashes.iter().zip(1..).map(|(hash, id)| (MemberId(id), *hash)).collect();
-            let found = minority(&hashes, members);
-            found.into_iter().map(|id| id.0).collect::<Vec<_>>()
-        }
-        let of = |hashes: &[u32]| of_members(hashes, hashes.len());
-        assert_eq!(of(&[7, 7, 7]), [0_u64; 0]);
-        assert_eq!(of(&[7, 8, 7]), [2]);
-        assert_eq!(of(&[7, 8, 7, 9, 7]), [2, 4]);
-        assert_eq!(of(&[7, 8]), [0]);
-        assert_eq!(of(&[7, 8, 9]), [0]);
-        assert_eq!(of(&[7]), [0_u64; 0]);
-        // Two of five did not respond.
-        assert_eq!(of_members(&[7, 8, 8], 5), [0]);
-        assert_eq!(of_members(&[7, 8, 8, 8], 5), [1]);
+        let [a, b, c] = [7, 8, 9].map(Some);
+        check(&[a], 1, &[]);
+        check(&[a, a, a], 3, &[]);
+        check(&[a, b, a], 3, &[2]);
+        check(&[a, None, a], 3, &[2]);
+        check(&[a, b, a, c, a], 5, &[2, 4]);
+        check(&[a, b], 3, &[0]);
+        check(&[a, b, c], 3, &[0]);
+        check(&[a, b, b], 5, &[0]);
+        check(&[a, b, b, b], 5, &[1]);
     }
 }

@@ -1,13 +1,13 @@
 //! Background tasks of a running member.
 
+pub(crate) mod alarm_disarm;
 pub(crate) mod auto_compaction;
 pub(crate) mod change_times;
 pub(crate) mod cluster_version;
 pub(crate) mod corruption;
 pub(crate) mod lease_expiry;
 pub(crate) mod member_attributes;
-pub(crate) mod nospace_disarm;
-pub(crate) mod prefix_sizes;
+pub(crate) mod prefix_metrics;
 pub(crate) mod publish;
 pub(crate) mod quota_guard;
 pub(crate) mod scrub;

@@ -1,142 +1,211 @@
-//! Measures which prefixes fill a store that is near its quota, for [`crate::space`], and logs them.
+//! Runs the quota guard's [rule](crate::space::rule) on the leader, and logs its result on every member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use mvcc::{MvccError, Revision};
+use bytes::Bytes;
+use consensus::Term;
+use mvcc::{MvccError, Revision, View};
+use proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
+use proto::holdfastpb::QuotaRecord;
 use tonic::Status;
 
+use super::auto_compaction;
+use crate::config::{AutoCompaction, Config};
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
-use crate::space::growth::{GrowthTracker, Scan, WINDOW_PERCENT};
-use crate::space::usage_tree::UsageTree;
-use crate::space::{COMPACT_PERCENT, Cause, KEYS_PERCENT, MEASURE_PERCENT, percent, used_bytes};
+use crate::space::prefix_sizes::PrefixSizes;
+use crate::space::rule::{self, Measurement, Quota};
+use crate::space::{last_kubernetes_compaction, used_bytes};
 use crate::sys::clock;
 use crate::telemetry::logging::format_size;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A scan reads the whole store. It runs at once if the store is larger than at any earlier scan by this much, which
-/// happens about 20 times on the way to the reserve, and not for the rise and fall between compactions.
-const SCAN_STEP_PERCENT: u64 = 1;
-/// Other scans follow a pause of this many times the duration of the last.
+/// History ages without any write, so scans are also repeated after a pause of this many times their duration.
 const PAUSE_FACTOR: u32 = 500;
-/// Below this, earlier scans are dropped.
-const FORGET_PERCENT: u64 = 50;
 
-/// The state between scans.
-struct Measurement {
-    tracker: GrowthTracker,
-    used_max: u64,
-    /// The revision and the bytes in use at the last scan.
-    last: (Revision, u64),
-    not_before: Instant,
+/// When the next scan is due.
+struct Schedule {
+    term: Term,
+    /// The bytes in use at the last scan, and the fewest since.
+    used: u64,
+    used_min: u64,
+    headroom: u64,
+    repeat_at: Instant,
 }
 
 /// Runs until the future is dropped.
-pub(crate) async fn run(member: Arc<LocalMember>) {
-    let space = &member.space;
-    let Some(quota) = space.quota else {
+pub(crate) async fn run(config: &Config, member: &Arc<LocalMember>) {
+    let Some(quota) = member.space.quota else {
         return std::future::pending().await;
     };
-    let step = percent(quota, SCAN_STEP_PERCENT);
-    let start = percent(quota, MEASURE_PERCENT);
-    let mut measurement: Option<Measurement> = None;
-    let mut logged = BTreeSet::new();
+    tokio::join!(lead(config, member, quota), log_changes(member, quota));
+}
+
+async fn lead(config: &Config, member: &Arc<LocalMember>, quota: Quota) {
+    let mut schedule: Option<Schedule> = None;
     loop {
-        let next = measurement.as_ref().map_or(start, |it| it.used_max + step);
-        space.notify_at.store(next, Ordering::Relaxed);
-        // Writes through other members do not notify.
-        let _ = tokio::time::timeout(POLL_INTERVAL, space.has_grown.notified()).await;
+        let due_at = schedule.as_ref().map_or(0, |it| it.used_min + it.headroom);
+        let due_at = if member.is_leader() {
+            due_at.max(quota.low_space())
+        } else {
+            u64::MAX
+        };
+        let _ = tokio::time::timeout(POLL_INTERVAL, member.space.wait_for_use(due_at)).await;
+        let term = Term(member.consensus.term());
+        if !member.is_leader() {
+            continue;
+        }
+        schedule = schedule.filter(|it| it.term == term);
         let used = used_bytes(&member.state().view);
-        let position = (member.state().view.revision(), used);
-        // The rate of growth also changes while nothing is written.
-        let has_rate = space.filling.load().iter().any(|it| it.bytes_per_second > 0.0);
-        let is_outdated = |it: &Measurement| (it.last != position || has_rate) && clock::monotonic() >= it.not_before;
-        if used < start {
-            measurement = measurement.filter(|_| used >= percent(quota, FORGET_PERCENT));
-            space.filling.store(Arc::default());
-        } else if used >= next || measurement.as_ref().is_some_and(is_outdated) {
-            // After an error the member is stopping.
-            measurement = measure(&member, quota, measurement).await.ok();
+        let result = match &mut schedule {
+            _ if used < quota.low_space() => {
+                schedule = None;
+                if *member.state().quota_record == QuotaRecord::default() {
+                    continue;
+                }
+                store(member, term, QuotaRecord::default()).await
+            }
+            Some(last)
+                if used < due_at && used + quota.allowance() > last.used && clock::monotonic() < last.repeat_at =>
+            {
+                last.used_min = last.used_min.min(used);
+                continue;
+            }
+            last => {
+                let result = scan_and_act(config, member, quota, term, last.is_none()).await;
+                result.map(|next| *last = Some(next))
+            }
+        };
+        if let Err(status) = result {
+            tracing::warn!(error = status.message(), "the quota guard cannot act; will retry");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        if let Some(measurement) = &mut measurement {
-            // Within the reserve every rise needs a scan, because it may have a new cause.
-            measurement.used_max = measurement.used_max.min(used.max(percent(quota, KEYS_PERCENT) - step));
-        }
-        log_changes(&member, quota, &mut logged);
     }
 }
 
-async fn measure(member: &LocalMember, quota: u64, before: Option<Measurement>) -> Result<Measurement, Status> {
-    let view = member.state().view.clone();
-    let used = used_bytes(&view);
-    let mut kept = member.space.filling.load().to_vec();
-    kept.retain(|it| it.cause == Cause::Keys && it.is_refused(used, quota));
+async fn scan_and_act(
+    config: &Config,
+    member: &Arc<LocalMember>,
+    quota: Quota,
+    term: Term,
+    is_first: bool,
+) -> Result<Schedule, Status> {
+    let state = member.state();
+    let before = state.quota_record.clone();
+    let (regular, min_history, scanner) = (config.auto_compaction, config.quota_min_history, member.clone());
+    let started = clock::monotonic();
     let scanned = run_blocking(move || {
-        let started = clock::monotonic();
-        let scan = Scan {
-            tree: UsageTree::scan(&view)?,
-            at: Some(started),
-        };
-        let used_max = before.as_ref().map_or(used, |it| it.used_max.max(used));
-        let mut tracker = match before {
-            Some(before) => before.tracker,
-            // After a restart, there may be too little space left to measure the growth.
-            None if used >= percent(quota, COMPACT_PERCENT) && !scan.tree.is_mostly_history() => {
-                let tree = UsageTree::scan_without_newest(&view, percent(quota, 2 * WINDOW_PERCENT))?;
-                GrowthTracker::new(quota, Scan { tree, at: None })
-            }
-            None => GrowthTracker::new(quota, scan.clone()),
-        };
-        let filling = tracker.update(scan, &kept);
-        let took = clock::monotonic() - started;
+        let horizon = horizon(&scanner, &state.view, regular, min_history);
         let measurement = Measurement {
-            tracker,
-            used_max,
-            last: (view.revision(), used),
-            not_before: started + took * PAUSE_FACTOR,
+            sizes: PrefixSizes::scan(&state.view, horizon)?,
+            used: used_bytes(&state.view),
+            second: scanner.transport.cluster_time().as_secs(),
         };
-        Ok((measurement, filling, took))
+        let decision = rule::decide(quota, &state.quota_record, &measurement);
+        Ok((decision, measurement.used, horizon))
     });
-    let (measurement, filling, took) = scanned
+    let (decision, used, horizon) = scanned
         .await?
         .map_err(|error: MvccError| member.handle_read_error(error))?;
+    let took = clock::monotonic() - started;
     member.metrics.space.scan_seconds.inc_by(took.as_secs_f64());
-    member.space.filling.store(Arc::new(filling));
-    Ok(measurement)
+    // A member that ran etcd or an earlier release has missed the updates, so a new leader repeats the record.
+    if decision.record != *before || is_first && decision.record != QuotaRecord::default() {
+        store(member, term, decision.record).await?;
+    }
+    if let Some(horizon) = horizon.filter(|_| decision.compacts)
+        && auto_compaction::compact(horizon, member).await
+    {
+        tracing::warn!(
+            revision = horizon.0,
+            "compacted early, because the store is near its quota"
+        );
+    }
+    Ok(Schedule {
+        term,
+        used,
+        used_min: used,
+        headroom: decision.headroom,
+        repeat_at: started + took * PAUSE_FACTOR,
+    })
 }
 
-/// `logged` has the prefixes of the last call, and whether each was refused.
-fn log_changes(member: &LocalMember, quota: u64, logged: &mut BTreeSet<(Vec<u8>, Cause, bool)>) {
-    let used = used_bytes(&member.state().view);
-    let before = std::mem::take(logged);
-    for filling in member.space.filling_prefixes(used) {
-        let is_refused = filling.is_refused(used, quota);
-        let entry = (filling.prefix.clone(), filling.cause, is_refused);
-        if !before.contains(&entry) {
-            let message = match filling.cause {
-                Cause::Keys if is_refused && filling.prefix.is_empty() => {
-                    "the store is nearly full; refusing all growth"
-                }
-                Cause::Keys if is_refused => "the store is nearly full; refusing growth under a prefix",
-                Cause::History if is_refused => "the store is nearly full; refusing puts under a prefix",
-                Cause::Keys => "a prefix is filling the store",
-                Cause::History => "the history of a prefix is filling the store",
-            };
-            let per_minute = (filling.bytes_per_second * 60.0) as u64;
-            tracing::warn!(
-                prefix = %filling.prefix.escape_ascii(),
-                size = format_size(filling.bytes),
-                "growth-per-minute" = (per_minute > 0).then(|| format_size(per_minute)),
-                "seconds-left" = filling.time_left(used, quota).map(|left| left.as_secs()),
-                "{message}"
-            );
+/// The revision of an early compaction. It keeps `min_history`, or as much as the regular compactions keep if that is
+/// less. `None` if there are none, because clients may then rely on the whole history.
+fn horizon(member: &LocalMember, view: &View, regular: AutoCompaction, min_history: Duration) -> Option<Revision> {
+    let kubernetes = last_kubernetes_compaction(view);
+    let kept_by_kubernetes = kubernetes.as_ref().filter(|it| it.start().0 > 0).and_then(|revisions| {
+        let mut reader = member.revision_log.reader();
+        let mut second = |revision: &Revision| Some(reader.get(revision.0).ok()?.time?.second);
+        let (first, last) = (second(revisions.start())?, second(revisions.end())?);
+        last.checked_sub(first)
+            .filter(|seconds| *seconds > 0)
+            .map(Duration::from_secs)
+    });
+    let kept = min_history.min(kept_by_kubernetes.unwrap_or(Duration::MAX));
+    match regular {
+        AutoCompaction::Off => kubernetes.and_then(|_| member.revision_before(kept)),
+        AutoCompaction::Periodic(period) => member.revision_before(kept.min(period)),
+        AutoCompaction::Revisions(count) => {
+            let by_count = Revision(view.revision().0.saturating_sub_unsigned(count.get()));
+            member.revision_before(kept).max(Some(by_count).filter(|it| it.0 > 0))
         }
-        logged.insert(entry);
     }
-    for (prefix, ..) in before.difference(logged).filter(|(.., was_refused)| *was_refused) {
-        tracing::info!(prefix = %prefix.escape_ascii(), "space is free again; accepting writes under a prefix");
+}
+
+/// Replicates the record. To etcd and to earlier releases, the entry is a request for the list of alarms.
+async fn store(member: &LocalMember, term: Term, record: QuotaRecord) -> Result<(), Status> {
+    let request = InternalRaftRequest {
+        alarm: Some(AlarmRequest::default()),
+        quota_record: Some(record),
+        ..Default::default()
+    };
+    let pending = member.requests.enqueue_as_leader(term, None, request.into())?;
+    pending.wait().await?;
+    Ok(())
+}
+
+async fn log_changes(member: &LocalMember, quota: Quota) {
+    // Each prefix with its cause, and whether it is refused.
+    let mut logged: BTreeSet<(Bytes, bool, bool)> = BTreeSet::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let (state, second) = (member.state(), member.transport.cluster_time().as_secs());
+        let before = std::mem::take(&mut logged);
+        for filling in rule::report(quota, &state.quota_record, used_bytes(&state.view), second) {
+            let entry = (filling.prefix.clone(), filling.is_history, filling.is_refused);
+            if !before.contains(&entry) {
+                let message = match (filling.prefix.is_empty(), filling.is_history, filling.is_refused) {
+                    (true, _, true) => "the store is nearly full; refusing all growth",
+                    (true, _, false) => "the store is filling, and no single prefix is the cause",
+                    (false, false, true) => "the store is nearly full; refusing growth under a prefix",
+                    (false, true, true) => "the store is nearly full; refusing puts under a prefix",
+                    (false, false, false) => "a prefix is filling the store",
+                    (false, true, false) => "the history of a prefix is filling the store",
+                };
+                let per_minute = filling.bytes_per_hour / 60;
+                tracing::warn!(
+                    prefix = %filling.prefix.escape_ascii(),
+                    size = format_size(filling.bytes),
+                    "growth-per-minute" = (per_minute > 0).then(|| format_size(per_minute)),
+                    "seconds-left" = filling.seconds_left,
+                    "{message}"
+                );
+            }
+            logged.insert(entry);
+        }
+        let is_refused = |prefix: &Bytes| {
+            logged
+                .iter()
+                .any(|(other, _, is_refused)| other == prefix && *is_refused)
+        };
+        for (prefix, ..) in before
+            .iter()
+            .filter(|(prefix, _, was_refused)| *was_refused && !is_refused(prefix))
+        {
+            tracing::info!(prefix = %prefix.escape_ascii(), "space is free again; accepting writes under a prefix");
+        }
     }
 }

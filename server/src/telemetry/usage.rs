@@ -1,12 +1,14 @@
-//! Space usage by key prefix.
+//! Space usage by key prefix. One scan serves `du`, the metrics, the budgets and the quota guard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use mvcc::{MvccError, Revision, View};
+use mvcc::{MvccError, RecordAge, Revision, View};
 
 /// Each split copies a prefix and visits all directories, and a key may have a million levels.
 const SPLITS_MAX: usize = 16;
+/// The revision, metadata and page element of a record.
+const RECORD_OVERHEAD: u64 = 50;
 
 /// The combined usage of a set of keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -19,6 +21,26 @@ pub struct KeyUsage {
     /// Number of writes since each key was created.
     pub writes: u64,
     pub writes_last_minute: u64,
+    pub stored: StoredSize,
+}
+
+/// The approximate bytes that records take in the database.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoredSize {
+    /// The current keys and values.
+    pub(crate) live: u64,
+    /// The past versions that a compaction at the horizon of the scan would keep.
+    pub(crate) history: u64,
+    /// The other past versions.
+    pub(crate) obsolete: u64,
+}
+
+impl StoredSize {
+    pub(crate) fn add(&mut self, other: StoredSize) {
+        self.live += other.live;
+        self.history += other.history;
+        self.obsolete += other.obsolete;
+    }
 }
 
 impl KeyUsage {
@@ -28,6 +50,7 @@ impl KeyUsage {
         self.past_bytes += other.past_bytes;
         self.writes += other.writes;
         self.writes_last_minute += other.writes_last_minute;
+        self.stored.add(other.stored);
     }
 
     fn all_bytes(&self) -> u64 {
@@ -35,54 +58,74 @@ impl KeyUsage {
     }
 }
 
-/// The usage of the keys directly in each directory. A key's directory is its prefix up to and including the last
-/// slash.
-#[derive(Debug, Default)]
-pub struct UsageByDir(BTreeMap<Vec<u8>, KeyUsage>);
+#[derive(Default)]
+pub(crate) struct ScanOptions<'p> {
+    /// Only keys with this prefix are counted.
+    pub(crate) prefix: &'p [u8],
+    /// The revision of a minute ago, if known.
+    pub(crate) minute_ago: Option<Revision>,
+    /// See [`StoredSize`].
+    pub(crate) horizon: Option<Revision>,
+}
 
-impl UsageByDir {
-    /// Scans all keys with a prefix. This reads the whole store, so run it on a separate thread. `minute_ago` is the
-    /// revision of a minute ago, if known; `on_recent_change` is called with the revision of each change since then.
+/// The usage of groups of keys. Each key is counted under one prefix only.
+#[derive(Debug, Default)]
+pub struct UsageByPrefix(BTreeMap<Vec<u8>, KeyUsage>);
+
+impl UsageByPrefix {
+    /// Counts each key under the prefix that `prefix_of` returns for it. `on_recent_change` is called with the revision
+    /// of each change in the last minute. This reads the whole store, so run it on a separate thread.
     pub(crate) fn scan(
         view: &View,
-        prefix: &[u8],
-        minute_ago: Option<Revision>,
+        options: &ScanOptions<'_>,
+        prefix_of: impl Fn(&[u8]) -> &[u8],
         mut on_recent_change: impl FnMut(Revision),
-    ) -> Result<UsageByDir, MvccError> {
-        let mut dirs = UsageByDir::default();
-        view.for_each_record(prefix, |stored| {
-            let is_recent = minute_ago.is_some_and(|minute_ago| stored.revision > minute_ago);
+    ) -> Result<UsageByPrefix, MvccError> {
+        let mut groups = UsageByPrefix::default();
+        view.for_each_record(options.prefix, options.horizon, |record| {
+            let is_recent = options.minute_ago.is_some_and(|then| record.revision > then);
             if is_recent {
-                on_recent_change(stored.revision);
+                on_recent_change(record.revision);
             }
             let mut usage = KeyUsage {
                 writes_last_minute: u64::from(is_recent),
                 ..KeyUsage::default()
             };
-            if stored.is_current {
-                usage.keys = 1;
-                usage.bytes = stored.bytes;
-                usage.writes = u64::try_from(stored.version).unwrap_or_default();
-            } else {
-                usage.past_bytes = stored.bytes;
+            let stored = record.bytes + RECORD_OVERHEAD;
+            match record.age {
+                RecordAge::Current => {
+                    usage.keys = 1;
+                    usage.writes = u64::try_from(record.version).unwrap_or_default();
+                    (usage.bytes, usage.stored.live) = (record.bytes, stored);
+                }
+                RecordAge::Past => (usage.past_bytes, usage.stored.history) = (record.bytes, stored),
+                RecordAge::Obsolete => (usage.past_bytes, usage.stored.obsolete) = (record.bytes, stored),
             }
-            dirs.add(stored.key, usage);
+            groups.add(prefix_of(record.key), usage);
         })?;
-        Ok(dirs)
+        Ok(groups)
     }
 
-    /// Counts a key, or a past version.
-    pub fn add(&mut self, key: &[u8], usage: KeyUsage) {
-        let slash = key.iter().rposition(|byte| *byte == b'/');
-        let dir = &key[..slash.map_or(0, |slash| slash + 1)];
-        match self.0.get_mut(dir) {
+    /// Counts a key, or a past version, under `prefix`.
+    pub fn add(&mut self, prefix: &[u8], usage: KeyUsage) {
+        match self.0.get_mut(prefix) {
             Some(known) => known.add(usage),
-            None => drop(self.0.insert(dir.to_vec(), usage)),
+            None => drop(self.0.insert(prefix.to_vec(), usage)),
         }
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &KeyUsage)> {
+        self.0.iter().map(|(prefix, usage)| (&prefix[..], usage))
+    }
+
+    pub(crate) fn largest_first(self) -> Vec<(Vec<u8>, KeyUsage)> {
+        let mut rows: Vec<_> = self.0.into_iter().collect();
+        rows.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.all_bytes()));
+        rows
+    }
+
     /// The usage of a set of prefixes that together cover all keys, largest first. A prefix that holds nearly all the
-    /// data is split into longer prefixes.
+    /// data is split into longer prefixes. The keys must have been counted under their [`directory`].
     pub fn rows(&self) -> Vec<(Vec<u8>, KeyUsage)> {
         let mut all = KeyUsage::default();
         self.0.values().for_each(|usage| all.add(*usage));
@@ -102,25 +145,7 @@ impl UsageByDir {
                 _ => break,
             }
         }
-        let mut rows: Vec<_> = rows.into_iter().collect();
-        rows.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.all_bytes()));
-        rows
-    }
-
-    /// The usage of the prefixes with `depth` path segments, largest first. Unlike in [`UsageByDir::rows`], the set of
-    /// prefixes depends only on key names.
-    pub(crate) fn rows_at_depth(&self, depth: usize) -> Vec<(Vec<u8>, KeyUsage)> {
-        let mut rows: BTreeMap<&[u8], KeyUsage> = BTreeMap::new();
-        for (dir, usage) in &self.0 {
-            let end = (0..depth).fold(0, |end, _| segment_end(dir, end));
-            rows.entry(&dir[..end]).or_default().add(*usage);
-        }
-        let mut rows: Vec<_> = rows
-            .into_iter()
-            .map(|(prefix, usage)| (prefix.to_vec(), usage))
-            .collect();
-        rows.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.all_bytes()));
-        rows
+        UsageByPrefix(rows).largest_first()
     }
 
     /// The usage of each prefix one level below `prefix`, and of the keys directly in `prefix`.
@@ -133,6 +158,18 @@ impl UsageByDir {
         }
         children
     }
+}
+
+/// The prefix of a key up to and including its last slash.
+pub fn directory(key: &[u8]) -> &[u8] {
+    let slash = key.iter().rposition(|byte| *byte == b'/');
+    &key[..slash.map_or(0, |slash| slash + 1)]
+}
+
+/// The first `depth` path segments of a key's directory: `/registry/pods/` has two.
+pub(crate) fn leading_directories(key: &[u8], depth: usize) -> &[u8] {
+    let dir = directory(key);
+    &dir[..(0..depth).fold(0, |end, _| segment_end(dir, end))]
 }
 
 /// The end of the path segment that begins at `start`, including its slash.
@@ -158,14 +195,14 @@ mod tests {
     use super::*;
 
     fn prefixes(keys: &[(&str, u64)]) -> Vec<String> {
-        let mut dirs = UsageByDir::default();
+        let mut dirs = UsageByPrefix::default();
         for (key, bytes) in keys {
             let usage = KeyUsage {
                 keys: 1,
                 bytes: *bytes,
                 ..KeyUsage::default()
             };
-            dirs.add(key.as_bytes(), usage);
+            dirs.add(directory(key.as_bytes()), usage);
         }
         let rows = dirs.rows();
         assert_eq!(total(&rows).keys, keys.len() as u64);
@@ -196,22 +233,16 @@ mod tests {
     }
 
     #[test]
-    fn usage_at_a_fixed_depth_groups_keys_by_leading_path_segments_regardless_of_size() {
-        let mut dirs = UsageByDir::default();
-        for (key, bytes) in [("k", 1), ("/a/k", 2), ("/a/b/k", 9), ("/a/b/c/d", 4), ("x/y/z/k", 3)] {
-            let usage = KeyUsage {
-                bytes,
-                ..KeyUsage::default()
-            };
-            dirs.add(key.as_bytes(), usage);
+    fn leading_directories_end_at_a_slash() {
+        for (key, expected) in [
+            ("k", ""),
+            ("/a/k", "/a/"),
+            ("/a/b/k", "/a/b/"),
+            ("/a/b/c/d", "/a/b/"),
+            ("x/y/z/k", "x/y/"),
+        ] {
+            assert_eq!(leading_directories(key.as_bytes(), 2), expected.as_bytes());
         }
-        let rows: Vec<_> = dirs
-            .rows_at_depth(2)
-            .into_iter()
-            .map(|(name, usage)| (String::from_utf8(name).expect("text"), usage.bytes))
-            .collect();
-        let expected = [("/a/b/", 13), ("x/y/", 3), ("/a/", 2), ("", 1)];
-        assert_eq!(rows, expected.map(|(name, bytes)| (name.to_owned(), bytes)));
     }
 
     #[test]

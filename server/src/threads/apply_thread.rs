@@ -295,6 +295,7 @@ impl ApplyThread {
             self.revision_log.authors.record(authors);
             self.space.budgets.update(&self.views.load().view, &keys)?;
             self.publish();
+            self.space.observe(&self.views.load().view);
             self.count_puts(&keys);
             self.watches.publish(self.views.load().view.clone(), keys);
             // Update the applied index before responding: consensus accepts one membership change at a time, and a
@@ -429,7 +430,8 @@ impl ApplyThread {
             // replaced.
             let _ = self.compaction_results.recv();
         }
-        self.copy_marker.write(mark.index.0)?;
+        self.copy_marker
+            .write(mark.index.0, received.sender.map_or(0, |id| id.0))?;
         let name = member::snapshot_db_name(mark.index);
         let database = self.snapshot_dir.join(name);
         self.start(CommitJob::Replace(database), RunningJob::Replace);

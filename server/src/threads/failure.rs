@@ -18,7 +18,8 @@ pub(crate) enum NodeFailure {
         "this member has lost entries that it had acknowledged: {0}. Was the raft log corrupted, truncated, or \
          lost? An empty or older data directory may also lack votes, so it is not safe to use. Either put \
          its latest data directory back, or run `provision replace`. By hand: `etcdctl member remove`, \
-         `etcdctl member add`, empty the data directory, which still has the old member id, and start again"
+         `etcdctl member add`, empty the data directory, which still has the old member id, and start again with \
+         --initial-cluster-state=existing"
     )]
     LogLost(consensus::EnvelopeError),
     /// The scrub has found damage, and a majority can continue without this member.

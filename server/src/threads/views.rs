@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use consensus::Index;
 use mvcc::View;
+use proto::holdfastpb::QuotaRecord;
 use state_machine::{Alarms, Auth, Downgrade, Leases, LogPosition, Members, StateMachine};
 use tokio::sync::watch;
 
@@ -31,6 +32,8 @@ pub(crate) struct AppliedState {
     pub alarms: Arc<Alarms>,
     /// The downgrade in progress, if any.
     pub downgrade: Arc<Downgrade>,
+    /// The prefixes that the quota guard refuses.
+    pub quota_record: Arc<QuotaRecord>,
     /// Bytes of the database's pages as of its last commit.
     pub size: u64,
     /// Bytes of the database's pages that are in use.
@@ -57,6 +60,7 @@ impl AppliedState {
             members: machine.members(),
             alarms: machine.alarms(),
             downgrade: machine.downgrade(),
+            quota_record: machine.quota_record(),
             size: view.committed().size(),
             size_in_use: view.committed().size_in_use(),
             view,

@@ -60,7 +60,7 @@ pub(crate) struct CreatedBackup {
 pub(crate) fn create(
     client: &mut MemberClient,
     options: &BackupOptions<'_>,
-    reference: Reference,
+    reference: Reference<'_>,
 ) -> Result<CreatedBackup, BackupError> {
     let started = clock::now();
     let dir = options.dir;
@@ -108,11 +108,11 @@ pub(crate) fn create(
         }
         let is_confirmed = match reference {
             Reference::NotNeeded => None,
-            Reference::Hash(other) if has_quorum => {
-                compare(&snapshot, summary.key_hash, other, options)?;
-                Some(true)
+            Reference::Votes(comparison) if has_quorum => {
+                let hash = hash_like(&snapshot, summary.key_hash, comparison.position(), options)?;
+                Some(comparison.confirms(hash)?)
             }
-            Reference::Hash(_) | Reference::Unavailable => Some(false),
+            Reference::Votes(_) | Reference::Unavailable => Some(false),
         };
         let meta = BackupMeta {
             schema: META_SCHEMA,
@@ -162,20 +162,25 @@ pub(crate) fn create(
     })
 }
 
-/// Compares a snapshot, whose newest revision has the hash `own`, with an earlier hash of another member.
-fn compare(snapshot: &Path, mut own: KeyHash, other: KeyHash, options: &BackupOptions<'_>) -> Result<(), BackupError> {
-    if own.compact_revision.max(0) != other.compact_revision.max(0) {
+/// The hash of a snapshot at the revisions of `other`, or `None` if it ends earlier. `newest` is that of all its
+/// revisions.
+fn hash_like(
+    snapshot: &Path,
+    newest: KeyHash,
+    other: KeyHash,
+    options: &BackupOptions<'_>,
+) -> Result<Option<u32>, BackupError> {
+    if newest.compact_revision.max(0) != other.compact_revision.max(0) {
         return Err(BackupError::CompactedMeanwhile);
     }
-    if own.revision > other.revision {
-        own = options
+    let own = if newest.revision > other.revision {
+        options
             .tool
-            .key_hash(snapshot, Some(other.revision), options.deadline.remaining())?;
-    }
-    if (own.revision, own.hash) != (other.revision, other.hash) {
-        return Err(BackupError::HashDiffers);
-    }
-    Ok(())
+            .key_hash(snapshot, Some(other.revision), options.deadline.remaining())?
+    } else {
+        newest
+    };
+    Ok((own.revision == other.revision).then_some(own.hash))
 }
 
 fn create_private_dir(path: &Path) -> Result<(), BackupError> {

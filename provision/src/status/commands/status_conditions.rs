@@ -87,7 +87,7 @@ fn scrub(conditions: &ConditionsResponse) -> Option<Row> {
 
 fn filling(filling: &FillingPrefix) -> Row {
     let prefix = if filling.prefix.is_empty() {
-        "every prefix".to_owned()
+        "the sum of all prefixes".to_owned()
     } else {
         filling.prefix.escape_ascii().to_string()
     };
@@ -101,10 +101,7 @@ fn filling(filling: &FillingPrefix) -> Row {
         bytes => format!(", {} more each hour", size(bytes)),
     };
     let (severity, outlook) = match u64::try_from(filling.seconds_left) {
-        _ if filling.is_refused => (
-            Severity::Unhealthy,
-            "are refused until a compaction frees space".to_owned(),
-        ),
+        _ if filling.is_refused => (Severity::Unhealthy, "are refused until it shrinks".to_owned()),
         Ok(seconds) => (
             Severity::Warning,
             format!("will be refused in {}", TimeSpan::from_secs(seconds)),

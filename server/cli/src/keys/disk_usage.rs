@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use clap::Parser;
-use holdfast_server::for_tools::{KeyUsage, UsageByDir, total};
+use holdfast_server::for_tools::{KeyUsage, UsageByPrefix, directory, total};
 use proto::etcdserverpb::StatusRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::holdfastpb::space_client::SpaceClient;
@@ -109,6 +109,7 @@ async fn query_space_service(
         past_bytes: row.past_bytes,
         writes: row.writes,
         writes_last_minute: row.writes_last_minute,
+        ..KeyUsage::default()
     };
     let rows = response.prefixes.iter();
     Ok(Some(UsageReport {
@@ -123,7 +124,7 @@ async fn query_space_service(
 /// Computes the usage by reading all keys, for members that run etcd.
 async fn scan_keys(connection: &Connection, arguments: &Arguments) -> Result<UsageReport, CommandError> {
     let keys = KeySelector::new(&arguments.prefix, true);
-    let mut dirs = UsageByDir::default();
+    let mut dirs = UsageByPrefix::default();
     let add = |pair: KeyValue| {
         let sum = KeyUsage {
             keys: 1,
@@ -131,7 +132,7 @@ async fn scan_keys(connection: &Connection, arguments: &Arguments) -> Result<Usa
             writes: u64::try_from(pair.version).unwrap_or_default(),
             ..KeyUsage::default()
         };
-        dirs.add(&pair.key, sum);
+        dirs.add(directory(&pair.key), sum);
     };
     let read = for_each(connection, &keys, 0, add).await;
     read.map_err(|status| connection.call_error("read the keys", &status))?;
@@ -162,6 +163,7 @@ impl UsageReport {
             past_bytes: self.all.past_bytes - listed.past_bytes,
             writes: self.all.writes - listed.writes,
             writes_last_minute: self.all.writes_last_minute - listed.writes_last_minute,
+            ..KeyUsage::default()
         }
     }
 }

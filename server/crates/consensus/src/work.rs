@@ -44,6 +44,8 @@ pub struct SnapshotReceived {
     pub mark: SnapshotMark,
     /// The data of the snapshot message, which is opaque to this crate.
     pub data: Bytes,
+    /// The member that sent it, if that is certain.
+    pub sender: Option<crate::NodeId>,
 }
 
 /// ID of a request for a linearizable read. The caller must never use a value twice, not even to retry the same read or

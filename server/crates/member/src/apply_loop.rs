@@ -567,7 +567,7 @@ impl<W> ApplyLoop<W> {
         received: &SnapshotReceived,
         committed: Committed,
     ) -> Result<ReplacedState, StateMachineError> {
-        let SnapshotReceived { mark, data } = received;
+        let SnapshotReceived { mark, data, .. } = received;
         let replaced = ReplacedState {
             revision: self.machine.view().revision(),
             members: self.machine.members(),

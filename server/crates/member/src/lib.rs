@@ -40,7 +40,7 @@ pub use apply_loop::{
     CompactionProgress, PendingChange, PendingCommit, ReplacedState,
 };
 pub use checkpoint_file::{CheckpointFile, UnusableCheckpoint};
-pub use comparison::{Ballot, DataPart, Verdict};
+pub use comparison::DataPart;
 pub use copy_marker::CopyMarker;
 pub use damage_marker::DamageMarker;
 pub use data_dir::{

@@ -42,6 +42,6 @@ pub use record::{KeyValue, LeaseId, MalformedRecord};
 pub use revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES};
 pub use scrub::ScrubStep;
 pub use store::{BATCH_BYTES, BATCH_OPERATIONS, OpenedStore, RECENT_BYTES_MAX, Store};
-pub use usage::StoredRecord;
+pub use usage::{RecordAge, StoredRecord};
 pub use view::View;
 pub use write_txn::{DeletedKey, Event, EventKind, PutInfo, RevisionEvents, WriteTxn};

@@ -1,10 +1,6 @@
 //! The size of each record, for space usage reports.
 
-use std::ops::ControlFlow;
-
 use crate::error::MvccError;
-use crate::key_index::Direction;
-use crate::range::KeyRange;
 use crate::record::RecordFields;
 use crate::revision::{ChangePosition, Revision};
 use crate::view::View;
@@ -18,12 +14,21 @@ pub struct StoredRecord<'a> {
     pub bytes: u64,
     /// The revision of the change.
     pub revision: Revision,
-    /// The revision that created the key; 0 for a deletion.
-    pub created: Revision,
     /// Number of changes since the key was created; 0 for a deletion.
     pub version: i64,
     /// Whether the key still has this value.
-    pub is_current: bool,
+    pub age: RecordAge,
+}
+
+/// Whether a record is still needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordAge {
+    /// The key has this value.
+    Current,
+    /// A past version or a deletion.
+    Past,
+    /// Like `Past`, and a compaction at the horizon of the scan would remove it.
+    Obsolete,
 }
 
 impl View {
@@ -32,40 +37,35 @@ impl View {
         self.state.recent.uncommitted_bytes() as u64
     }
 
-    /// The size of a key and its current value, if it exists.
+    /// The current record of a key, if the key exists.
     ///
     /// # Errors
     /// When the record cannot be read.
-    pub fn pair_bytes(&self, key: &[u8]) -> Result<Option<u64>, MvccError> {
+    pub fn current_record<'k>(&self, key: &'k [u8]) -> Result<Option<StoredRecord<'k>>, MvccError> {
         let pair = self.state.get(key, self.revision())?;
-        Ok(pair.map(|pair| (key.len() + pair.value().len()) as u64))
+        Ok(pair.map(|pair| StoredRecord {
+            key,
+            bytes: (key.len() + pair.value().len()) as u64,
+            revision: pair.mod_revision,
+            version: pair.version,
+            age: RecordAge::Current,
+        }))
     }
 
-    /// The size of the current keys and values in a range.
+    /// Calls `visit` for every change of the keys with a prefix, in order. Changes that a running compaction is about to
+    /// remove are left out. This reads every record of the store, so run it on a separate thread.
     ///
     /// # Errors
     /// When a record cannot be read.
-    pub fn live_bytes(&self, keys: &KeyRange) -> Result<u64, MvccError> {
-        let mut positions = Vec::new();
-        self.state
-            .index
-            .walk(keys, self.revision(), Direction::Ascending, |_, position| {
-                positions.push(position);
-                ControlFlow::Continue(())
-            });
-        positions.sort_unstable();
-        positions.into_iter().try_fold(0, |bytes, position| {
-            let pair = self.state.pair(position)?;
-            Ok(bytes + (pair.key().len() + pair.value().len()) as u64)
-        })
-    }
-
-    /// Calls `visit` for every change of the keys with a prefix, in order. This reads every record of the store, so run
-    /// it on a separate thread.
-    ///
-    /// # Errors
-    /// When a record cannot be read.
-    pub fn for_each_record(&self, prefix: &[u8], mut visit: impl FnMut(StoredRecord<'_>)) -> Result<(), MvccError> {
+    pub fn for_each_record(
+        &self,
+        prefix: &[u8],
+        horizon: Option<Revision>,
+        mut visit: impl FnMut(StoredRecord<'_>),
+    ) -> Result<(), MvccError> {
+        let horizon = horizon
+            .min(Some(self.revision()))
+            .filter(|it| Some(*it) > self.compact_revision());
         for entry in self.state.records_from(ChangePosition::first(Revision(0)))? {
             let (at, record) = entry?;
             let position = at.position;
@@ -75,14 +75,23 @@ impl View {
             if fields.key.is_empty() || !fields.key.starts_with(prefix) {
                 continue;
             }
-            let current = self.state.index.get(fields.key, self.state.revision);
+            let is_visible_at = |revision| self.state.index.get(fields.key, revision) == Some(position);
+            let is_removed_by = |compaction: Revision| position.revision <= compaction && !is_visible_at(compaction);
+            let age = if is_visible_at(self.revision()) {
+                RecordAge::Current
+            } else if self.compact_revision().is_some_and(is_removed_by) {
+                continue;
+            } else if horizon.is_some_and(is_removed_by) {
+                RecordAge::Obsolete
+            } else {
+                RecordAge::Past
+            };
             visit(StoredRecord {
                 key: fields.key,
                 bytes: (fields.key.len() + fields.value.len()) as u64,
                 revision: position.revision,
-                created: fields.create_revision,
                 version: fields.version,
-                is_current: current == Some(position),
+                age,
             });
         }
         Ok(())

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mvcc::{Checkpoint, KeyRange, LeaseId, Revision, RevisionEvents, Store, View};
+use prost::Message;
+use proto::holdfastpb::QuotaRecord;
 use serde::{Deserialize, Serialize};
 use storage::{Batch, Committed};
 
@@ -57,6 +59,16 @@ impl Downgrade {
         serde_json::from_slice(&record)
             .map_err(|error| StateMachineError::invalid_record(schema::CLUSTER, schema::DOWNGRADE, &error))
     }
+}
+
+fn load_quota_record(committed: &Committed) -> Result<QuotaRecord, StateMachineError> {
+    let stored = match committed.bucket(schema::CLUSTER)? {
+        Some(bucket) => bucket.get(schema::QUOTA_RECORD)?,
+        None => None,
+    };
+    // Decoding from a slice copies the prefixes, so that they keep no page of the file in use.
+    QuotaRecord::decode(&stored.unwrap_or_default()[..])
+        .map_err(|error| StateMachineError::invalid_record(schema::CLUSTER, schema::QUOTA_RECORD, &error))
 }
 
 /// Settings that must be equal on all members of a cluster, as in etcd.
@@ -139,6 +151,7 @@ pub struct StateMachine {
     members: Arc<Members>,
     alarms: Arc<Alarms>,
     downgrade: Arc<Downgrade>,
+    quota_record: Arc<QuotaRecord>,
     /// Whether an etcd v2 request was applied since the last [`StateMachine::take_v2_request_flag`].
     has_v2_requests: bool,
     applied: LogPosition,
@@ -168,6 +181,7 @@ impl StateMachine {
         let alarms = Arc::new(Alarms::load(&committed)?);
         let auth = Arc::new(Auth::load(&committed)?);
         let downgrade = Arc::new(Downgrade::load(&committed)?);
+        let quota_record = Arc::new(load_quota_record(&committed)?);
         let mut leases = Leases::load(&committed, settings.lease_ttl_min)?;
         let mut missing = Vec::new();
         for name in schema::ALL_BUCKETS {
@@ -195,6 +209,7 @@ impl StateMachine {
             members,
             alarms,
             downgrade,
+            quota_record,
             has_v2_requests: false,
             applied,
             members_applied: applied.index,
@@ -272,6 +287,11 @@ impl StateMachine {
     /// The state of the downgrade.
     pub fn downgrade(&self) -> Arc<Downgrade> {
         self.downgrade.clone()
+    }
+
+    /// The state of the quota guard. It has no effect on how entries are applied.
+    pub fn quota_record(&self) -> Arc<QuotaRecord> {
+        self.quota_record.clone()
     }
 
     /// Users and roles.
@@ -494,6 +514,16 @@ impl StateMachine {
                     .batch_mut()
                     .put(schema::CLUSTER, key, go_json(&downgrade).into());
                 self.downgrade = Arc::new(downgrade);
+                Ok(CommandResult::Done)
+            }
+            Request::SetQuotaRecord(record) => {
+                let (key, batch) = (Bytes::from_static(schema::QUOTA_RECORD), self.store.batch_mut());
+                if record == QuotaRecord::default() {
+                    batch.delete(schema::CLUSTER, key);
+                } else {
+                    batch.put(schema::CLUSTER, key, record.encode_to_vec().into());
+                }
+                self.quota_record = Arc::new(record);
                 Ok(CommandResult::Done)
             }
         }

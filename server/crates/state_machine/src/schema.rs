@@ -50,6 +50,8 @@ pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// In [`CLUSTER`]: the cluster version as it would be without a downgrade. etcd does not have this key.
 pub const SETTLED_VERSION: &[u8] = b"holdfastSettledVersion";
+/// In [`CLUSTER`]: the encoded `QuotaRecord`, unless it is empty. etcd does not have this key.
+pub const QUOTA_RECORD: &[u8] = b"holdfastQuotaRecord";
 /// In [`CLUSTER`]: the state of a downgrade, as JSON.
 pub const DOWNGRADE: &[u8] = b"downgrade";
 /// In [`AUTH`]: one byte, 1 if authorization is on.

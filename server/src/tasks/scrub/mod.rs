@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use member::{DataPart, Verdict};
+use majority::Verdict;
+use member::DataPart;
 use tokio::time::sleep;
 
 use self::steps::{STEP_BYTES, Step, StepResult};
@@ -24,7 +25,8 @@ use crate::threads::failure::NodeFailure;
 
 /// Damage on the disk shows when the page cache is gone, so the first scrub begins once the member has settled.
 const START_DELAY: Duration = Duration::from_secs(10);
-/// How soon a scrub is repeated if too few members took part, and if no majority decided about a difference.
+/// How soon a scrub is repeated if too few members took part, and if no majority decided about a difference. The return
+/// of a voter starts it at once.
 const RETRY_UNCONFIRMED: Duration = Duration::from_secs(3600);
 const RETRY_DISPUTED: Duration = Duration::from_secs(30);
 /// The pause after a step, as a multiple of its duration: normally, and when damage is suspected.
@@ -48,25 +50,41 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     };
     let mut delay = START_DELAY;
     let mut compared = None;
+    // When the last scrub began, if it lacked votes.
+    let mut undecided_since = None;
     loop {
+        let returning_voter = async {
+            match undecided_since {
+                Some(since) => votes::wait_for_returning_voter(&member, since).await,
+                None => std::future::pending().await,
+            }
+        };
         let scheduled = async {
-            let _ = tokio::time::timeout(delay.min(interval), new_copy(&member)).await;
+            tokio::select! {
+                () = sleep(delay.min(interval)) => {}
+                () = new_copy(&member) => {}
+                () = returning_voter => {}
+            }
             (clock::monotonic(), scrub(&member, interval, PAUSE_FACTOR).await)
         };
+        let suspicion = async {
+            tokio::select! {
+                () = member.scrub.request.notified() => {}
+                part = differing_compaction(&member, &mut compared) => {
+                    tracing::warn!(%part, "the members' hashes differ; starting a scrub");
+                }
+            }
+        };
         let (started, outcome) = tokio::select! {
-                    finished = scheduled => finished,
-                    () = member.scrub.request.notified() => {
-        (clock::monotonic(), scrub(&member, interval, URGENT_PAUSE_FACTOR).await)
-        }
-                    part = differing_compaction(&member, &mut compared) => {
-                        tracing::warn!(%part, "the members' hashes differ; starting a scrub");
-                        (clock::monotonic(), scrub(&member, interval, URGENT_PAUSE_FACTOR).await)
-                    }
-                };
+            finished = scheduled => finished,
+            () = suspicion => (clock::monotonic(), scrub(&member, interval, URGENT_PAUSE_FACTOR).await),
+        };
+        undecided_since = (!matches!(outcome, Outcome::Confirmed)).then_some(started);
         delay = match outcome {
-            Outcome::Confirmed if member.scrub.copy_marker.exists() => {
+            // A snapshot has arrived during the scrub.
+            Outcome::Confirmed if member.scrub.copy_marker.sender().is_some() => {
                 record_success(&member);
-                RETRY_UNCONFIRMED
+                RETRY_DISPUTED
             }
             Outcome::Confirmed => {
                 record_success(&member);
@@ -99,10 +117,10 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
 /// Waits until a snapshot has replaced confirmed data, and the member has settled.
 async fn new_copy(member: &LocalMember) {
     let marker = &member.scrub.copy_marker;
-    if marker.exists() {
+    if marker.sender().is_some() {
         return std::future::pending().await;
     }
-    while !marker.exists() {
+    while marker.sender().is_none() {
         sleep(START_DELAY).await;
     }
     sleep(START_DELAY).await;
@@ -116,16 +134,9 @@ async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> O
     let pause_max = interval / u32::try_from(steps * 10).unwrap_or(u32::MAX);
     let mut outcome = Outcome::Confirmed;
     let applied = member.state().applied.index;
-    let mut have_all_confirmed = true;
     let mut next = Some(Step::first(&member.state().view));
     while let Some(step) = next {
-        let Some(Judged {
-            result,
-            verdict,
-            is_confirmed_by_all,
-            took,
-        }) = judge(member, step).await
-        else {
+        let Some(Judged { result, verdict, took }) = judge(member, step).await else {
             return Outcome::Unconfirmed;
         };
         let damage = |others: &str| match &result.hash {
@@ -134,18 +145,17 @@ async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> O
         };
         match verdict {
             Verdict::Outvoted => return Outcome::Outvoted(damage("the majority")),
-            Verdict::Disputed => return Outcome::Disputed(damage("another member")),
+            Verdict::Disputed | Verdict::Contested => return Outcome::Disputed(damage("another member")),
             // The other parts can be compared only while they do not change.
             Verdict::Unconfirmed if matches!(step, Step::Records { .. }) => outcome = Outcome::Unconfirmed,
             Verdict::Unconfirmed | Verdict::Confirmed => {}
         }
-        have_all_confirmed &= is_confirmed_by_all || !matches!(step, Step::Records { .. });
         next = result.next;
         if next.is_some() {
             sleep((took * pause_factor).min(pause_max)).await;
         }
     }
-    if have_all_confirmed {
+    if matches!(outcome, Outcome::Confirmed) {
         let marker = member.scrub.copy_marker.clone();
         if let Ok(Err(error)) = run_blocking(move || marker.remove(applied)).await {
             tracing::warn!(%error, "cannot record that the data is confirmed");
@@ -157,7 +167,6 @@ async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> O
 struct Judged {
     result: StepResult,
     verdict: Verdict,
-    is_confirmed_by_all: bool,
     took: Duration,
 }
 
@@ -200,13 +209,8 @@ async fn vote_on(member: &LocalMember, step: Step, skips_history: bool) -> Optio
     };
     let (result, took) = run_blocking(timed).await.ok()?;
     member.metrics.scrub.seconds.inc_by(took.as_secs_f64());
-    let ballot = votes::collect(member, result.part, result.hash.as_ref().ok().copied()).await;
-    Some(Judged {
-        result,
-        verdict: ballot.verdict(),
-        is_confirmed_by_all: ballot.is_confirmed_by_all(),
-        took,
-    })
+    let verdict = votes::collect(member, result.part, result.hash.as_ref().ok().copied()).await;
+    Some(Judged { result, verdict, took })
 }
 
 /// Waits for a compaction whose hash differs from another member's. `compared` is the last one that is settled.
@@ -225,13 +229,13 @@ async fn differing_compaction(member: &LocalMember, compared: &mut Option<DataPa
         let Ok(Some(hash)) = part.hash(&member.state().view, 0) else {
             continue;
         };
-        let verdict = votes::collect(member, part, Some(hash)).await.verdict();
+        let verdict = votes::collect(member, part, Some(hash)).await;
         attempts += 1;
         if verdict != Verdict::Unconfirmed || attempts == COMPACTION_ATTEMPTS {
             *compared = newest;
             attempts = 0;
         }
-        if matches!(verdict, Verdict::Disputed | Verdict::Outvoted) {
+        if !matches!(verdict, Verdict::Confirmed | Verdict::Unconfirmed) {
             return part;
         }
     }

@@ -78,7 +78,7 @@ impl Step {
             }
             Step::Auth => {
                 let revision = Auth::load(view.committed())?.revision();
-                (DataPart::Auth { revision }, Some(Step::Revision))
+                (DataPart::Rights { revision }, Some(Step::Revision))
             }
             Step::Revision => (
                 DataPart::Revision {
@@ -102,7 +102,7 @@ impl Step {
 }
 
 /// A small part that every current member has. Its hashes show whether a majority could continue without this member.
-fn newest_records(view: &View) -> DataPart {
+pub(super) fn newest_records(view: &View) -> DataPart {
     let revision = view.revision().0;
     DataPart::Records {
         first: revision,

@@ -1,24 +1,28 @@
 //! Exchanges hashes with the other members. Members that run etcd lack the route, and so have no vote.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use consensus::{Index, NodeId};
 use http::StatusCode;
-use member::{Ballot, DataPart, Verdict};
+use majority::{Verdict, Vote};
+use member::DataPart;
 use serde::{Deserialize, Serialize};
 use state_machine::Member;
 
+use super::steps;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::sys::clock;
+use crate::tasks::corruption::own_vote;
 
-/// The peer route. It takes a [`HashRequest`], and returns a [`Vote`] or `null`.
+/// The peer route. It takes a [`HashRequest`], and returns a [`HashResponse`] or `null`.
 pub(crate) const HASH_ROUTE: &str = "/holdfast/hash";
 /// A member that is further behind than this abstains.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETURN_POLL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HashRequest {
@@ -30,13 +34,16 @@ pub(crate) struct HashRequest {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Vote {
+pub(crate) struct HashResponse {
     hash: u64,
     is_copy: bool,
+    /// The member of which it is a copy; 0 if unknown.
+    #[serde(default)]
+    sender: u64,
 }
 
 /// This member's hash for another member; `None` to abstain.
-pub(crate) async fn respond(member: &LocalMember, request: HashRequest) -> Option<Vote> {
+pub(crate) async fn respond(member: &LocalMember, request: HashRequest) -> Option<HashResponse> {
     if request.member != member.identity.member.0 {
         return None;
     }
@@ -52,44 +59,61 @@ pub(crate) async fn respond(member: &LocalMember, request: HashRequest) -> Optio
     if member.scrub.is_abstaining.load(Ordering::SeqCst) || member.is_stopping() {
         return None;
     }
+    let sender = member.scrub.copy_marker.sender();
     // Damage is left to this member's own scrub.
-    Some(Vote {
+    Some(HashResponse {
         hash: hash.ok()?.ok()??,
-        is_copy: member.scrub.copy_marker.exists(),
+        is_copy: sender.is_some(),
+        sender: sender.unwrap_or(0),
     })
 }
 
-/// Requests the hashes of other voters, one after the other, until a majority without copies is known.
-pub(super) async fn collect(member: &LocalMember, part: DataPart, own: Option<u64>) -> Ballot {
-    let members = member.state().members.clone();
-    let own_id = member.identity.member;
-    let voters: Vec<&Member> = members.iter().filter(|it| !it.learner).collect();
-    let mut ballot = Ballot {
-        own,
-        is_voter: voters.iter().any(|it| it.id == own_id),
-        is_copy: member.scrub.copy_marker.exists(),
-        others: Vec::new(),
-        copies: Vec::new(),
-        voters: voters.len(),
-    };
-    for other in voters {
-        if other.id == own_id || member.transport.active_for(NodeId(other.id.0)).is_none() {
-            continue;
-        }
-        match request_hash(member, other, part).await {
-            Some(vote) if vote.is_copy => ballot.copies.push(vote.hash),
-            Some(vote) => ballot.others.push(vote.hash),
-            None => {}
-        }
-        let has_copy = ballot.is_copy || !ballot.copies.is_empty();
-        if !has_copy && matches!(ballot.verdict(), Verdict::Confirmed | Verdict::Outvoted) {
+/// Requests the hashes of other voters, one after the other, until the verdict on this member is certain.
+pub(super) async fn collect(member: &LocalMember, part: DataPart, hash: Option<u64>) -> Verdict {
+    let (own, voters) = own_vote(member, hash);
+    let mut others = Vec::new();
+    for (other, _) in connected_voters(member) {
+        others.extend(request_hash(member, &other, part).await.map(|response| Vote {
+            member: other.id.0,
+            is_voter: true,
+            hash: Some(response.hash),
+            copy_of: response.is_copy.then_some(response.sender),
+        }));
+        if matches!(
+            majority::judge(&own, &others, voters),
+            Verdict::Confirmed | Verdict::Outvoted
+        ) {
             break;
         }
     }
-    ballot
+    majority::judge(&own, &others, voters)
 }
 
-async fn request_hash(member: &LocalMember, other: &Member, part: DataPart) -> Option<Vote> {
+/// Waits until a voter has connected after `since`, and has caught up far enough to vote.
+pub(super) async fn wait_for_returning_voter(member: &LocalMember, since: Instant) {
+    loop {
+        tokio::time::sleep(RETURN_POLL).await;
+        for (other, connected_for) in connected_voters(member) {
+            let part = steps::newest_records(&member.state().view);
+            if connected_for < clock::monotonic() - since && request_hash(member, &other, part).await.is_some() {
+                return;
+            }
+        }
+    }
+}
+
+/// The other voters that are connected, and for how long.
+fn connected_voters(member: &LocalMember) -> Vec<(Member, Duration)> {
+    let members = member.state().members.clone();
+    let others = members
+        .iter()
+        .filter(|it| !it.learner && it.id != member.identity.member);
+    others
+        .filter_map(|it| Some((it.clone(), member.transport.active_for(NodeId(it.id.0))?)))
+        .collect()
+}
+
+async fn request_hash(member: &LocalMember, other: &Member, part: DataPart) -> Option<HashResponse> {
     let request = HashRequest {
         member: other.id.0,
         applied: member.state().applied.index,

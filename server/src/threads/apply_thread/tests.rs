@@ -139,7 +139,7 @@ impl Fixture {
                 watchers::Limits::default(),
                 metrics.clone(),
             )),
-            space: Arc::default(),
+            space: Arc::new(SpaceGuard::new(None, &[])),
             tokens: tokens.clone(),
             metrics,
             revision_log,
@@ -229,7 +229,11 @@ fn snapshot_install_invalidates_tokens() {
         conf_state: ConfState::default(),
     };
     let data = Bytes::new();
-    let received = SnapshotReceived { mark, data };
+    let received = SnapshotReceived {
+        mark,
+        data,
+        sender: None,
+    };
     fixture.inbox.send(ApplyInput::Install(received)).unwrap();
     fixture.inbox.send(ApplyInput::Stop).unwrap();
     fixture.thread.run().unwrap();

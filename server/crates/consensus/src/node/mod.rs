@@ -639,7 +639,7 @@ impl Node {
         } else {
             self.with_committed_as_persisted(next)
         }?;
-        let snapshot = (!ready.snapshot().is_empty()).then(|| snapshot_received(ready.snapshot()));
+        let snapshot = (!ready.snapshot().is_empty()).then(|| snapshot_received(ready.snapshot(), &self.raw.raft));
         let number = WorkNumber(ready.number());
         let convert = |entries: Vec<_>| entries.into_iter().map(Entry::from_raft).collect();
         let entries: Vec<Entry> = convert(ready.take_entries());
@@ -998,7 +998,7 @@ fn splitmix64(word: u64) -> u64 {
     word ^ (word >> 31)
 }
 
-fn snapshot_received(snapshot: &eraftpb::Snapshot) -> SnapshotReceived {
+fn snapshot_received(snapshot: &eraftpb::Snapshot, raft: &raft::Raft<Log>) -> SnapshotReceived {
     let metadata = snapshot.get_metadata();
     SnapshotReceived {
         mark: SnapshotMark {
@@ -1007,6 +1007,8 @@ fn snapshot_received(snapshot: &eraftpb::Snapshot) -> SnapshotReceived {
             conf_state: ConfState::from_raft(metadata.get_conf_state().clone()),
         },
         data: snapshot.data.clone(),
+        // No earlier leader has an entry of the current term.
+        sender: (metadata.term == raft.term && raft.leader_id != 0).then_some(NodeId(raft.leader_id)),
     }
 }
 

@@ -199,7 +199,8 @@ impl Auth {
     }
 
     /// A hash of all users and roles, which members compare. It omits the passwords, because with etcd before 3.5 each
-    /// member salts them differently.
+    /// member salts them differently. Each right counts once, because etcd does not sort a role's permissions stably: a
+    /// repeated grant can add an entry on one member, and change an entry on another.
     pub fn permissions_hash(&self) -> u32 {
         let mut items: Vec<Vec<u8>> = Vec::new();
         for (name, user) in &self.users {
@@ -213,11 +214,22 @@ impl Auth {
         for (name, role) in &self.roles {
             items.push([b"role", name.as_bytes()].join(&0));
             for permission in &role.permissions {
-                let encoded = authpb::Permission::from(permission).encode_to_vec();
-                items.push([b"role", name.as_bytes(), &encoded].join(&0));
+                let kinds = match permission.kind {
+                    PermissionKind::ReadWrite => vec![PermissionKind::Read, PermissionKind::Write],
+                    kind => vec![kind],
+                };
+                for kind in kinds {
+                    let right = Permission {
+                        kind,
+                        ..permission.clone()
+                    };
+                    let encoded = authpb::Permission::from(&right).encode_to_vec();
+                    items.push([b"role", name.as_bytes(), &encoded].join(&0));
+                }
             }
         }
         items.sort_unstable();
+        items.dedup();
         crc32c::crc32c(&items.concat())
     }
 

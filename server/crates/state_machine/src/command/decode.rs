@@ -136,6 +136,9 @@ fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandEr
     if let Some(compaction) = message.compaction {
         return Ok(Request::Compact(Revision(compaction.revision)));
     }
+    if let Some(record) = message.quota_record {
+        return Ok(Request::SetQuotaRecord(record));
+    }
     if let Some(alarm) = message.alarm {
         return Ok(Request::Alarm(alarm.into()));
     }

@@ -86,6 +86,8 @@ pub enum Request {
         /// The target version, `X.Y.0`, or empty.
         version: String,
     },
+    /// Replaces the record of the quota guard.
+    SetQuotaRecord(proto::holdfastpb::QuotaRecord),
 }
 
 /// Puts a key.

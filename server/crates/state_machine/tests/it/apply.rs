@@ -871,3 +871,35 @@ fn database_ahead_of_its_snapshot_replays_only_membership_changes() {
     assert_eq!(fixture.machine.applied().index, 3);
     assert!(fixture.apply_at(3, &Bytes::new()).is_none());
 }
+
+#[test]
+fn equal_rights_have_equal_hashes() {
+    use proto::authpb::permission::Type::{Read, Readwrite, Write};
+    // A permission for the single key comes first, so each grant of the range adds another entry.
+    let hash = |grants: &[proto::authpb::permission::Type]| {
+        let mut fixture = Fixture::new();
+        fixture.apply(InternalRaftRequest {
+            auth_role_add: Some(proto::etcdserverpb::AuthRoleAddRequest { name: "r".into() }),
+            ..Default::default()
+        });
+        for (kind, range_end) in [(Read, "")].into_iter().chain(grants.iter().map(|kind| (*kind, "b"))) {
+            let granted = fixture.apply(InternalRaftRequest {
+                auth_role_grant_permission: Some(proto::etcdserverpb::AuthRoleGrantPermissionRequest {
+                    name: "r".into(),
+                    perm: Some(proto::authpb::Permission {
+                        perm_type: kind.into(),
+                        key: "a".into(),
+                        range_end: range_end.into(),
+                    }),
+                }),
+                ..Default::default()
+            });
+            granted.result.expect("granted");
+        }
+        fixture.machine.auth().permissions_hash()
+    };
+    assert_eq!(hash(&[Read, Read]), hash(&[Read]));
+    assert_eq!(hash(&[Read, Readwrite]), hash(&[Readwrite]));
+    assert_eq!(hash(&[Write, Read]), hash(&[Readwrite]));
+    assert_ne!(hash(&[Read]), hash(&[Readwrite]));
+}

@@ -1,4 +1,5 @@
-//! A client creates ConfigMaps until the store refuses them. Shows what still works then, on Holdfast and on etcd.
+//! A client creates ConfigMaps until the store refuses them, while a node is updated steadily. Shows what still works
+//! then, on Holdfast and on etcd.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -8,13 +9,18 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::{EtcdVersion, checkout};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{KillOnDrop, PLAINTEXT, TOKEN, start_server};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+const NODES: &str = "/api/v1/nodes";
+/// With updates of 100 kB, the node's history varies between 8 and 16 % of the quota.
+const TICK: Duration = Duration::from_millis(100);
+/// Three of the API server's compactions.
+const TICKS_PER_ROUND: u32 = 150;
 /// Twelve of the API server's compactions.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -27,12 +33,13 @@ pub(crate) async fn run(release: &str) -> bool {
 
 #[expect(clippy::print_stdout, reason = "a program that reports")]
 async fn fill(release: &str, product: Product, flags: &[&str]) -> bool {
-    let cluster = PLAINTEXT.cluster(&[product; 3], flags).await;
+    let mut cluster = PLAINTEXT.cluster(&[product; 3], flags).await;
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let api = ApiServer { port: free_port() };
     let programs = checkout().join("target/kubernetes").join(release);
-    let _server = KillOnDrop(start_server(&programs, dir.path(), &urls.join(","), api.port));
+    let start = || KillOnDrop(start_server(&programs, dir.path(), &urls.join(","), api.port));
+    let mut server = start();
     let named = |name: &str| json!({ "metadata": { "name": name } });
     wait_for(|| api.call("POST", LEASES, &named("node")))
         .await
@@ -43,13 +50,49 @@ async fn fill(release: &str, product: Product, flags: &[&str]) -> bool {
 
     let report = json!({ "metadata": { "generateName": "report-" }, "data": { "text": "x".repeat(100_000) } });
     let create = || api.call("POST", CONFIG_MAPS, &report);
-    // The client ignores errors, as a controller does.
-    let created = (0..800).filter(|_| create().is_ok()).count();
+    api.call("POST", NODES, &named("node")).expect("a node");
+    let mut updates = 0;
+    let mut update = || {
+        updates += 1;
+        let annotations = json!({ "status": format!("{updates:05}").repeat(20_000) });
+        api.call(
+            "PATCH",
+            &format!("{NODES}/node"),
+            &json!({ "metadata": { "annotations": annotations } }),
+        )
+    };
+    let (mut created, mut failed) = (0, Vec::new());
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // The store is full after the third round. Then each member restarts, and the API server.
+    for round in 0..8 {
+        match round {
+            3..=5 => cluster.members[round - 3].restart().await,
+            6 => {
+                drop(server);
+                server = start();
+                wait_for(|| api.call("PATCH", &format!("{LEASES}/node"), &json!({})))
+                    .await
+                    .expect("it starts again");
+            }
+            _ => {}
+        }
+        for _ in 0..TICKS_PER_ROUND {
+            ticks.tick().await;
+            failed.extend(update().err());
+            // The client ignores errors, as a controller does.
+            created += (0..2).filter(|_| create().is_ok()).count();
+        }
+    }
     let refusal = create().expect_err("the store is full");
     println!("{product:?}: after {created} ConfigMaps: {refusal}");
 
     let renewal = json!({ "spec": { "renewTime": "2030-01-01T00:00:00.000000Z" } });
+    let updated = failed
+        .first()
+        .map_or(Ok(()), |first| Err(format!("{} failed: {first}", failed.len())));
     let results = [
+        ("update the node all the time", updated),
         (
             "renew a node's lease",
             api.call("PATCH", &format!("{LEASES}/node"), &renewal),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::handle::local_member::LocalMember;
 use crate::sys::clock;
 use crate::telemetry::metrics::prefix_metrics;
-use crate::telemetry::usage::UsageByDir;
+use crate::telemetry::usage::{ScanOptions, UsageByPrefix, leading_directories};
 
 /// Path segments per prefix: `/registry/pods/` has two.
 const PREFIX_DEPTH: usize = 2;
@@ -22,7 +22,7 @@ const PAUSE_FACTOR: u32 = 1_000;
 
 /// The result of the last scan, and when the next is due.
 #[derive(Debug, Default)]
-pub(crate) struct PrefixSizes(Mutex<ScanState>);
+pub(crate) struct PrefixMetricsCache(Mutex<ScanState>);
 
 #[derive(Debug, Default)]
 struct ScanState {
@@ -38,9 +38,9 @@ enum NextScan {
     At(Instant),
 }
 
-impl PrefixSizes {
+impl PrefixMetricsCache {
     /// Returns the metrics of the last scan. Also starts the next scan if one is due.
-    pub(crate) fn metrics(self: &Arc<PrefixSizes>, member: &Arc<LocalMember>) -> String {
+    pub(crate) fn metrics(self: &Arc<PrefixMetricsCache>, member: &Arc<LocalMember>) -> String {
         let mut state = self.lock();
         let is_due = match state.next {
             NextScan::Now => true,
@@ -57,10 +57,14 @@ impl PrefixSizes {
 
     fn scan(&self, member: &LocalMember) {
         let started = clock::monotonic();
-        let minute_ago = member.revision_a_minute_ago();
-        match UsageByDir::scan(&member.state().view, b"", minute_ago, |_| ()) {
-            Ok(dirs) => {
-                let mut sizes = dirs.rows_at_depth(PREFIX_DEPTH);
+        let options = ScanOptions {
+            minute_ago: member.revision_a_minute_ago(),
+            ..ScanOptions::default()
+        };
+        let view = member.state().view.clone();
+        match UsageByPrefix::scan(&view, &options, |key| leading_directories(key, PREFIX_DEPTH), drop) {
+            Ok(usage) => {
+                let mut sizes = usage.largest_first();
                 sizes.truncate(PREFIXES_MAX);
                 self.lock().metrics = prefix_metrics(&sizes);
             }
