@@ -445,7 +445,8 @@ impl LocalMember {
 
     /// Whether the database can grow by `cost` bytes and stay within its quota.
     pub(crate) fn has_space_for(&self, cost: u64) -> bool {
-        let is_full = |quota| cost > 0 && self.views.load().size_against_quota() + cost >= quota;
+        let size = || self.views.load().size_against_quota(self.space.tolerated_free_bytes());
+        let is_full = |quota| cost > 0 && size() + cost >= quota;
         !self.limits.quota.is_some_and(is_full)
     }
 

@@ -4,7 +4,7 @@
 //! members that run etcd apply the same writes, and writes that are in flight can exceed a limit.
 
 mod budgets;
-mod kubernetes;
+mod essential_keys;
 #[cfg(test)]
 mod model_tests;
 pub(crate) mod prefix_sizes;
@@ -18,7 +18,7 @@ use proto::holdfastpb::QuotaRecord;
 use tokio::sync::Notify;
 
 use self::budgets::Budgets;
-pub(crate) use self::kubernetes::last_compaction as last_kubernetes_compaction;
+pub(crate) use self::essential_keys::last_kubernetes_compaction;
 use self::rule::Quota;
 use crate::config::PrefixBudget;
 
@@ -82,6 +82,12 @@ impl SpaceGuard {
             .is_some_and(|quota| size >= quota.reserve() - quota.allowance())
     }
 
+    /// How much of the file may be free pages without counting against the quota. A compaction copies the pages that it
+    /// changes, so the file grows by some percent for a moment. That would raise the alarm before the last reserve.
+    pub(crate) fn tolerated_free_bytes(&self) -> u64 {
+        self.quota.map_or(0, |quota| quota.0 / 10)
+    }
+
     /// Decides about puts that may be applied together.
     pub(crate) fn check(
         &self,
@@ -93,7 +99,7 @@ impl SpaceGuard {
         for put in puts {
             effects.push(PutEffect::of(view, put)?);
         }
-        let counts = |put: &&PutEffect<'_>| !kubernetes::is_essential(view, put.key, put.bytes);
+        let counts = |put: &&PutEffect<'_>| !essential_keys::is_essential(view, put.key, put.bytes);
         let (all, used) = (|| effects.iter().filter(counts), used_bytes(view));
         for (budget, in_use) in self.budgets.iter() {
             let counted = || all().filter(|put| put.key.starts_with(budget.prefix.as_bytes()) && !put.is_mark);

@@ -69,6 +69,7 @@ struct Cluster {
     leader: usize,
     guard: SpaceGuard,
     index: u64,
+    puts: u64,
     /// The revision at the end of each tick.
     revisions: Vec<Revision>,
     /// The bytes in use at which the leader scans next.
@@ -82,6 +83,7 @@ impl Cluster {
             leader: 0,
             guard: SpaceGuard::new(Some(QUOTA), budgets),
             index: 0,
+            puts: 0,
             revisions: Vec::new(),
             scan_at: 0,
         }
@@ -134,7 +136,8 @@ impl Cluster {
         if is_accepted {
             self.apply(|it| it.put = Some(put));
             // The leader's scan takes as long as a few puts.
-            if self.index.is_multiple_of(4) && used_bytes(&self.view()) >= self.scan_at {
+            self.puts += 1;
+            if self.puts.is_multiple_of(4) && used_bytes(&self.view()) >= self.scan_at {
                 self.run_guard();
             }
         }
@@ -337,7 +340,7 @@ fn run_model(seed: u64) {
             // The history of a hot key shrinks while it is refused. Keys stay.
             let has_shrunk = runaways[index].behaviour == Behaviour::Updates;
             assert!(
-                !(were_refused[index] && is_accepted) || has_shrunk || percent < 84,
+                !(were_refused[index] && is_accepted) || has_shrunk || percent < 75,
                 "{} is accepted again at {percent} %; {context}",
                 runaways[index].prefix
             );
@@ -345,6 +348,18 @@ fn run_model(seed: u64) {
         }
     }
     assert!(were_refused.contains(&true), "nobody is refused; {context}");
+
+    // All clients pause, as during a restart of the API server, and the history shrinks.
+    if runaways.iter().all(|it| it.behaviour != Behaviour::Updates) && steady_percent <= 15 {
+        (0..MIN_HISTORY * 2).for_each(|_| cluster.tick());
+        cluster.compact(cluster.view().revision());
+        for _ in 0..MIN_HISTORY * 2 {
+            assert!(
+                !step(&mut cluster, &runaways).contains(&true),
+                "accepted after a pause; {context}"
+            );
+        }
+    }
 
     for runaway in &runaways {
         cluster.delete(runaway.prefix);
@@ -420,6 +435,7 @@ fn assert_kubernetes_works(cluster: &mut Cluster, old_object: &str) {
     assert!(!cluster.put("/registry/masterleases/large", 5000));
     for key in [
         "compact_rev_key",
+        "/provision/lock/maintenance",
         "/registry/masterleases/10.0.0.1",
         "/registry/peerserverleases/apiserver-a",
         "/registry/leases/kube-system/kube-scheduler",

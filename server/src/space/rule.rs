@@ -1,9 +1,9 @@
 //! The rule of the quota guard. Does no I/O.
 //!
-//! 1. From 80 % of the quota, the leader compacts early if that frees a useful amount.
+//! 1. From 70 % of the quota, the leader compacts early if that frees more than is left before the last reserve.
 //! 2. At 87 %, it records the size of each prefix.
 //! 3. A prefix that then grows by a third of the way to the last reserve is refused.
-//! 4. It stays refused until it is back at about its recorded size, or the store is below 80 %.
+//! 4. It stays refused until it is back at about its recorded size, or the store is below 70 %.
 //! 5. From 96 %, the last reserve, all growth is refused.
 //!
 //! Only its own growth can get a prefix refused, so nothing is guessed about the past. Sizes leave out the history that
@@ -15,7 +15,7 @@ use proto::holdfastpb::{FillingPrefix, GrowingPrefix, QuotaRecord, RecordedSize}
 
 use super::prefix_sizes::{PrefixSizes, parents};
 
-const LOW_SPACE_PERCENT: u64 = 80;
+const LOW_SPACE_PERCENT: u64 = 70;
 const RECORD_PERCENT: u64 = 87;
 const RESERVE_PERCENT: u64 = 96;
 
@@ -80,14 +80,17 @@ pub(crate) fn decide(quota: Quota, before: &QuotaRecord, now: &Measurement) -> D
         QuotaRecord::default()
     } else {
         let mut record = before.clone();
-        if record.sizes.is_empty() || (record.allowance > 0) != (level >= quota.record_level()) {
-            record_sizes(&mut record, quota, level, now);
+        // History shrinks while its writers pause. They need their recorded sizes when they resume.
+        let is_any_refused = record.growing.iter().any(|it| it.refused_at != 0);
+        let has_crossed = (record.allowance > 0) != (level >= quota.record_level());
+        if record.sizes.is_empty() || has_crossed && !is_any_refused {
+            record = record_sizes(quota, level, now);
         }
         record.growing = growing_prefixes(quota, &record, now);
         record
     };
-    // The fuller the store, the less it takes to be useful.
-    let useful = (quota.reserve().saturating_sub(level) / 3)
+    // Then the obsolete history is as large as the space that is left before the last reserve.
+    let useful = (quota.reserve().saturating_sub(level) / 2)
         .max(quota.resolution() / 2)
         .max(1);
     let compacts = obsolete >= useful;
@@ -122,26 +125,26 @@ fn until_refusal(quota: Quota, before: &QuotaRecord, record: &QuotaRecord, level
     record.allowance.saturating_sub(growth).max(quota.resolution() / 4)
 }
 
-/// Starts to measure growth from the current sizes. A refused prefix keeps the size that it must return to.
-fn record_sizes(record: &mut QuotaRecord, quota: Quota, level: u64, now: &Measurement) {
-    record.growing.retain(|it| it.refused_at != 0);
-    let is_refused = |prefix: &[u8]| record.growing.iter().any(|it| it.prefix == prefix);
-    record.sizes.retain(|it| is_refused(&it.prefix));
-    for (prefix, size) in &now.sizes.0 {
-        if prefix.is_empty() || size.live + size.history >= quota.recorded_size_min() && !is_refused(prefix) {
-            record.sizes.push(RecordedSize {
-                prefix: prefix.clone().into(),
-                live: size.live,
-                history: size.history,
-            });
-        }
+/// Starts to measure growth from the current sizes.
+fn record_sizes(quota: Quota, level: u64, now: &Measurement) -> QuotaRecord {
+    let sizes = now.sizes.0.iter();
+    let large =
+        sizes.filter(|(prefix, size)| prefix.is_empty() || size.live + size.history >= quota.recorded_size_min());
+    let sizes = large.map(|(prefix, size)| RecordedSize {
+        prefix: prefix.clone().into(),
+        live: size.live,
+        history: size.history,
+    });
+    QuotaRecord {
+        sizes: sizes.collect(),
+        recorded_at: now.second,
+        allowance: if level >= quota.record_level() {
+            (quota.reserve().saturating_sub(level) / 3).max(quota.resolution())
+        } else {
+            0
+        },
+        growing: Vec::new(),
     }
-    record.recorded_at = now.second;
-    record.allowance = if level >= quota.record_level() {
-        (quota.reserve().saturating_sub(level) / 3).max(quota.resolution())
-    } else {
-        0
-    };
 }
 
 /// The change of a prefix's size since it was recorded.
@@ -201,7 +204,6 @@ fn growing_prefixes(quota: Quota, record: &QuotaRecord, now: &Measurement) -> Ve
             growth,
             key_growth,
             is_history: growth.saturating_sub(key_growth) >= growth.min(allowance) / 2,
-            since: refused.map_or(record.recorded_at, |it| it.since),
             refused_at: refused.map_or(if exceeds { now.second } else { 0 }, |it| it.refused_at),
         });
     }
@@ -217,7 +219,7 @@ pub(crate) fn report(quota: Quota, record: &QuotaRecord, used: u64, second: u64)
     let describe = |it: &GrowingPrefix| {
         let is_refused = it.refused_at != 0;
         let until = if is_refused { it.refused_at } else { second };
-        let seconds = until.saturating_sub(it.since).max(1);
+        let seconds = until.saturating_sub(record.recorded_at).max(1);
         let bytes_left = match record.allowance {
             _ if is_refused => 0,
             _ if it.prefix.is_empty() => quota.reserve().saturating_sub(used),
@@ -235,12 +237,14 @@ pub(crate) fn report(quota: Quota, record: &QuotaRecord, used: u64, second: u64)
     };
     let mut filling: Vec<FillingPrefix> = record.growing.iter().map(describe).collect();
     if used >= quota.reserve() {
-        filling.retain(|it| !it.prefix.is_empty());
-        filling.push(FillingPrefix {
+        // A forecast would be wrong, because all growth is refused already.
+        filling.retain(|it| it.is_refused);
+        let all = FillingPrefix {
             bytes: used,
             is_refused: true,
             ..FillingPrefix::default()
-        });
+        };
+        filling.insert(0, all);
     }
     filling
 }

@@ -73,7 +73,9 @@ pub(crate) async fn check_at_start(member: &LocalMember) -> Result<(), String> {
                 continue;
             }
             Verdict::Disputed => "start all members, so that a majority decides, or compare their values",
-            Verdict::Outvoted => &format!("the majority differs from this member, so {DAMAGE_ADVICE}"),
+            Verdict::Outvoted => {
+                &format!("it is this member, because a majority agrees with the other; {DAMAGE_ADVICE}")
+            }
         };
         let other = others.iter().find(|it| it.hash != own.hash).expect("a hash differs");
         return Err(format!(

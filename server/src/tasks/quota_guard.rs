@@ -140,9 +140,9 @@ fn horizon(member: &LocalMember, view: &View, regular: AutoCompaction, min_histo
         let mut reader = member.revision_log.reader();
         let mut second = |revision: &Revision| Some(reader.get(revision.0).ok()?.time?.second);
         let (first, last) = (second(revisions.start())?, second(revisions.end())?);
-        last.checked_sub(first)
-            .filter(|seconds| *seconds > 0)
-            .map(Duration::from_secs)
+        let seconds = last.checked_sub(first).filter(|seconds| *seconds > 0)?;
+        // Both times are rounded, and `revision_before` adds a second.
+        Some(Duration::from_secs(seconds.saturating_sub(2)))
     });
     let kept = min_history.min(kept_by_kubernetes.unwrap_or(Duration::MAX));
     match regular {

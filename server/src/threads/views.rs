@@ -46,9 +46,9 @@ pub(crate) struct AppliedState {
 const QUOTA_ALLOWANCE_BYTES: u64 = 256 << 10;
 
 impl AppliedState {
-    /// The database size that is compared with the quota.
-    pub(crate) fn size_against_quota(&self) -> u64 {
-        self.size - QUOTA_ALLOWANCE_BYTES.min(self.size - self.size_in_use)
+    /// The database size that is compared with the quota. Free pages do not count, up to `free_bytes` or the allowance.
+    pub(crate) fn size_against_quota(&self, free_bytes: u64) -> u64 {
+        self.size - QUOTA_ALLOWANCE_BYTES.max(free_bytes).min(self.size - self.size_in_use)
     }
 
     pub(crate) fn from_machine(machine: &mut StateMachine) -> AppliedState {

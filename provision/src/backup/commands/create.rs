@@ -227,8 +227,7 @@ fn save(
         let text = "the member has no quorum, so the cluster may have newer data; this backup replaces no other";
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     } else if meta.is_confirmed == Some(false) {
-        let text =
-            "no other member provided a hash to compare; this backup replaces no confirmed one. See: provision members";
+        let text = "no majority has confirmed this backup, so older confirmed ones are kept. See: provision members";
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
     let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));

@@ -86,32 +86,41 @@ fn scrub(conditions: &ConditionsResponse) -> Option<Row> {
 }
 
 fn filling(filling: &FillingPrefix) -> Row {
-    let prefix = if filling.prefix.is_empty() {
-        "the sum of all prefixes".to_owned()
-    } else {
-        filling.prefix.escape_ascii().to_string()
-    };
-    let (subject, refused) = if filling.is_history {
-        ("the history of ", "puts")
-    } else {
-        ("", "new keys and larger values")
-    };
-    let growth = match filling.bytes_per_hour {
-        0 => String::new(),
-        bytes => format!(", {} more each hour", size(bytes)),
-    };
-    let (severity, outlook) = match u64::try_from(filling.seconds_left) {
-        _ if filling.is_refused => (Severity::Unhealthy, "are refused until it shrinks".to_owned()),
-        Ok(seconds) => (
-            Severity::Warning,
-            format!("will be refused in {}", TimeSpan::from_secs(seconds)),
+    let prefix = filling.prefix.escape_ascii().to_string();
+    let (subject, refused) = match (&*prefix, filling.is_history) {
+        ("", _) => (
+            "no single prefix".to_owned(),
+            "new keys and larger values of all clients",
         ),
-        Err(_) => (Severity::Warning, "will be refused near the quota".to_owned()),
+        (_, true) => (format!("the history of {prefix}"), "puts there"),
+        (_, false) => (prefix.clone(), "new keys and larger values there"),
     };
-    let text = format!(
-        "{subject}{prefix} fills the store ({}{growth}); {refused} there {outlook}; see: holdfast du",
-        size(filling.bytes)
-    );
+    let usage = format!("holdfast du {prefix}");
+    let (usage, bytes) = (usage.trim_end(), size(filling.bytes));
+    let (severity, text) = if filling.is_refused {
+        let cause = if prefix.is_empty() {
+            format!("the store is in its last reserve ({bytes} in use)")
+        } else {
+            format!("{subject} has filled the store ({bytes})")
+        };
+        let remedy =
+            "Stop the writer and delete its keys, which count until the next compaction, or raise storage.quota";
+        (
+            Severity::Unhealthy,
+            format!("{cause}; {refused} are refused. {remedy}; see: {usage}"),
+        )
+    } else {
+        let growth = match filling.bytes_per_hour {
+            0 => String::new(),
+            bytes => format!(", {} more each hour", size(bytes)),
+        };
+        let when = u64::try_from(filling.seconds_left).map(TimeSpan::from_secs);
+        let when = when.map_or("near the quota".to_owned(), |left| format!("in {left}"));
+        (
+            Severity::Warning,
+            format!("{subject} fills the store ({bytes}{growth}); {refused} will be refused {when}; see: {usage}"),
+        )
+    };
     Row {
         severity,
         phase: "space",
@@ -156,7 +165,7 @@ mod tests {
         assert_eq!(
             filling(&prefix).text,
             "/jobs/ fills the store (3.0 MiB, 1.0 MiB more each hour); new keys and larger values there will be \
-             refused in 1h30m; see: holdfast du"
+             refused in 1h30m; see: holdfast du /jobs/"
         );
         assert_eq!(filling(&prefix).severity, Severity::Warning);
         prefix.is_refused = true;

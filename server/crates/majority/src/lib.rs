@@ -24,7 +24,7 @@ pub struct Vote<H> {
 /// What the votes say about one member's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// All voters have the same data, or a majority with two independent members has.
+    /// All voters have or had the same data, or a majority with two independent members has.
     Confirmed,
     /// No hash differs, but there are too few independent ones.
     Unconfirmed,
@@ -59,7 +59,11 @@ pub fn judge<H: Copy + Eq>(own: &Vote<H>, others: &[Vote<H>], voters: usize) -> 
     let is_unanimous = own.hash.is_some() && counted().all(|it| it.hash == own.hash);
     match majority {
         Some(hash) if hash == own.hash => {
-            if is_independent(hash) || with_hash(hash).count() >= voters {
+            // If the only absent voter sent all these copies, it had the same data too.
+            let is_absent = |sender: u64| sender != 0 && all().all(|it| it.member != sender);
+            let mut senders = with_hash(hash).filter_map(|it| it.copy_of).peekable();
+            let has_absent_sender = is_unanimous && senders.peek().is_some() && senders.all(is_absent);
+            if is_independent(hash) || with_hash(hash).count() + usize::from(has_absent_sender) >= voters {
                 Verdict::Confirmed
             } else if is_unanimous {
                 Verdict::Unconfirmed

@@ -44,6 +44,8 @@ fn learner_is_judged_but_has_no_vote() {
 fn copy_is_no_evidence_for_its_sender() {
     check("7 7<1", 3, Unconfirmed);
     check("7 7<1 7<1", 3, Confirmed);
+    check("7 7<3", 3, Confirmed);
+    check("7 7<0", 3, Unconfirmed);
     check("8 8<1 7", 3, Contested);
     check("7 8 8<2", 3, Disputed);
     check("7 8 8<0", 3, Disputed);
@@ -105,7 +107,7 @@ fn scrub(members: &mut [ModelMember], index: usize, seed: u64) -> Verdict {
 
     assert!(!is_healthy || verdict != Outvoted, "a healthy member stops; {context}");
     assert!(
-        is_healthy || verdict != Confirmed || count(data) == size,
+        is_healthy || verdict != Confirmed || members.iter().all(|it| it.data != 0),
         "damage is confirmed; {context}"
     );
     if count(data) > size / 2 {

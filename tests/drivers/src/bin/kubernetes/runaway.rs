@@ -17,10 +17,10 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const NODES: &str = "/api/v1/nodes";
-/// With updates of 100 kB, the node's history varies between 8 and 16 % of the quota.
-const TICK: Duration = Duration::from_millis(100);
+/// With updates of 200 kB, the node's history varies between 8 and 16 % of the quota.
+const TICK: Duration = Duration::from_millis(200);
 /// Three of the API server's compactions.
-const TICKS_PER_ROUND: u32 = 150;
+const TICKS_PER_ROUND: u32 = 75;
 /// Twelve of the API server's compactions.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -48,13 +48,13 @@ async fn fill(release: &str, product: Product, flags: &[&str]) -> bool {
         .await
         .expect("the namespace exists");
 
-    let report = json!({ "metadata": { "generateName": "report-" }, "data": { "text": "x".repeat(100_000) } });
+    let report = json!({ "metadata": { "generateName": "report-" }, "data": { "text": "x".repeat(400_000) } });
     let create = || api.call("POST", CONFIG_MAPS, &report);
     api.call("POST", NODES, &named("node")).expect("a node");
     let mut updates = 0;
     let mut update = || {
         updates += 1;
-        let annotations = json!({ "status": format!("{updates:05}").repeat(20_000) });
+        let annotations = json!({ "status": format!("{updates:05}").repeat(40_000) });
         api.call(
             "PATCH",
             &format!("{NODES}/node"),
@@ -81,7 +81,7 @@ async fn fill(release: &str, product: Product, flags: &[&str]) -> bool {
             ticks.tick().await;
             failed.extend(update().err());
             // The client ignores errors, as a controller does.
-            created += (0..2).filter(|_| create().is_ok()).count();
+            created += usize::from(create().is_ok());
         }
     }
     let refusal = create().expect_err("the store is full");
