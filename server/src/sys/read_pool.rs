@@ -10,16 +10,24 @@ use std::thread;
 
 use tokio::sync::oneshot;
 
+use super::page_faults::PageFaults;
+
+/// Enough to keep an SSD busy, and to leave threads for the reads that find their pages in memory.
+const DISK_READ_THREADS: usize = 64;
+
 /// Identifies a client connection. All connections without an address count as one client.
 type ClientAddr = Option<SocketAddr>;
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Two pools, so that a paginated range request never queues behind a scan of the whole store.
+/// Separate pools, so that a paginated range request never queues behind a scan of the whole store.
 pub(crate) struct ReadPools {
     /// The pool for short reads, with one thread per core.
     pub(crate) short: ReadPool,
     /// The pool for long reads, with one thread per two cores: raft and other clients need the remaining cores.
     pub(crate) long: ReadPool,
+    /// Takes all short reads, including those of single keys, while reads wait for the disk.
+    pub(crate) disk: ReadPool,
+    pub(crate) page_faults: PageFaults,
 }
 
 impl Default for ReadPools {
@@ -28,6 +36,8 @@ impl Default for ReadPools {
         ReadPools {
             short: ReadPool::new(cores),
             long: ReadPool::new(cores.div_ceil(2)),
+            disk: ReadPool::new(DISK_READ_THREADS),
+            page_faults: PageFaults::default(),
         }
     }
 }

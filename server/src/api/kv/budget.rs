@@ -6,6 +6,7 @@
 //! memory nor a database snapshot.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use mvcc::{KeyRange, RangeContent, RangeOrder, RangeQuery, SortBy, View};
 use prost::Message;
@@ -14,6 +15,7 @@ use tonic::Status;
 use crate::handle::local_member::LocalMember;
 use crate::http::UnaryResponse;
 use crate::rpc::response_memory::MemoryPermit;
+use crate::sys::clock;
 use crate::telemetry::trace;
 
 /// The kind of thread on which an attempt runs.
@@ -76,6 +78,17 @@ pub(super) struct Budget<'m> {
     keys: u64,
     /// The memory that was reserved after an earlier attempt found too little available.
     permit: MemoryPermit,
+    /// When the attempt began to read the store.
+    reading_since: Option<Instant>,
+}
+
+impl Drop for Budget<'_> {
+    fn drop(&mut self) {
+        // Long reads have their own threads, and often reach data that nothing else needs.
+        if let Some(started) = self.reading_since.filter(|_| self.tier != Tier::Long) {
+            self.member.read_pools.page_faults.finish_read(started);
+        }
+    }
 }
 
 impl Budget<'_> {
@@ -86,13 +99,17 @@ impl Budget<'_> {
             tier: Tier::Inline,
             keys: 0,
             permit: MemoryPermit::default(),
+            reading_since: None,
         }
     }
 
     /// Checks that the current tier may access `keys`. The inline tier may only access a single key, because even
-    /// counting the keys of a range is slow while a large write is being applied.
-    pub(super) fn check_range(&self, keys: &KeyRange) -> Result<(), BudgetError> {
-        if self.tier == Tier::Inline && !matches!(keys, KeyRange::Single(_)) {
+    /// counting the keys of a range is slow while a large write is being applied. It may access none while
+    /// reads wait for the disk.
+    pub(super) fn check_range(&mut self, keys: &KeyRange) -> Result<(), BudgetError> {
+        let now = *self.reading_since.get_or_insert_with(clock::monotonic);
+        let may_block = || self.member.read_pools.page_faults.are_recent(now);
+        if self.tier == Tier::Inline && (!matches!(keys, KeyRange::Single(_)) || may_block()) {
             return Err(BudgetError::NeedsNextTier);
         }
         Ok(())
@@ -193,6 +210,7 @@ where
         tier,
         keys: 0,
         permit,
+        reading_since: None,
     };
     match work(&mut budget) {
         Ok(result) => Attempt::Done(Ok(result)),
@@ -213,7 +231,11 @@ where
     W: FnMut(&mut Budget<'_>) -> Result<T, BudgetError> + Send + 'static,
 {
     let pools = &member.read_pools;
-    let pool = if tier == Tier::Long { &pools.long } else { &pools.short };
+    let pool = match tier {
+        Tier::Long => &pools.long,
+        _ if pools.page_faults.are_recent(clock::monotonic()) => &pools.disk,
+        _ => &pools.short,
+    };
     let (member, trace) = (member.clone(), trace::current());
     let client = trace.as_ref().and_then(|trace| trace.client);
     let result = pool.submit(client, move || {
