@@ -256,7 +256,10 @@ impl Node {
             next_context += 1;
             next_context
         };
+        let (log_reads, log_read_inbox) = std::sync::mpsc::channel();
+        let (reader, read_results) = (member::LogReader::new(disk.clone(), paths.wal.clone()), raft.clone());
         let driver = RaftDriver {
+            log_reads,
             raft: RaftLoop::new(consensus, ReadBatcher::new(Box::new(contexts)), QUEUE_LENGTH_MAX),
             transport: transport.clone(),
             inbox: raft_inbox,
@@ -284,6 +287,10 @@ impl Node {
             starter.spawn("raft", move || Ok(raft_thread.run(writer)?))?,
             starter.spawn("raft-standby", move || {
                 standby_thread.run();
+                Ok(())
+            })?,
+            starter.spawn("log-reader", move || {
+                crate::threads::log_reader::run(reader, &log_read_inbox, &read_results);
                 Ok(())
             })?,
             starter.spawn("apply", move || Ok(apply_thread.run()?))?,

@@ -35,6 +35,7 @@ mod imports;
 mod isolation;
 mod kv;
 mod labels;
+mod leader_loss;
 mod lease;
 mod lease_failover;
 mod lease_scale;

@@ -102,7 +102,7 @@ impl Clients {
 
     /// The client that waits for the response to a request.
     fn waiting(&mut self, request: u64) -> Option<&mut Client> {
-        let client = &mut self.all[client_index(request)];
+        let client = self.all.get_mut(client_index(request))?;
         Some(client).filter(|client| client.pending_request == Some(request))
     }
 

@@ -46,7 +46,7 @@ impl World {
             }
             Fault::Blackout => running.into_iter().for_each(|id| self.lose_power(id)),
             Fault::Kill => {
-                self.host(id).kill();
+                self.kill_process(id);
                 self.on_host_down(id);
             }
             Fault::FailedSync => self.schedule_failed_sync(id),
@@ -166,6 +166,9 @@ impl World {
         let ids = self.host_ids();
         let (from, to) = (self.rng.pick(&ids), self.rng.pick(&ids));
         self.network.cut(from, to);
+        if self.rng.one_in(2) {
+            self.report_dead(from, to);
+        }
         self.heal_later();
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use consensus::{Envelope, EnvelopeError, HardState, Index, Node, Role, Term};
-use member::{Journal, LogBatch, LogWrite, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher};
+use member::{Journal, LogBatch, LogReader, LogWrite, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher};
 use mvcc::LeaseId;
 use proto::etcdserverpb::LeaseRevokeRequest;
 use state_machine::{LeaseRenewal, MemberId, RequestId};
@@ -17,7 +17,7 @@ use storage::raft_snapshot::RaftSnapshot;
 
 use crate::applier::Applier;
 use crate::clients;
-use crate::planted_bugs::{Bug, report_only_durable_index};
+use crate::planted_bugs::{Bug, report_only_durable_index, unbind_proposals};
 use crate::scenario::{CrashPoint, MILLISECOND, Micros, Scenario, TICK};
 use crate::world::{Failure, MemberInstance, World};
 
@@ -45,6 +45,7 @@ pub(crate) struct Member {
     pub(crate) raft: RaftLoop<ReadRequest, ()>,
     raft_effects: Vec<Effect>,
     journal: Journal,
+    log_reader: LogReader,
     /// For a planted bug: the last hard state that consensus has stored.
     stored_state: HardState,
     inbox: VecDeque<Input>,
@@ -101,6 +102,7 @@ impl Member {
             scenario,
             raft: RaftLoop::new(node, reads, HELD_MAX),
             raft_effects: Vec::new(),
+            log_reader: LogReader::new(journal.files().disk.clone(), crate::data_dir::paths().wal),
             journal,
             stored_state,
             inbox: VecDeque::new(),
@@ -275,9 +277,18 @@ impl Member {
     }
 
     fn execute(&mut self, effect: Effect, world: &mut World) -> Result<(), Failure> {
+        if let Effect::Reject(id, failure) = effect {
+            world.check_failure(id.0, failure)?;
+        }
         match effect {
             Effect::Send(envelopes) if self.has_bug(Bug::OnlyDurableIndexReported) => {
                 world.send(report_only_durable_index(envelopes, self.durable));
+            }
+            Effect::Send(envelopes) if self.has_bug(Bug::RetryWithoutTerm) => world.send(unbind_proposals(envelopes)),
+            Effect::ReadLog(read) => {
+                let entries = self.log_reader.read(read).unwrap_or_default();
+                world.log(|| format!("{} reads {} entries for {read:?}", self.instance.id, entries.len()));
+                world.send_input_soon(self.instance, move |member| member.raft.send_stored(read, &entries));
             }
             Effect::Send(envelopes) => world.send(envelopes),
             Effect::SendSnapshot(ref envelope) => {
@@ -320,9 +331,7 @@ impl Member {
             required_leader_term: as_leader_in,
             trace: None,
         };
-        let is_waiting = |id| has_waiter(&self.waiting, id);
-        let effects = &mut self.raft_effects;
-        self.raft.propose(proposal, &is_waiting, effects);
+        self.raft.propose(proposal, &mut self.raft_effects);
     }
 
     pub(crate) fn read(&mut self, read: ReadRequest) {
@@ -368,7 +377,7 @@ impl Member {
 
     /// Notifies the raft thread that everything up to an index was applied.
     pub(crate) fn notify_applied(&mut self, index: Index) {
-        self.enqueue(move |member| member.raft.applied(index, &mut member.raft_effects));
+        self.enqueue(move |member| member.raft.applied(index));
     }
 
     /// Asks the raft thread to save a raft snapshot and truncate the log.

@@ -50,6 +50,8 @@ pub(crate) enum Bug {
     EntriesDroppedDuringSnapshot,
     /// A follower with a stalled disk reports its durable entries instead of those in memory.
     OnlyDurableIndexReported,
+    /// A lost proposal is repeated, although leaders do not check the term that it was meant for.
+    RetryWithoutTerm,
 }
 
 impl Bug {
@@ -114,9 +116,14 @@ impl Bug {
                 (scenario.clients, scenario.client_gap) = (6, 10 * MILLISECOND);
                 (scenario.lease_ttl, scenario.watch_step) = (2, 1000);
             }
+            Bug::RetryWithoutTerm => {
+                scenario.faults = vec![Fault::HandOver, Fault::Pause];
+                (scenario.members, scenario.late_permille) = (3, 100);
+            }
             Bug::PurgeBeyondCommitIndex => scenario.faults = vec![Fault::PowerLoss],
             Bug::EntriesDroppedDuringSnapshot => {
-                scenario.limits.log_bytes_for_absent_follower = scenario.limits.log_bytes;
+                // The entries are not on disk either.
+                (scenario.snapshot_count, scenario.segment_size) = (10, 4 << 10);
                 scenario.limits.log_bytes_for_snapshot = scenario.limits.log_bytes;
                 scenario.limits.log_bytes_for_slow_follower = scenario.limits.log_bytes;
             }
@@ -128,6 +135,19 @@ impl Bug {
             _ => {}
         }
     }
+}
+
+/// Removes the term from each proposal, so that any leader appends it.
+pub(crate) fn unbind_proposals(envelopes: Vec<Envelope>) -> Vec<Envelope> {
+    const TERM: u32 = 4;
+    let unbind = |envelope: Envelope| {
+        let mut message = envelope.encode().to_vec();
+        if envelope.is_proposal() {
+            uint64::encode(TERM, &0, &mut message);
+        }
+        Envelope::decode(message.into()).expect("a message")
+    };
+    envelopes.into_iter().map(unbind).collect()
 }
 
 /// Replaces the received index of each heartbeat response with an acknowledgement of `durable`.

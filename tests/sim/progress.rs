@@ -2,10 +2,11 @@
 //!
 //! There are no other faults meanwhile, so a quorum can communicate and the bounds can be tight.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
 use consensus::{NodeId, Status, Term};
+use member::ProposalFailure;
 
 use crate::member::Member;
 use crate::scenario::{MILLISECOND, Micros, SECOND, TICK};
@@ -40,6 +41,8 @@ pub(crate) struct ProgressCheck {
     healthy: Vec<u64>,
     /// The receivers of snapshots. A new leader cannot know of a transfer, so each term counts separately.
     snapshots: BTreeSet<(u64, Term)>,
+    /// The writes, and when each began. None may fail, and all must commit.
+    writes: BTreeMap<u64, Micros>,
 }
 
 impl World {
@@ -63,6 +66,7 @@ impl World {
         self.progress = Some(ProgressCheck {
             healthy: healthy.clone(),
             snapshots: BTreeSet::new(),
+            writes: BTreeMap::new(),
         });
         self.network.snapshot_min = SNAPSHOT_TIME;
         self.write_steadily()?;
@@ -83,7 +87,11 @@ impl World {
         self.start(victim)?;
         self.wait_until_current(&self.member_ids())?;
         self.check_one_second(&self.member_ids(), None)?;
-        self.progress = None;
+        let writes = self.progress.take().expect("set above").writes;
+        let is_lost = |(id, began): &(&u64, &Micros)| **began + SECOND < self.now && self.model.effect(**id).is_none();
+        if let Some((id, began)) = writes.iter().find(is_lost) {
+            return Err(format!("the write {id:x} from {began} us was not committed").into());
+        }
         self.network.snapshot_min = 0;
         Ok(())
     }
@@ -113,7 +121,23 @@ impl World {
         let instance = self.running_instance(through).expect("it is healthy");
         self.after(WRITE_INTERVAL, World::write_steadily);
         let (id, write) = self.clients.flood_write(&mut self.rng);
-        self.send_input(instance, move |member| member.propose(id, write, None))
+        self.progress
+            .as_mut()
+            .expect("checked above")
+            .writes
+            .insert(id, self.now);
+        self.send_input(instance, move |member| {
+            member.waiting.insert(id);
+            member.propose(id, write, None);
+        })
+    }
+
+    /// No write through a healthy member fails.
+    pub(crate) fn check_failure(&self, id: u64, failure: ProposalFailure) -> Result<(), String> {
+        if self.progress.as_ref().is_some_and(|it| it.writes.contains_key(&id)) {
+            return Err(format!("the write {id:x} has failed: {failure:?}"));
+        }
+        Ok(())
     }
 
     fn move_leader(&mut self, healthy: &[u64]) -> Result<(), Failure> {

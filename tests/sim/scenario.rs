@@ -207,7 +207,6 @@ fn limits(rng: &mut Rng) -> Limits {
         append_bytes: rng.pick(&[256, 4096]),
         unsynced_bytes: rng.pick(&[16, 256]) << 10,
         log_bytes: rng.pick(&[2, 8]) << 10,
-        log_bytes_for_absent_follower: 8 << 10,
         log_bytes_for_slow_follower: rng.pick(&[16, 64]) << 10,
         log_bytes_for_snapshot: 128 << 10,
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use consensus::{Entry, Envelope, NodeId};
+use consensus::{DeathEvidence, Entry, Envelope, NodeId};
 use holdfast_tests::rng::Rng;
 use storage::Committed;
 
@@ -436,8 +436,27 @@ impl World {
         self.after(wait, move |world| world.start(id));
     }
 
-    pub(crate) fn stop_host(&mut self, id: u64) {
+    /// Tells a member that its stream from `id` has ended, and that the next connection was refused.
+    pub(crate) fn report_dead(&mut self, id: u64, to: u64) {
+        if let Some(instance) = self.running_instance(to) {
+            self.send_input_soon(instance, move |member| {
+                member.raft.report_dead(NodeId(id), DeathEvidence::StreamEnded);
+            });
+        }
+    }
+
+    /// Kills a process on a host that keeps running, so that the other members notice.
+    pub(crate) fn kill_process(&mut self, id: u64) {
         self.host(id).kill();
+        for other in self.running() {
+            if !self.network.is_cut(id, other) {
+                self.report_dead(id, other);
+            }
+        }
+    }
+
+    pub(crate) fn stop_host(&mut self, id: u64) {
+        self.kill_process(id);
         self.break_connections(id);
         self.check_restarts(id);
     }

@@ -55,7 +55,6 @@ use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::handle::status::BadRequest;
 use crate::http::CallBody;
 use crate::rpc::methods::{self, RpcMethod};
-use crate::threads::requests::SubmitError;
 
 /// Dispatches each gRPC call to its service.
 #[derive(Clone)]
@@ -130,7 +129,7 @@ impl Service<Request<CallBody>> for Api {
 impl Api {
     fn start_call(&mut self, call: &'static RpcMethod, request: Request<CallBody>) -> Result<ResponseFuture, Status> {
         let metadata = CallMetadata::from_headers(request.headers());
-        admit(&self.member, &metadata)?;
+        admit(&metadata)?;
         // A learner serves only serializable ranges.
         if self.member.is_learner() && !call.rules.learner {
             return Err(BadRequest::NotSupportedForLearner.into());
@@ -157,12 +156,22 @@ impl Api {
                 Some(end) => Box::pin(async move { Ok(stream_end::wrap(response.await?, end)) }),
             }
         };
-        if !is_token_ahead {
+        let lacks_leader = requires_leader && self.member.leader() == 0;
+        if !is_token_ahead && !lacks_leader {
             return Ok(start(self, request));
         }
         let mut api = self.clone();
         Ok(Box::pin(async move {
-            match api.member.await_logins().await {
+            let admitted = async {
+                if lacks_leader {
+                    api.member.await_election().await?;
+                }
+                if is_token_ahead {
+                    api.member.await_logins().await?;
+                }
+                Ok::<(), Status>(())
+            };
+            match admitted.await {
                 Ok(()) => start(&mut api, request).await,
                 Err(status) => Ok(status.into_http()),
             }
@@ -205,14 +214,11 @@ fn is_long_lived(call: &RpcMethod) -> bool {
 }
 
 /// Checks a call's metadata.
-fn admit(member: &LocalMember, metadata: &CallMetadata<'_>) -> Result<(), Status> {
+fn admit(metadata: &CallMetadata<'_>) -> Result<(), Status> {
     let version = metadata.client_version.unwrap_or_default();
     if std::str::from_utf8(version).is_err() {
         let text = "etcdserver: invalid client api version";
         return Err(Status::invalid_argument(text));
-    }
-    if metadata.requires_leader() && member.leader() == 0 {
-        return Err(SubmitError::NoLeader.into());
     }
     match metadata.encoding {
         None | Some(b"identity" | b"gzip") => Ok(()),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use consensus::{Envelope, NodeId};
+use consensus::{DeathEvidence, Envelope, NodeId};
 use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, SERVER};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use mvcc::{LeaseId, Revision};
@@ -119,8 +119,8 @@ impl TransportHandler for PeerHandler {
         self.enqueue(RaftInput::Unreachable(id));
     }
 
-    fn report_down(&self, id: NodeId) {
-        self.enqueue(RaftInput::PeerDown(id));
+    fn report_down(&self, id: NodeId, evidence: DeathEvidence) {
+        self.enqueue(RaftInput::PeerDown(id, evidence));
     }
 
     fn report_snapshot(&self, id: NodeId, success: bool) {

@@ -59,13 +59,15 @@ impl FastPathService for Api {
 }
 
 /// Admits a call to the fast path. If this returns `None`, the call falls back to a separate task, which rejects the
-/// call, decompresses it, or waits until this member knows the call's token.
+/// call, decompresses it, or waits until this member knows a leader or the call's token.
 pub(super) fn admit_inline<'h>(member: &LocalMember, head: &CallHead<'h>) -> Option<(CallMetadata<'h>, Credentials)> {
     let fields = head.fields.iter();
     let metadata = CallMetadata::parse(fields.map(|field| (&field.name[..], &field.value[..])));
-    admit(member, &metadata).ok()?;
+    admit(&metadata).ok()?;
     let credentials = metadata.credentials(head.client);
-    let is_inline = !metadata.is_gzip() && !member.is_learner() && !member.is_token_ahead(&credentials);
+    let lacks_leader = metadata.requires_leader() && member.leader() == 0;
+    let is_inline =
+        !lacks_leader && !metadata.is_gzip() && !member.is_learner() && !member.is_token_ahead(&credentials);
     is_inline.then_some((metadata, credentials))
 }
 

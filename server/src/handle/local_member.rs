@@ -181,6 +181,20 @@ impl LocalMember {
         self.consensus.leader()
     }
 
+    /// Waits for a leader, unless the last one was lost so long ago that an election would have ended.
+    pub(crate) async fn await_election(&self) -> Result<(), SubmitError> {
+        let mut leaders = self.consensus.watch_leader();
+        let lost_for = self
+            .consensus
+            .leader_lost_at()
+            .map_or(Duration::MAX, |at| clock::monotonic() - at);
+        let wait = self.limits.election_timeout.saturating_sub(lost_for);
+        match tokio::time::timeout(wait, leaders.wait_for(|leader| *leader != 0)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(SubmitError::NoLeader),
+        }
+    }
+
     /// The highest committed index.
     pub(crate) fn commit_index(&self) -> u64 {
         self.consensus.commit()

@@ -79,7 +79,7 @@ pub(crate) trait TransportHandler: Send + Sync + 'static {
     /// Reports that a message to the member `id` was lost.
     fn report_unreachable(&self, id: NodeId);
     /// Reports that the host of the member `id` refuses connections.
-    fn report_down(&self, id: NodeId);
+    fn report_down(&self, id: NodeId, evidence: consensus::DeathEvidence);
     /// Reports whether the member `id` received a snapshot.
     fn report_snapshot(&self, id: NodeId, success: bool);
     /// Reports that, according to a peer, this member was removed from the cluster.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use consensus::{
-    AppendReader, AppendWriter, Envelope, EnvelopeKind, Frame, MalformedMessage, read_length_prefixed,
+    AppendReader, AppendWriter, DeathEvidence, Envelope, EnvelopeKind, Frame, MalformedMessage, read_length_prefixed,
     write_length_prefixed, write_length_prefixed_heartbeat,
 };
 use futures_util::stream;
@@ -40,6 +40,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMED_OUT: &str = "the read timed out";
 /// Interval between connection attempts; etcd's value.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
+/// After a lasting stream has ended, this many attempts follow quickly. The listener of a process that is being killed
+/// can outlive its connections for a moment.
+const QUICK_REDIALS: u32 = 3;
+const QUICK_REDIAL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum backoff when one member rejects the other. Frequent retries would be wasteful: each attempt costs both
 /// members a handshake (ten per second kept a tenth of a core busy), and only an operator can fix the cause.
 const REDIAL_REJECTED_MAX: Duration = Duration::from_secs(5);
@@ -173,6 +177,7 @@ impl StreamWriter {
 pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: StreamKind) {
     let mut last_warning = String::new();
     let mut pause = REDIAL_INTERVAL;
+    let mut quick_redials = 0;
     loop {
         let started = Instant::now();
         let Some(url) = peer.url() else {
@@ -186,7 +191,12 @@ pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: Str
         let was_connected = dialed.is_ok();
         let reason = dialed.as_ref().err().map(|error| error.reason);
         if reason == Some(DialFailure::Refused) && kind == StreamKind::Messages {
-            shared.handler.report_down(peer.id);
+            let evidence = if std::mem::take(&mut quick_redials) > 0 {
+                DeathEvidence::StreamEnded
+            } else {
+                DeathEvidence::Refused
+            };
+            shared.handler.report_down(peer.id, evidence);
         }
         pause = next_backoff(reason, pause);
         let ended = match dialed {
@@ -220,7 +230,14 @@ pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: Str
         }
         // The pause counts from the start of the attempt, so a long-lived stream is reconnected immediately. That
         // quickly shows whether the member is down.
-        peer.outbound(kind).wait_for_redial(started + pause).await;
+        quick_redials = if was_connected && started + pause < Instant::now() {
+            QUICK_REDIALS
+        } else {
+            quick_redials.saturating_sub(1)
+        };
+        let is_quick = quick_redials > 0 && kind == StreamKind::Messages && reason != Some(DialFailure::Rejected);
+        let wait = if is_quick { QUICK_REDIAL_INTERVAL } else { pause };
+        peer.outbound(kind).wait_for_redial(started + wait).await;
     }
 }
 

@@ -47,7 +47,7 @@ impl TransportHandler for RecordingHandler {
         self.unreachable.lock().unwrap().push(id);
     }
 
-    fn report_down(&self, _: NodeId) {}
+    fn report_down(&self, _: NodeId, _: consensus::DeathEvidence) {}
 
     fn report_snapshot(&self, id: NodeId, success: bool) {
         self.snapshots.lock().unwrap().push((id, success));

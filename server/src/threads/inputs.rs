@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-use consensus::{ConfState, ConfigurationChange, Envelope, Index, NodeId, Progress, SnapshotReceived, Term};
+use consensus::{
+    ConfState, ConfigurationChange, DeathEvidence, Entry, Envelope, Index, LogRead, NodeId, Progress, SnapshotReceived,
+    Term,
+};
 use mvcc::Revision;
 use storage::raft_snapshot::RaftSnapshot;
 use storage::{Batch, CheckpointId, Committed, DefragPass};
@@ -28,7 +31,9 @@ pub(crate) enum RaftInput {
     /// A message to the given peer could not be delivered.
     Unreachable(NodeId),
     /// The given peer's host reports that no server listens at the peer's address any more.
-    PeerDown(NodeId),
+    PeerDown(NodeId, DeathEvidence),
+    /// `log_reader` has read these entries; none if it has failed.
+    StoredEntries(LogRead, Vec<Entry>),
     /// A snapshot for the given peer was delivered, or its transfer failed.
     SnapshotSent(NodeId, bool),
     /// Transfer leadership to the given member.

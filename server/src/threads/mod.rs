@@ -12,6 +12,7 @@ pub(crate) mod encoded_request;
 pub(crate) mod failure;
 pub(crate) mod inputs;
 pub(crate) mod lessor;
+pub(crate) mod log_reader;
 pub(crate) mod log_writer;
 pub(crate) mod pending_revocations;
 pub(crate) mod proposal_batch;

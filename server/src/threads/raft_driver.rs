@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, TryRecvError};
 use std::time::{Duration, Instant};
 
-use consensus::{Envelope, EnvelopeError, Index, NodeId, Status};
+use consensus::{Envelope, EnvelopeError, Index, LogRead, NodeId, Status};
 use member::{DiskHealth, ProposalContent, ProposalFailure, RaftLoop};
 use state_machine::RequestId;
 use tokio::sync::mpsc::UnboundedSender;
@@ -47,6 +47,8 @@ pub(crate) struct RaftDriver {
     /// The channel that passes committed entries to `apply_thread`. The channel is unbounded, but consensus refuses
     /// proposals while too many entries are not applied.
     pub apply: Sender<ApplyInput>,
+    /// The channel to `log_reader`.
+    pub log_reads: Sender<LogRead>,
     /// Sends messages to the other members.
     pub transport: Transport,
     /// The requests that wait for responses.
@@ -219,7 +221,8 @@ impl RaftDriver {
                     self.step(envelope);
                 }
                 RaftInput::Unreachable(id) => self.raft.report_unreachable(id),
-                RaftInput::PeerDown(id) => self.raft.report_dead(id),
+                RaftInput::PeerDown(id, evidence) => self.raft.report_dead(id, evidence),
+                RaftInput::StoredEntries(read, entries) => self.raft.send_stored(read, &entries),
                 RaftInput::SnapshotSent(id, success) => self.raft.snapshot_sent(id, success),
                 RaftInput::TransferLeadership(to) => self.raft.transfer_leader(to),
                 RaftInput::Progress(reply) => {
@@ -263,7 +266,7 @@ impl RaftDriver {
         let applied = self.state.applied();
         if applied > self.applied {
             self.applied = applied;
-            self.raft.applied(Index(applied), &mut self.effects);
+            self.raft.applied(Index(applied));
         }
     }
 
@@ -308,8 +311,7 @@ impl RaftDriver {
                 0
             }
         };
-        let is_waiting = |id| self.requests.is_waiting(id);
-        self.raft.propose(proposal, &is_waiting, &mut self.effects);
+        self.raft.propose(proposal, &mut self.effects);
         size
     }
 
@@ -353,6 +355,9 @@ impl RaftDriver {
                 let _ = self.apply.send(ApplyInput::SendSnapshot(envelope));
             }
             Effect::Apply(entries) => self.send_to_apply(entries),
+            Effect::ReadLog(read) => {
+                let _ = self.log_reads.send(read);
+            }
             Effect::Install(received) => {
                 let _ = self.apply.send(ApplyInput::Install(received));
             }

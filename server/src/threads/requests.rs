@@ -40,8 +40,8 @@ pub enum SubmitError {
     NoLeader,
     /// The request was not applied in time. It may still be applied later.
     TimedOut,
-    /// The leader that received the request failed, and the new leader's log lacks the request. The request may still
-    /// be applied later.
+    /// The leader that received the request failed, and the request cannot safely be repeated. It may have been
+    /// applied, or be applied later.
     LeaderFailed,
     /// Another member did not take over leadership in time.
     TransferTimedOut,

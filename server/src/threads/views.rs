@@ -174,6 +174,7 @@ pub(crate) struct ConsensusState {
     /// Index of the last entry that this member has applied, and whose callers have their results.
     applied: AtomicU64,
     leaders: watch::Sender<u64>,
+    leader_lost_at: arc_swap::ArcSwapOption<std::time::Instant>,
     pub(crate) durable: DurableIndex,
     pub(crate) database: DatabaseProgress,
     pub(crate) revocations: crate::threads::pending_revocations::PendingRevocations,
@@ -188,6 +189,11 @@ impl ConsensusState {
     /// The leader of the current term; 0 if no leader is known.
     pub(crate) fn leader(&self) -> u64 {
         self.leader.load(Ordering::Acquire)
+    }
+
+    /// When this member last lost its leader; `None` if it never has.
+    pub(crate) fn leader_lost_at(&self) -> Option<std::time::Instant> {
+        self.leader_lost_at.load().as_deref().copied()
     }
 
     /// The member that this member voted for in the current term; 0 if it has not voted.
@@ -246,6 +252,10 @@ impl ConsensusState {
         let vote = status.vote.map_or(0, |id| id.0);
         self.vote.store(vote, Ordering::Release);
         let leader = status.leader.map_or(0, |id| id.0);
+        if leader == 0 && self.leader() != 0 {
+            self.leader_lost_at
+                .store(Some(Arc::new(crate::sys::clock::monotonic())));
+        }
         self.leader.store(leader, Ordering::Release);
         self.leaders
             .send_if_modified(|before| replace(before, leader) != leader);

@@ -108,6 +108,8 @@ impl Envelope {
         check(&message, receiver)?;
         if message.msg_type == MessageType::MsgPropose {
             message.entries.iter_mut().for_each(hide_conf_change);
+            // This member's own proposals use the field for their term.
+            message.log_term = 0;
         }
         Ok(message)
     }
@@ -230,10 +232,14 @@ fn numbers_error(message: &eraftpb::Message) -> Option<String> {
     if let Some((name, value)) = numbers.into_iter().find(|(_, value)| *value >= INDEX_MAX) {
         return Some(format!("{name} {value} is out of range"));
     }
-    // The raft crate treats term 0 as a local message. Only proposals and read requests, which any leader may process,
-    // have no term.
-    let without_term = matches!(message.msg_type, MessageType::MsgPropose | MessageType::MsgReadIndex);
-    ((message.term == 0) != without_term).then(|| format!("unexpected term {}", message.term))
+    // The raft crate treats term 0 as a local message. Only read requests and proposals that any leader may process have
+    // no term.
+    let is_valid = match message.msg_type {
+        MessageType::MsgPropose => true,
+        MessageType::MsgReadIndex => message.term == 0,
+        _ => message.term != 0,
+    };
+    (!is_valid).then(|| format!("unexpected term {}", message.term))
 }
 
 fn proposal_error(message: &eraftpb::Message) -> Option<String> {
@@ -377,11 +383,10 @@ mod tests {
     #[test]
     fn messages_that_would_panic_raft_are_rejected() {
         type Corrupt = fn(&mut eraftpb::Message);
-        let cases: [(MessageType, Corrupt, &str); 13] = [
+        let cases: [(MessageType, Corrupt, &str); 12] = [
             (MsgHeartbeat, |m| m.commit = 6, "heartbeat commits 6"),
             (MsgHeartbeat, |m| m.term = 0, "term 0"),
             (MsgPropose, |_| {}, "without entries"),
-            (MsgPropose, |m| m.term = 2, "term 2"),
             (MsgAppend, |m| m.index = u64::MAX, "out of range"),
             (MsgAppend, |m| m.index = 9, "entry 9 of term 0"),
             (MsgAppend, |m| m.log_term = 3, "above term"),

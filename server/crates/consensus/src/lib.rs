@@ -12,7 +12,8 @@
 //! 5. send `work.messages_after_sync`;
 //! 6. call [`Node::next_work`] again: it returns the entries that step 4 committed.
 //!
-//! Steps 1 and 2 of further work need not wait while earlier work is still being written.
+//! Steps 1 and 2 of further work need not wait while earlier work is still being written. The caller also executes the
+//! reads of [`Node::take_log_reads`].
 
 mod conversion;
 mod envelope;
@@ -31,7 +32,8 @@ pub use limits::Limits;
 pub use log::INDEX_MAX;
 pub use members::{ConfigurationChange, ConfigurationChangeKind, MalformedChange};
 pub use node::{
-    ENTRY_BYTES_MAX, InitialState, Node, Options, SnapshotMark, UNAPPLIED_BYTES_MAX, UNAPPLIED_ENTRIES_MAX,
+    DeathEvidence, ENTRY_BYTES_MAX, InitialState, LogRead, Node, Options, SnapshotMark, UNAPPLIED_BYTES_MAX,
+    UNAPPLIED_ENTRIES_MAX,
 };
 pub use raft_types::{ConfState, Entry, EntryKind, HardState, Index, NodeId, Term};
 pub use wire::{

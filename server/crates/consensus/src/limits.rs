@@ -14,11 +14,9 @@ pub struct Limits {
     /// entries.
     pub unsynced_bytes: usize,
     /// Size of the applied entries that every member keeps, in case it is elected while another member lags. A
-    /// single-member cluster keeps none.
+    /// single-member cluster keeps none. Older entries are read from disk.
     pub log_bytes: usize,
-    /// The same on a leader, while a follower does not respond. One that restarts can then catch up from the log.
-    pub log_bytes_for_absent_follower: usize,
-    /// The same, while a follower that responds has not acknowledged the entries.
+    /// The same on a leader, while a follower that responds has not acknowledged the entries.
     pub log_bytes_for_slow_follower: usize,
     /// The same, while a follower catches up from a snapshot. If more is written meanwhile, it needs another snapshot.
     pub log_bytes_for_snapshot: usize,
@@ -35,7 +33,6 @@ impl Limits {
         unsynced_bytes: 128 << 20,
         // About the 5,000 entries that etcd keeps, if they are those of Kubernetes.
         log_bytes: 8 << 20,
-        log_bytes_for_absent_follower: 64 << 20,
         log_bytes_for_slow_follower: 512 << 20,
         log_bytes_for_snapshot: 512 << 20,
     };

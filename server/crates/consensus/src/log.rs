@@ -52,6 +52,9 @@ impl Retention {
 pub(crate) struct Log {
     compacted: Index,
     compacted_term: Term,
+    /// The entries up to `compacted` that followers may get from disk follow the first of these indexes. Each further
+    /// one is where a term begins.
+    stored_terms: Vec<(Index, Term)>,
     entries: VecDeque<Entry>,
     bytes: usize,
     applied: Index,
@@ -70,6 +73,7 @@ impl Log {
         let mut log = Log {
             compacted: compacted.0,
             compacted_term: compacted.1,
+            stored_terms: vec![compacted],
             entries: VecDeque::new(),
             bytes: 0,
             applied: compacted.0,
@@ -119,6 +123,7 @@ impl Log {
         self.unapplied_bytes = 0;
         self.compacted = mark.index;
         self.compacted_term = mark.term;
+        self.stored_terms = vec![(mark.index, mark.term)];
         self.applied = mark.index;
         self.conf_state = mark.conf_state.clone();
     }
@@ -149,6 +154,9 @@ impl Log {
             let end = self.position(Index(upto.0 + 1));
             for dropped in self.entries.drain(..end) {
                 self.bytes -= dropped.bytes();
+                if self.stored_terms.last().is_none_or(|(_, term)| *term != dropped.term) {
+                    self.stored_terms.push((dropped.index, dropped.term));
+                }
             }
             self.compacted = upto;
         }
@@ -176,6 +184,29 @@ impl Log {
             upto = entry.index;
         }
         self.compact(upto);
+    }
+
+    /// The term of an entry that is in memory or may be read from disk, or of the entry before those.
+    pub(crate) fn stored_term(&self, index: Index) -> Option<Term> {
+        if index > self.compacted {
+            return (index <= self.last_index()).then(|| self.entry_at(index).term);
+        }
+        let found = self.stored_terms.iter().rfind(|(first, _)| *first <= index);
+        found.map(|(_, term)| *term)
+    }
+
+    /// The last index up to `compacted` whose term may be `term` or an earlier one.
+    pub(crate) fn last_stored_of_term(&self, term: u64) -> Index {
+        let later = self.stored_terms.iter().find(|(_, it)| it.0 > term);
+        later.map_or(self.compacted, |(first, _)| Index(first.0.saturating_sub(1)))
+    }
+
+    /// Stops offering the entries up to `upto` from disk. They must have left the memory.
+    pub(crate) fn release_stored(&mut self, upto: Index) {
+        if let Some(term) = self.stored_term(upto) {
+            self.stored_terms.retain(|(first, _)| *first > upto);
+            self.stored_terms.insert(0, (upto, term));
+        }
     }
 
     pub(crate) fn last_index(&self) -> Index {

@@ -28,6 +28,7 @@ mod disk_monitor;
 mod group_commit;
 mod in_flight;
 mod journal;
+mod log_reader;
 mod membership;
 mod raft_loop;
 mod reads;
@@ -49,6 +50,7 @@ pub use data_dir::{
 };
 pub use disk_monitor::{DatabaseActivity, DiskHealth};
 pub use journal::{Journal, RetentionOptions, SavedSnapshot};
+pub use log_reader::LogReader;
 pub use membership::{rebuild_members, to_conf_state, to_snapshot_mark};
 pub use raft_loop::{Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop};
 pub use reads::ReadBatcher;

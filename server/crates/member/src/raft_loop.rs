@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChange, ConsensusError, Entry, Envelope, EnvelopeError, EnvelopeKind, Index, Node, NodeId,
-    Progress, ProposeError, Role, SnapshotReceived, Status, Term,
+    ConfState, ConfigurationChange, ConsensusError, DeathEvidence, Entry, Envelope, EnvelopeError, EnvelopeKind, Index,
+    LogRead, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status, Term,
 };
 use state_machine::RequestId;
 use storage::raft_snapshot::RaftSnapshot;
 
 use crate::disk_monitor::{DatabaseActivity, DiskHealth, DiskMonitor};
 use crate::group_commit::GroupCommit;
-use crate::in_flight::InFlightProposals;
+use crate::in_flight::{InFlightProposals, Missing};
 use crate::reads::ReadBatcher;
 use crate::write_queue::{AfterSync, LogBatch, WriteQueue};
 
@@ -55,8 +55,8 @@ pub enum ProposalFailure {
     TooManyUnapplied,
     /// Another change of the members is in progress.
     ConfChangePending,
-    /// The leader that received the proposal is gone, and the new leader's term began without the proposal in the log.
-    /// The proposal may still be applied.
+    /// The leader that received the proposal is gone, and this member cannot tell whether the proposal is or will be
+    /// applied.
     LeaderFailed,
     /// This member's disk keeps it from following the log.
     DiskBehind,
@@ -73,6 +73,8 @@ pub enum Effect<R, T> {
     /// Apply these entries, which are durable on a quorum. The database must not commit them before
     /// [`Status::durable`] has reached them.
     Apply(Vec<Entry>),
+    /// Read entries from the log on disk, and pass them to [`RaftLoop::send_stored`].
+    ReadLog(LogRead),
     /// Install a leader's snapshot.
     Install(SnapshotReceived),
     /// Notify these readers of their read index.
@@ -114,7 +116,7 @@ pub struct RaftLoop<R, T> {
     node: Node,
     reads: ReadBatcher<R>,
     /// Proposals that may be lost in a change of leaders.
-    in_flight: InFlightProposals,
+    in_flight: InFlightProposals<T>,
     next_round: GroupCommit<Pending<T>>,
     writes: WriteQueue,
     disk: DiskMonitor,
@@ -135,7 +137,7 @@ impl<R, T> RaftLoop<R, T> {
         let mut raft = RaftLoop {
             node,
             reads,
-            in_flight: InFlightProposals::default(),
+            in_flight: InFlightProposals::new(),
             next_round: GroupCommit::new(),
             writes: WriteQueue::default(),
             disk: DiskMonitor::default(),
@@ -161,13 +163,13 @@ impl<R, T> RaftLoop<R, T> {
     }
 
     /// Accepts a proposal. On a leader, a client's request waits for the next round.
-    pub fn propose(&mut self, proposal: Proposal<T>, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
+    pub fn propose(&mut self, proposal: Proposal<T>, effects: &mut Effects<R, T>) {
         match &proposal.content {
             ProposalContent::Request(data) if self.leads() && proposal.required_leader_term.is_none() => {
                 let bytes = data.len();
                 self.next_round.push(Pending::Local(proposal), bytes);
             }
-            _ => self.submit(proposal, is_waiting, effects),
+            _ => self.submit(proposal, effects),
         }
     }
 
@@ -181,15 +183,15 @@ impl<R, T> RaftLoop<R, T> {
         self.next_round.deadline()
     }
 
-    /// Submits the proposals of the next round, if it is due. A member that no longer leads forwards them.
-    fn start_round(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
+    /// Submits the proposals of the next round, if it is due. A member that no longer leads forwards its own.
+    fn start_round(&mut self, now: Duration, effects: &mut Effects<R, T>) {
         let round = match self.node.uncommitted_entries() {
             Some(uncommitted) => self.next_round.poll(now, uncommitted),
             None => self.next_round.reset(),
         };
         for pending in round {
             match pending {
-                Pending::Local(proposal) => self.submit(proposal, is_waiting, effects),
+                Pending::Local(proposal) => self.submit(proposal, effects),
                 // The message was checked when it arrived. If it is refused now, it counts as lost in transit.
                 Pending::Forwarded(envelope) => drop(self.node.step(*envelope)),
             }
@@ -197,7 +199,7 @@ impl<R, T> RaftLoop<R, T> {
     }
 
     /// Passes a proposal to consensus, or queues it until there is a leader.
-    fn submit(&mut self, proposal: Proposal<T>, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
+    fn submit(&mut self, mut proposal: Proposal<T>, effects: &mut Effects<R, T>) {
         if proposal.required_leader_term.is_some_and(|term| !self.leads_in(term)) {
             effects.push(Effect::Reject(proposal.id, ProposalFailure::NotLeader));
             return;
@@ -216,8 +218,9 @@ impl<R, T> RaftLoop<R, T> {
         };
         match proposed {
             Ok(()) => {
-                effects.extend(proposal.trace.map(Effect::Proposed));
-                self.in_flight.record(proposal.id, is_waiting);
+                effects.extend(proposal.trace.take().map(Effect::Proposed));
+                self.in_flight
+                    .record(proposal, self.node.term(), self.node.binds_proposals());
             }
             Err(error) if error.needs_leader() => self.hold(proposal, &error, effects),
             Err(error) => effects.push(reject(proposal.id, &error)),
@@ -251,7 +254,7 @@ impl<R, T> RaftLoop<R, T> {
         }
         for proposal in std::mem::take(&mut self.held) {
             if is_waiting(proposal.id) {
-                self.submit(proposal, is_waiting, effects);
+                self.submit(proposal, effects);
             }
         }
     }
@@ -286,9 +289,15 @@ impl<R, T> RaftLoop<R, T> {
         self.node.report_unreachable(id);
     }
 
-    /// Reports that the host of member `id` refuses connections, so its server is no longer running.
-    pub fn report_dead(&mut self, id: NodeId) {
-        self.node.report_dead(id);
+    /// Reports that the server of member `id` seems to have died.
+    pub fn report_dead(&mut self, id: NodeId, evidence: DeathEvidence) {
+        // A candidate must sync its vote before it requests others, and a leader with a slow disk hands over anyway.
+        self.node.report_dead(id, evidence, !self.disk.health().is_slow);
+    }
+
+    /// Sends a follower the result of an [`Effect::ReadLog`]; no entries if the read has failed.
+    pub fn send_stored(&mut self, read: LogRead, entries: &[Entry]) {
+        self.node.send_stored(read, entries);
     }
 
     /// Reports whether a snapshot was delivered to member `id`.
@@ -302,9 +311,9 @@ impl<R, T> RaftLoop<R, T> {
     }
 
     /// Reports that everything up to this index was applied and its responses were sent.
-    pub fn applied(&mut self, index: Index, effects: &mut Effects<R, T>) {
+    pub fn applied(&mut self, index: Index) {
         self.node.applied(index);
-        self.reject_lost(index, effects);
+        self.in_flight.applied(index);
         if self.leader.is_none() {
             // At startup, the members are only known once their log entries are applied, so check again whether this
             // member is the only voter.
@@ -312,9 +321,19 @@ impl<R, T> RaftLoop<R, T> {
         }
     }
 
-    fn reject_lost(&mut self, applied: Index, effects: &mut Effects<R, T>) {
-        let lost = self.in_flight.take_lost(applied).into_iter();
-        effects.extend(lost.map(|id| Effect::Reject(id, ProposalFailure::LeaderFailed)));
+    /// Repeats the proposals that a change of leaders has lost, and fails those whose outcome is unknown. Returns whether
+    /// there were any.
+    fn resolve_missing(&mut self, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) -> bool {
+        let missing = self.in_flight.take_missing();
+        let has_any = !missing.is_empty();
+        for missing in missing {
+            match missing {
+                Missing::Lost(proposal) if is_waiting(proposal.id) => self.submit(proposal, effects),
+                Missing::Lost(_) => {}
+                Missing::Unknown(id) => effects.push(Effect::Reject(id, ProposalFailure::LeaderFailed)),
+            }
+        }
+        has_any
     }
 
     /// Applies a configuration change and returns the resulting configuration. Pass `None` for a change that was
@@ -350,8 +369,7 @@ impl<R, T> RaftLoop<R, T> {
         self.reads.tick(now);
         self.writes.flush();
         let status = self.node.status();
-        self.in_flight.tick(now);
-        self.reject_lost(status.applied, effects);
+        self.in_flight.tick(now, is_waiting);
         self.check_disk(now, &status, effects);
         self.held.retain(|proposal| is_waiting(proposal.id));
         self.propose_held(is_waiting, effects);
@@ -408,7 +426,8 @@ impl<R, T> RaftLoop<R, T> {
 
     /// Handles the output of consensus: adds its effects, and queues its writes for [`RaftLoop::start_write`].
     pub fn process(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
-        self.start_round(now, is_waiting, effects);
+        self.start_round(now, effects);
+        effects.extend(self.node.take_log_reads().into_iter().map(Effect::ReadLog));
         loop {
             let commit = self.node.sole_leader_commit();
             if commit.is_some() != self.has_local_reads {
@@ -420,6 +439,9 @@ impl<R, T> RaftLoop<R, T> {
             self.reads.send_request(&mut self.node, now);
             if let Some(mut work) = self.node.next_work() {
                 send(std::mem::take(&mut work.messages), effects);
+                if let Some(snapshot) = &work.snapshot {
+                    self.in_flight.skipped_to(&snapshot.mark);
+                }
                 let committed = std::mem::take(&mut work.committed);
                 if !committed.is_empty() {
                     self.in_flight.committed(&committed);
@@ -433,7 +455,7 @@ impl<R, T> RaftLoop<R, T> {
             } else if self.publish_status(now, effects) {
                 self.reads.abandon_request();
                 self.propose_held(is_waiting, effects);
-            } else {
+            } else if !self.resolve_missing(is_waiting, effects) {
                 return;
             }
         }
@@ -478,12 +500,9 @@ impl<R, T> RaftLoop<R, T> {
         let status = self.node.status();
         let before = std::mem::replace(&mut self.leader, status.leader);
         let has_changed = before != status.leader;
-        if has_changed && status.leader.is_some() {
-            self.in_flight.leader_changed(status.term);
-            if status.term == self.node.transfer_term() {
-                self.in_flight.wait_until(now + FORWARDING_TIME);
-                self.disk.transferred(now);
-            }
+        if has_changed && status.leader.is_some() && status.term == self.node.transfer_term() {
+            self.in_flight.wait_until(now + FORWARDING_TIME);
+            self.disk.transferred(now);
         }
         effects.push(Effect::Status {
             now: Box::new(status),

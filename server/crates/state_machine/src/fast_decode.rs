@@ -32,6 +32,25 @@ pub fn stamp_of(data: &[u8]) -> Option<&[u8]> {
     last.filter(is_stamp).map(|field| &data[field.value])
 }
 
+/// The ID in the data of a normal entry, without decoding its request.
+#[must_use]
+pub fn request_id_of(data: &[u8]) -> Option<RequestId> {
+    // The ID is the first field of the header. A request of etcd's v2 API has no header, and begins with its ID.
+    let leading_id = |message: &[u8]| {
+        let mut id = message.strip_prefix(&[0x08])?;
+        prost::encoding::decode_varint(&mut id).ok().map(RequestId)
+    };
+    let mut at = 0;
+    leading_id(data).or_else(|| {
+        loop {
+            let field = ProtoField::next(data, &mut at).ok()??;
+            if field.number == HEADER {
+                return leading_id(&data[field.value]);
+            }
+        }
+    })
+}
+
 /// Decodes an entry that has the common layout. Returns `None` for any other layout.
 pub(crate) fn try_decode(data: &Bytes) -> Option<Command> {
     let mut at = 0;

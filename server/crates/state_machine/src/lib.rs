@@ -33,7 +33,7 @@ pub use command::{
     key_range, range_query,
 };
 pub use error::{ApplyError, RequestError, StateMachineError};
-pub use fast_decode::{STAMP_FIELD, stamp_of};
+pub use fast_decode::{STAMP_FIELD, request_id_of, stamp_of};
 pub use lease::{LEASE_TTL_MAX, Lease, LeaseChange, Leases};
 pub use lease_clocks::{LeaseClocks, LeaseRenewal};
 pub use members::{LogStart, LoggedEntry, Member, MemberChange, MemberId, Members, go_json, version_numbers};

@@ -11,6 +11,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState, Raft, StateRole};
 use raft_types::Index;
 
+use super::catch_up::StoredReads;
 use crate::limits::Limits;
 use crate::log::{Log, Retention};
 
@@ -37,6 +38,7 @@ struct Follower {
     received: u64,
     /// The leader's last index when it delivered a snapshot. The follower is catching up until it has that entry.
     catch_up_target: u64,
+    stored_reads: StoredReads,
 }
 
 impl Follower {
@@ -105,14 +107,11 @@ impl Followers {
         }
     }
 
-    /// Whether this member leads, and another member does not respond or has never done so.
-    pub(super) fn is_any_absent(&self, raft: &Raft<Log>) -> bool {
-        let is_active = |id| {
-            self.known
-                .get(id)
-                .is_some_and(|it| it.is_active(raft.election_timeout()))
-        };
-        self.leads(raft) && raft.prs().iter().any(|(id, _)| *id != raft.id && !is_active(id))
+    /// The reads from disk for a follower of this leader, and the last entry that the follower is known to have.
+    pub(super) fn stored_reads(&mut self, raft: &Raft<Log>, id: u64) -> Option<(&mut StoredReads, Index)> {
+        let matched = raft.prs().get(id).filter(|_| self.leads(raft))?.matched;
+        let follower = self.known.get_mut(&id)?;
+        Some((&mut follower.stored_reads, Index(follower.received.max(matched))))
     }
 
     /// The entries to keep for followers that lack them.

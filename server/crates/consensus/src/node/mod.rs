@@ -4,7 +4,9 @@
 //! committed entries before they are durable on this member, and refuses or delays calls on which the crate would
 //! panic.
 
+mod catch_up;
 mod deferred;
+mod failover;
 mod followers;
 mod unsynced;
 mod validate;
@@ -17,7 +19,10 @@ use raft::{INVALID_ID, RawNode, SnapshotStatus, StateRole};
 use raft_types::{ConfState, Entry, HardState, Index, NodeId, Term};
 use slog::Logger;
 
+pub use self::catch_up::LogRead;
 use self::deferred::DeferredRequests;
+pub use self::failover::DeathEvidence;
+use self::failover::Failover;
 use self::followers::Followers;
 use self::unsynced::{SyncedParts, UnsyncedWork};
 use self::validate::{check_initial, check_members, check_options, check_skipped};
@@ -44,10 +49,9 @@ pub const UNAPPLIED_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Maximum size of the committed entries in a [`Work`]. Limits how much a restart with a long log delivers at once.
 const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// An election starts within this many ticks after the leader's process is considered dead.
-const DEAD_LEADER_JITTER_TICKS: usize = 3;
-/// A leader that is suspected to be down is treated as dead after this many ticks without a message from it.
-const DEAD_LEADER_SILENCE_TICKS: usize = 3;
+/// A leader puts this into the unused field `reject_hint` of its appends and heartbeats, to say that it accepts proposals
+/// with a term. etcd ignores the field, and earlier releases would reject such proposals.
+const ACCEPTS_PROPOSAL_TERM: u64 = 1;
 /// Maximum number of deferred configuration changes. The limit is far above the number of members that could propose a
 /// change at the same time.
 const WAITING_CHANGES_MAX: usize = 16;
@@ -61,7 +65,8 @@ const CAMPAIGN_PAUSE_TIMEOUTS: usize = 10;
 pub struct Options {
     /// ID of this member.
     pub id: NodeId,
-    /// Election timeout in ticks. The actual timeouts are random, between this and twice as much.
+    /// Election timeout in ticks. The actual timeouts are random, between this and twice as much. A follower
+    /// waits for its leader at most a quarter longer than this.
     pub election_ticks: usize,
     /// Heartbeat interval in ticks.
     pub heartbeat_ticks: usize,
@@ -112,8 +117,11 @@ pub struct Node {
     last_forwarded_index: Index,
     seed: u64,
     election_ticks: usize,
-    /// The current leader, if it was reported dead because its host refuses connections.
-    suspected_leader: Option<NodeId>,
+    failover: Failover,
+    /// The last term whose leader has sent [`ACCEPTS_PROPOSAL_TERM`].
+    binding_term: Term,
+    /// Reads that the caller has not started yet.
+    log_reads: Vec<LogRead>,
     /// Configuration changes that followers proposed while the previous change was committed but not yet applied on
     /// this leader. This happens when a follower applies the previous change first and then receives the next request.
     waiting_changes: VecDeque<Message>,
@@ -193,7 +201,9 @@ impl Node {
             last_forwarded_index: Index(0),
             seed: options.seed,
             election_ticks: options.election_ticks,
-            suspected_leader: None,
+            failover: Failover::default(),
+            binding_term: Term(0),
+            log_reads: Vec::new(),
             waiting_changes: VecDeque::new(),
             members: members.clone(),
             suffix: Bytes::new(),
@@ -219,8 +229,7 @@ impl Node {
         if self.raw.raft.state != StateRole::Leader && self.must_not_campaign() {
             return;
         }
-        self.raw.tick();
-        self.check_suspected_leader();
+        self.tick_election();
         self.randomize_election_timeout();
     }
 
@@ -260,6 +269,17 @@ impl Node {
         self.propose_entry(EntryType::EntryNormal, data)
     }
 
+    /// The current term.
+    pub fn term(&self) -> Term {
+        Term(self.raw.raft.term)
+    }
+
+    /// Whether a proposal that is made now is appended in the current term or never. Otherwise the leader may forward it
+    /// to a later leader.
+    pub fn binds_proposals(&self) -> bool {
+        self.leader_term().is_some() || self.binding_term == self.term()
+    }
+
     /// Sets the bytes that this member appends to each command that it accepts as the leader, including forwarded ones.
     pub fn set_suffix(&mut self, suffix: Bytes) {
         self.suffix = suffix;
@@ -285,7 +305,14 @@ impl Node {
             return Err(ProposeError::ReservedId(change.node_id));
         }
         if self.raw.raft.state == StateRole::Leader && self.raw.raft.has_pending_conf() {
-            return Err(ProposeError::ConfigurationPending);
+            // A new leader counts every entry of earlier terms as a change, until it has applied them.
+            let log = &self.raw.raft.raft_log;
+            let is_new = log.term(log.applied).is_ok_and(|term| term < self.raw.raft.term);
+            return Err(if is_new {
+                ProposeError::Dropped
+            } else {
+                ProposeError::ConfigurationPending
+            });
         }
         self.propose_entry(EntryType::EntryConfChange, change.encode())
     }
@@ -335,6 +362,7 @@ impl Node {
         self.observe(&message);
         let is_dropped = match message.msg_type {
             _ if self.unsynced.has_too_many() => true,
+            MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => self.outranks(&message),
             MessageType::MsgPropose => self.unapplied_bytes() > UNAPPLIED_BYTES_MAX,
             // Heartbeats are still accepted, so this member keeps following the leader. Empty appends are dropped too:
             // their rejection would make the leader send the entries again before this member can take them.
@@ -381,6 +409,10 @@ impl Node {
     /// Records what a message tells about the cluster, even if the message is then dropped.
     fn observe(&mut self, message: &Message) {
         let term = Term(message.term);
+        let is_from_leader = matches!(message.msg_type, MessageType::MsgAppend | MessageType::MsgHeartbeat);
+        if is_from_leader && message.reject_hint == ACCEPTS_PROPOSAL_TERM {
+            self.binding_term = self.binding_term.max(term);
+        }
         match message.msg_type {
             MessageType::MsgAppend => {
                 self.leader_commit = self.leader_commit.max(Index(message.commit));
@@ -403,11 +435,17 @@ impl Node {
         let raft = &self.raw.raft;
         let is_leader = self.leader_term().is_some();
         match message.msg_type {
+            MessageType::MsgPropose if self.is_for_another_term(message) => false,
             MessageType::MsgPropose if is_leader => raft.lead_transferee.is_some() || self.is_disk_backlogged(),
             MessageType::MsgPropose => raft.leader_id == INVALID_ID && raft.term == self.transfer_term.0,
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
             _ => false,
         }
+    }
+
+    /// Whether a proposal is bound to a term that this member does not lead. Its sender will repeat it.
+    fn is_for_another_term(&self, proposal: &Message) -> bool {
+        proposal.term != 0 && self.leader_term() != Some(proposal.term)
     }
 
     fn step_deferred(&mut self) {
@@ -443,6 +481,9 @@ impl Node {
             }
         }
         let is_proposal = message.msg_type == MessageType::MsgPropose;
+        if is_proposal && self.is_for_another_term(&message) {
+            return Ok(());
+        }
         if is_proposal && self.must_defer_conf_change(&message) {
             self.waiting_changes.push_back(message);
             return Ok(());
@@ -453,10 +494,20 @@ impl Node {
         self.followers.observe(&mut self.raw.raft, &message);
         // Only a heartbeat response starts a snapshot, because only then is it known which entries the follower has.
         // After a lost message, the raft crate assumes that it has just the acknowledged ones.
-        self.raw.mut_store().offers_snapshot = message.msg_type == MessageType::MsgHeartbeatResponse;
+        let is_heartbeat_response = message.msg_type == MessageType::MsgHeartbeatResponse;
+        let is_response = is_heartbeat_response || message.msg_type == MessageType::MsgAppendResponse;
+        let is_from_follower = is_response && self.leader_term() == Some(message.term);
+        let next_index = |node: &Node| node.raw.raft.prs().get(from.0).map(|it| it.next_idx);
+        let rejection = message.reject.then(|| (message.log_term, next_index(self)));
+        self.raw.mut_store().offers_snapshot = is_heartbeat_response && self.needs_stored_after(from.0).is_none();
         let is_commit_notice = self.is_commit_notice(&message);
         let stepped = self.raw.step(message);
         self.raw.mut_store().offers_snapshot = false;
+        if is_from_follower {
+            let moved_back = rejection.filter(|(_, next)| *next != next_index(self));
+            let rejected_term = moved_back.map_or(0, |(term, _)| term);
+            self.continue_catch_up(from.0, rejected_term, is_heartbeat_response || moved_back.is_some());
+        }
         if is_commit_notice {
             let is_acknowledgement = |it: &mut Message| it.msg_type == MessageType::MsgAppendResponse && !it.reject;
             self.raw.raft.msgs.pop_if(is_acknowledgement);
@@ -535,40 +586,6 @@ impl Node {
     /// Reports that a message to `id` could not be delivered. A leader then sends it fewer messages for a while.
     pub fn report_unreachable(&mut self, id: NodeId) {
         self.raw.report_unreachable(id.0);
-    }
-
-    /// Reports that the process of `id` seems to be dead, because its host refuses connections. A follower of `id` then
-    /// starts an election within a few ticks instead of waiting for the timeout, unless it still receives messages from
-    /// `id`: connections can be refused for other reasons.
-    pub fn report_dead(&mut self, id: NodeId) {
-        let raft = &self.raw.raft;
-        if raft.state == StateRole::Follower && raft.leader_id == id.0 {
-            self.suspected_leader = Some(id);
-        }
-    }
-
-    fn check_suspected_leader(&mut self) {
-        let Some(id) = self.suspected_leader else {
-            return;
-        };
-        let raft = &mut self.raw.raft;
-        let is_followed = raft.state == StateRole::Follower && raft.leader_id == id.0;
-        // `election_elapsed <= 1` means that this is the first tick since the leader's last message.
-        if !is_followed || raft.election_elapsed <= 1 {
-            self.suspected_leader = None;
-            return;
-        }
-        if raft.election_elapsed < DEAD_LEADER_SILENCE_TICKS {
-            return;
-        }
-        self.suspected_leader = None;
-        // Add a random delay, so that members that are notified at the same time do not start elections at the same
-        // time.
-        let random = splitmix64(self.seed ^ splitmix64(raft.id) ^ splitmix64(raft.term));
-        let jitter = (random % DEAD_LEADER_JITTER_TICKS as u64) as usize;
-        let timeout = raft.randomized_election_timeout();
-        let elapsed = timeout.saturating_sub(1 + jitter);
-        raft.election_elapsed = raft.election_elapsed.max(elapsed).max(self.election_ticks);
     }
 
     /// Reports whether `id` has accepted a snapshot.
@@ -729,8 +746,6 @@ impl Node {
         let needed = self.followers.retention(&self.raw.raft, &self.limits);
         let budget = if self.is_sole_leader() {
             0
-        } else if self.followers.is_any_absent(&self.raw.raft) {
-            self.limits.log_bytes_for_absent_follower
         } else {
             self.limits.log_bytes
         };
@@ -771,12 +786,16 @@ impl Node {
         }
     }
 
-    /// Drops applied entries up to `upto` from memory, and returns the index of the last dropped entry. Entries that a
-    /// follower still needs are kept, within the [`Limits`] that [`Node::applied`] enforces.
+    /// Drops applied entries up to `upto` from memory, and returns the index of the last dropped entry. A follower that
+    /// needs them later gets a snapshot. Entries that a follower still needs are kept, within the [`Limits`] that
+    /// [`Node::applied`] enforces.
     pub fn compact_log(&mut self, upto: Index) -> Index {
         let needed = self.followers.retention(&self.raw.raft, &self.limits);
         let persisted = Index(self.raw.raft.raft_log.persisted);
-        self.raw.mut_store().compact(upto.min(persisted).min(needed.after))
+        let (log, upto) = (self.raw.mut_store(), upto.min(persisted).min(needed.after));
+        let compacted = log.compact(upto);
+        log.release_stored(upto.min(compacted));
+        compacted
     }
 
     /// The status of the node.
@@ -823,6 +842,8 @@ impl Node {
             msg_type: MessageType::MsgPropose,
             from: self.raw.raft.id,
             entries: vec![entry].into(),
+            // The raft crate forwards no proposal that has a term, so `add_envelopes` moves it there.
+            log_term: if self.binds_proposals() { self.raw.raft.term } else { 0 },
             ..Default::default()
         };
         self.append_suffix(&mut message);
@@ -924,7 +945,10 @@ impl Node {
     fn add_envelopes(&mut self, mut message: Message, envelopes: &mut Vec<Envelope>) {
         let is_sent = match message.msg_type {
             MessageType::MsgReadIndexResp => self.reads.restore_context(&mut message),
-            MessageType::MsgAppend => self.fix_previous_index(&mut message),
+            MessageType::MsgAppend => {
+                message.reject_hint = ACCEPTS_PROPOSAL_TERM;
+                self.fix_previous_index(&mut message)
+            }
             MessageType::MsgAppendResponse if !message.reject => {
                 self.acknowledged = self.acknowledged.max((message.term, message.index));
                 true
@@ -933,6 +957,7 @@ impl Node {
                 // The field `commit` is capped at the follower's last acknowledgement. This one, which etcd ignores,
                 // shows a follower that it lags even while it gets no entries.
                 message.index = self.committed().0;
+                message.reject_hint = ACCEPTS_PROPOSAL_TERM;
                 true
             }
             MessageType::MsgHeartbeatResponse => {
@@ -946,6 +971,7 @@ impl Node {
                 // A proposal that is forwarded again may return to its first sender, who leads by now. Earlier
                 // releases reject messages from themselves.
                 message.from = self.raw.raft.id;
+                message.term = std::mem::take(&mut message.log_term);
                 true
             }
             _ => true,

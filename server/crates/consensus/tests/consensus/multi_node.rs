@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChangeKind, Envelope, EnvelopeKind, Index, Limits, NodeId, ReadContext, ReadReady, Role,
-    SnapshotMark, Term, UNAPPLIED_BYTES_MAX,
+    ConfState, ConfigurationChangeKind, DeathEvidence, Envelope, EnvelopeKind, Index, Limits, NodeId, ReadContext,
+    ReadReady, Role, SnapshotMark, Term, UNAPPLIED_BYTES_MAX,
 };
 
 use crate::member::{Disk, Member, change, text};
@@ -150,8 +150,6 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
         members[2].node.tick();
         deliver(&mut members, without_1);
     }
-    members[2].node.transfer_leader(NodeId(2));
-    deliver(&mut members, without_1);
     assert_eq!(members[1].node.status().role, Role::Leader);
     members[1].propose("x=2");
     deliver(&mut members, without_1);
@@ -435,7 +433,7 @@ fn leader_reported_dead_is_replaced_only_if_silent() {
     let led = members[0].node.status();
     for _ in 0..200 {
         for follower in &mut members[1..] {
-            follower.node.report_dead(NodeId(1));
+            follower.node.report_dead(NodeId(1), DeathEvidence::Refused, true);
         }
         tick_all(&mut members);
         deliver(&mut members, |_| true);
@@ -446,7 +444,7 @@ fn leader_reported_dead_is_replaced_only_if_silent() {
     let mut ticks = 0;
     while !has_leader(&members[1..]) {
         for follower in &mut members[1..] {
-            follower.node.report_dead(NodeId(1));
+            follower.node.report_dead(NodeId(1), DeathEvidence::Refused, true);
             follower.node.tick();
         }
         deliver(&mut members, without_1);
@@ -454,6 +452,70 @@ fn leader_reported_dead_is_replaced_only_if_silent() {
     }
     // Without the report that the leader is dead, the followers would wait for at least ten ticks.
     assert!(ticks < 10, "{ticks}");
+}
+
+#[test]
+fn dead_leader_is_replaced_without_a_tick_or_a_split_vote() {
+    for (order, longer_log) in [
+        ([1, 2], 1),
+        ([2, 1], 1),
+        ([1, 2], 2),
+        ([2, 1], 2),
+        ([1, 2], 0),
+        ([2, 1], 0),
+    ] {
+        for is_simultaneous in [false, true] {
+            let mut members = three_members();
+            let term = members[0].node.status().term;
+            members[0].propose("last");
+            deliver(&mut members, |it| {
+                it.to() == NodeId(longer_log as u64 + 1) && it.to() != NodeId(1)
+            });
+            for index in order {
+                members[index]
+                    .node
+                    .report_dead(NodeId(1), DeathEvidence::StreamEnded, true);
+                if !is_simultaneous {
+                    deliver(&mut members, without_1);
+                }
+            }
+            deliver(&mut members, without_1);
+            let elected = members[longer_log.max(1)].node.status();
+            assert_eq!(
+                (elected.role, elected.term),
+                (Role::Leader, Term(term.0 + 1)),
+                "{order:?}, {longer_log}"
+            );
+        }
+    }
+}
+
+#[test]
+fn silent_leader_is_replaced_within_a_quarter_more_than_the_timeout() {
+    for longer_log in [2, 3] {
+        let mut members = three_members();
+        members[0].propose("last");
+        deliver(&mut members, |it| it.to() == NodeId(longer_log));
+        for _ in 0..12 {
+            members[1..].iter_mut().for_each(|it| it.node.tick());
+            deliver(&mut members, without_1);
+        }
+        assert_eq!(members[longer_log as usize - 1].node.status().role, Role::Leader);
+    }
+}
+
+#[test]
+fn one_broken_link_does_not_depose_the_leader() {
+    let mut members = three_members();
+    let led = members[0].node.status();
+    let is_intact = |it: &Envelope| it.from().0 + it.to().0 != 3;
+    for _ in 0..50 {
+        members[1].node.report_dead(NodeId(1), DeathEvidence::StreamEnded, true);
+        tick_all(&mut members);
+        deliver(&mut members, is_intact);
+    }
+    let status = members[0].node.status();
+    assert_eq!((status.role, status.term), (led.role, led.term));
 }
 
 /// A follower that has applied a configuration change may propose the next change before the leader has applied the
@@ -499,24 +561,35 @@ fn append_that_only_commits_is_acknowledged_when_repeated() {
 }
 
 #[test]
-fn leader_keeps_more_entries_only_while_a_follower_is_absent() {
-    let mut members = three_members();
-    let large = Bytes::from(vec![b'x'; 1 << 20]);
-    let first = members[0].node.status().first_index;
-    time_out_member_3(&mut members);
-    for _ in 0..2 * (Limits::DEFAULT.log_bytes >> 20) {
-        members[0].propose(large.clone());
-        deliver_by(&mut members, without_3, step_without_copy);
-    }
-    assert_eq!(members[0].node.status().first_index, first);
-    assert!(members[1].node.status().log_bytes <= Limits::DEFAULT.log_bytes);
+fn absent_follower_gets_entries_from_disk_or_a_snapshot_if_that_fails() {
+    for is_readable in [true, false] {
+        let mut members = three_members();
+        let large = Bytes::from(vec![b'x'; 1 << 20]);
+        time_out_member_3(&mut members);
+        for _ in 0..2 * (Limits::DEFAULT.log_bytes >> 20) {
+            members[0].propose(large.clone());
+            deliver_by(&mut members, without_3, step_without_copy);
+        }
+        assert!(members[0].node.status().log_bytes <= Limits::DEFAULT.log_bytes);
+        let term = members[0].node.status().term;
 
-    for _ in 0..3 {
-        members[0].node.tick();
-        members[0].propose("a");
-        deliver_by(&mut members, |_| true, step_without_copy);
+        for _ in 0..5 {
+            members[0].node.tick();
+            deliver_by(&mut members, |_| true, step_without_copy);
+            for read in members[0].node.take_log_reads() {
+                let entry = |index| consensus::Entry {
+                    kind: consensus::EntryKind::Normal,
+                    term,
+                    index: Index(index),
+                    data: large.clone(),
+                };
+                let indexes = (read.after.0 + 1..=read.committed.0).take(if is_readable { 4 } else { 0 });
+                members[0]
+                    .node
+                    .send_stored(read, &indexes.map(entry).collect::<Vec<_>>());
+            }
+        }
+        assert_eq!(members[2].node.status().applied, members[0].node.status().applied);
+        assert_eq!(members[2].snapshot.is_none(), is_readable);
     }
-    assert_eq!(members[2].node.status().applied, members[0].node.status().applied);
-    assert!(members[2].snapshot.is_none());
-    assert!(members[0].node.status().log_bytes <= Limits::DEFAULT.log_bytes);
 }

@@ -87,7 +87,7 @@ fn proposals_are_held_up_to_limit_without_leader() {
     let mut raft = member(&[1, 2, 3]);
     let mut effects = drain_work(&mut raft);
     for id in 1..=3 {
-        raft.propose(proposal(id), &|_| true, &mut effects);
+        raft.propose(proposal(id), &mut effects);
     }
     assert_eq!(rejections(&effects), [(3, ProposalFailure::NoLeader)]);
     let only_as_leader = Proposal {
@@ -95,7 +95,7 @@ fn proposals_are_held_up_to_limit_without_leader() {
         ..proposal(4)
     };
     effects.clear();
-    raft.propose(only_as_leader, &|_| true, &mut effects);
+    raft.propose(only_as_leader, &mut effects);
     assert_eq!(rejections(&effects), [(4, ProposalFailure::NotLeader)]);
 }
 
@@ -103,7 +103,7 @@ fn proposals_are_held_up_to_limit_without_leader() {
 fn sole_voter_leads_and_proposes_held_requests() {
     let mut raft = member(&[1]);
     let mut effects = Vec::new();
-    raft.propose(proposal(7), &|_| true, &mut effects);
+    raft.propose(proposal(7), &mut effects);
     assert!(effects.is_empty(), "there is no leader yet");
     let effects = drain_work(&mut raft);
     let has_effect = |predicate: fn(&Effect<u32, &'static str>) -> bool| effects.iter().any(predicate);
@@ -126,7 +126,7 @@ fn sole_voter_leads_and_proposes_held_requests() {
 fn reads_are_confirmed_during_a_write() {
     let mut raft = member(&[1]);
     let mut effects = drain_work(&mut raft);
-    raft.propose(proposal(1), &|_| true, &mut effects);
+    raft.propose(proposal(1), &mut effects);
     raft.process(Duration::ZERO, &|_| true, &mut effects);
     assert!(raft.start_write(Duration::ZERO).is_some());
     effects.clear();
@@ -174,14 +174,14 @@ fn sole_member_stops_skipping_read_index_once_a_conf_change_is_proposed() {
             content: ProposalContent::Configuration(change(kind)),
             ..proposal(index)
         };
-        raft.propose(proposal, &|_| true, &mut effects);
+        raft.propose(proposal, &mut effects);
         raft.process(Duration::ZERO, &|_| true, &mut effects);
         assert_eq!(local_reads(&effects), on_proposal, "before it is written");
         assert_eq!(local_reads(&drain_work(&mut raft)), []);
         index += 1;
         let applied = raft.apply_configuration(Some(&change(kind)));
         applied.expect("a voter is left");
-        raft.applied(Index(index), &mut effects);
+        raft.applied(Index(index));
         assert_eq!(local_reads(&drain_work(&mut raft)), on_apply);
     }
 }
@@ -193,7 +193,7 @@ fn reads_do_not_wait_with_the_next_round() {
     let mut process = |raft: &mut Loop, micros| raft.process(Duration::from_micros(micros), &|_| true, &mut effects);
     // A round of two proposals, which takes 1 ms.
     for id in [1, 2] {
-        raft.propose(proposal(id), &|_| true, &mut Vec::new());
+        raft.propose(proposal(id), &mut Vec::new());
     }
     process(&mut raft, 0);
     assert!(raft.start_write(Duration::ZERO).is_some());
@@ -201,7 +201,7 @@ fn reads_do_not_wait_with_the_next_round() {
     process(&mut raft, 1000);
     let committed = raft.status().commit;
 
-    raft.propose(proposal(3), &|_| true, &mut Vec::new());
+    raft.propose(proposal(3), &mut Vec::new());
     raft.read(7);
     process(&mut raft, 1100);
     assert_eq!(raft.status().last_index, committed);
@@ -230,7 +230,12 @@ fn exchange_messages(members: &mut [Loop; 3], now: Duration) -> Vec<Bytes> {
                 match effect {
                     Effect::Send(envelopes) => sent.extend(envelopes),
                     Effect::Apply(entries) if raft.status().id == NodeId(2) => {
-                        applied.extend(entries.into_iter().map(|it| it.data).filter(|it| !it.is_empty()));
+                        applied.extend(
+                            entries
+                                .into_iter()
+                                .filter(|it| !it.data.is_empty())
+                                .map(|it| it.data.slice(5..)),
+                        );
                     }
                     Effect::Reject(id, failure) => panic!("request {id:?} has failed: {failure:?}"),
                     _ => {}
@@ -246,12 +251,13 @@ fn exchange_messages(members: &mut [Loop; 3], now: Duration) -> Vec<Bytes> {
 
 #[test]
 fn proposals_that_wait_for_a_round_survive_a_leadership_transfer() {
-    let propose = |raft: &mut Loop, id, data: &'static str| {
+    let propose = |raft: &mut Loop, id: u64, data: &'static str| {
         let proposal = Proposal {
-            content: ProposalContent::Request(data.into()),
+            // A header with the ID precedes the text.
+            content: ProposalContent::Request([&[0xa2, 0x06, 2, 0x08, id as u8], data.as_bytes()].concat().into()),
             ..proposal(id)
         };
-        raft.propose(proposal, &|_| true, &mut Vec::new());
+        raft.propose(proposal, &mut Vec::new());
     };
     let mut members = [1, 2, 3].map(|id| member_with_id(NodeId(id), &[1, 2, 3]));
     members[0].node.campaign();

@@ -1,4 +1,4 @@
-//! What clients notice while disks of a cluster of three are slow. Each member has its own FUSE file system, so this
+//! What clients notice while disks of a cluster of three are slow, or its leader is lost. Each member has its own FUSE file system, so this
 //! needs root. Calls start at fixed times, whether or not earlier ones have ended.
 
 use std::path::PathBuf;
@@ -33,13 +33,13 @@ const STALL: Effect = Effect::SyncMillis(60_000);
 #[derive(Clone, Copy)]
 enum Effect {
     SyncMillis(u64),
-    Terminate,
+    Signal(Signal),
 }
 
 /// The name, the affected members, the effect, and its duration in seconds.
 type Fault = (&'static str, &'static [usize], Effect, u64);
 
-const FAULTS: [Fault; 8] = [
+const FAULTS: [Fault; 10] = [
     ("none", LEADER, Effect::SyncMillis(0), 3),
     ("leader: syncs of 200 ms", LEADER, Effect::SyncMillis(200), 6),
     ("follower: syncs of 200 ms", FOLLOWER, Effect::SyncMillis(200), 6),
@@ -47,7 +47,9 @@ const FAULTS: [Fault; 8] = [
     ("follower: stall of 6 s", FOLLOWER, STALL, 6),
     ("all: syncs of 20 ms", ALL, Effect::SyncMillis(20), 3),
     ("all: stall of 3 s", ALL, STALL, 3),
-    ("leader: SIGTERM", LEADER, Effect::Terminate, 3),
+    ("leader: SIGTERM", LEADER, Effect::Signal(Signal::SIGTERM), 3),
+    ("leader: killed", LEADER, Effect::Signal(Signal::SIGKILL), 4),
+    ("leader: frozen", LEADER, Effect::Signal(Signal::SIGSTOP), 4),
 ];
 
 struct Call {
@@ -59,20 +61,22 @@ struct Call {
 
 pub(crate) async fn run(options: &Options) {
     for rate in RATES {
-        if format!("{NAME} at {rate}").contains(&options.only) {
-            print_table(rate).await;
+        let is_selected = |fault: &Fault| format!("{NAME} at {rate}, {}", fault.0).contains(&options.only);
+        let faults: Vec<Fault> = FAULTS.into_iter().filter(is_selected).collect();
+        if !faults.is_empty() {
+            print_table(rate, faults).await;
         }
     }
 }
 
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-async fn print_table(rate: u32) {
+async fn print_table(rate: u32, faults: Vec<Fault>) {
     println!(
         "\n| fault, at {rate} puts/s | server | others: put | others: get | affected: put | affected: get | elections | expired leases |\n\
          |---|---|--:|--:|--:|--:|--:|--:|"
     );
     let etcd = Product::Etcd(EtcdVersion::V3_7);
-    for fault in FAULTS {
+    for fault in faults {
         for (name, product) in [("Holdfast", Product::subject()), ("etcd 3.7", etcd)] {
             let Some(cells) = measure(product, fault, rate).await else {
                 return;
@@ -96,7 +100,7 @@ async fn measure(product: Product, (_, affected, effect, seconds): Fault, rate: 
     let leader = cluster.leader_index().await;
     let index = |nth: usize| (leader + nth) % ALL.len();
     let client = |nth| Client::with_timeout(&cluster.members[index(nth)].url(), CALL_TIMEOUT);
-    let is_stopped = |nth: &usize| matches!(effect, Effect::Terminate) && affected.contains(nth);
+    let is_stopped = |nth: &usize| matches!(effect, Effect::Signal(_)) && affected.contains(nth);
     let clients: Vec<(Client, bool)> = ALL
         .iter()
         .filter(|nth| !is_stopped(nth))
@@ -117,7 +121,7 @@ async fn measure(product: Product, (_, affected, effect, seconds): Fault, rate: 
     for member in affected.iter().map(|nth| index(*nth)) {
         match effect {
             Effect::SyncMillis(millis) => disks[member].slow_down(Duration::from_millis(millis)),
-            Effect::Terminate => cluster.members[member].signal(Signal::SIGTERM),
+            Effect::Signal(signal) => cluster.members[member].signal(signal),
         }
     }
     let calls = send_calls(&clients, rate, Duration::from_secs(seconds)).await;

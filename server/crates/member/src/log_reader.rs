@@ -1,0 +1,52 @@
+//! Reads entries from the log on disk for followers that catch up.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use consensus::{Entry, LogRead, NodeId, Term};
+use storage::disk::Disk;
+use storage::wal::{SnapshotPoint, TailError, WalTailer};
+
+/// Executes each [`LogRead`]. It blocks on the disk.
+pub struct LogReader {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    /// Where each follower's last read has ended. A new tailer must scan its segment from the beginning.
+    tailers: BTreeMap<NodeId, WalTailer>,
+}
+
+impl LogReader {
+    /// A reader of the log in the directory `dir`.
+    #[must_use]
+    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> LogReader {
+        LogReader {
+            disk,
+            dir,
+            tailers: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the first of the requested entries.
+    ///
+    /// # Errors
+    /// If their segment was removed, or cannot be read.
+    pub fn read(&mut self, read: LogRead) -> Result<Vec<Entry>, TailError> {
+        let after = SnapshotPoint {
+            index: read.after,
+            term: Term(0),
+        };
+        let mut tailer = match self.tailers.remove(&read.to) {
+            Some(tailer) if tailer.last().index == read.after => tailer,
+            _ => WalTailer::open(self.disk.clone(), &self.dir, after)?,
+        };
+        let entries = tailer.read(read.committed, read.bytes_max)?;
+        self.tailers.insert(read.to, tailer);
+        Ok(entries)
+    }
+
+    /// Closes the files, which may have been removed meanwhile.
+    pub fn close(&mut self) {
+        self.tailers.clear();
+    }
+}

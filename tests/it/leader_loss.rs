@@ -1,0 +1,155 @@
+//! Losing the leader fails no request through the other members, and a short absence needs no snapshot.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use holdfast_tests::client::Client;
+use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::Product;
+use holdfast_tests::network::Network;
+use holdfast_tests::requests::get;
+use nix::sys::signal::Signal;
+use tokio::task::JoinSet;
+use tonic::{Request, Status};
+
+use crate::lease_failover::renew;
+
+const THREE: [Product; 3] = [Product::Holdfast; 3];
+const LEASE: i64 = 1;
+const CLIENTS_PER_MEMBER: usize = 4;
+/// A machine that stalls can make a call time out. A fault after which that happens is repeated.
+const ATTEMPTS: usize = 4;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Freeze,
+    Partition,
+}
+
+#[test]
+fn no_call_fails_and_no_write_is_repeated_when_the_leader_is_lost() {
+    let Some(network) = Network::new(THREE.len()) else {
+        return;
+    };
+    let run = || {
+        network.enter();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.expect("a runtime").block_on(lose_leaders(&network));
+    };
+    // The test runs on a separate thread, because that thread moves to another network namespace.
+    if let Err(panic) = std::thread::scope(|scope| scope.spawn(run).join()) {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+async fn lose_leaders(network: &Network) {
+    let options = ClusterOptions {
+        network: Some(network),
+        ..ClusterOptions::default()
+    };
+    let mut cluster = PRODUCTION.cluster_in(&THREE, &["--unsafe-no-fsync"], options).await;
+    let client = cluster.members[0].client();
+    retry(async || client.grant_lease(LEASE, 600).await).await;
+    let keys = Arc::new(AtomicU64::new(0));
+    for fault in [Fault::Kill, Fault::Freeze, Fault::Partition, Fault::Kill] {
+        for attempt in 1.. {
+            let failures = lose_leader(&mut cluster, network, fault, &keys).await;
+            if failures.is_empty() {
+                break;
+            }
+            let is_timeout = |it: &Status| it.message() == "etcdserver: request timed out";
+            assert!(
+                attempt < ATTEMPTS && failures.iter().all(is_timeout),
+                "{fault:?}: {failures:?}"
+            );
+        }
+    }
+    cluster.wait_for_same_hash().await;
+    let stored = cluster.members[0].client().all_keys().await.kvs;
+    assert!(stored.len() >= 4 * 2 * CLIENTS_PER_MEMBER);
+    assert_eq!(stored.iter().find(|pair| pair.version != 1), None);
+}
+
+/// Returns the errors of the calls through the other members.
+async fn lose_leader(cluster: &mut Cluster, network: &Network, fault: Fault, keys: &Arc<AtomicU64>) -> Vec<Status> {
+    let leader = cluster.leader_index().await;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    let witness = cluster.members[others[0]].client();
+    let before = witness.status().await;
+    let stop = Arc::new(AtomicBool::new(false));
+    let (mut connected, mut deposed) = (JoinSet::new(), JoinSet::new());
+    for _ in 0..CLIENTS_PER_MEMBER {
+        for other in others {
+            connected.spawn(call_until(stop.clone(), cluster.members[other].client(), keys.clone()));
+        }
+        // These calls may fail, but their writes must not be applied twice either.
+        deposed.spawn(call_until(stop.clone(), cluster.members[leader].client(), keys.clone()));
+    }
+    let wait_for_entries = async |count: u64, term_min: u64| {
+        let first = witness.status().await.raft_index;
+        retry(async || {
+            let status = witness.try_status().await?;
+            let has_progressed = status.raft_index >= first + count && status.raft_term >= term_min;
+            has_progressed
+                .then_some(())
+                .ok_or_else(|| Status::unknown("no progress"))
+        })
+        .await;
+    };
+    wait_for_entries(30, 0).await;
+    match fault {
+        Fault::Kill => cluster.members[leader].kill_process(),
+        Fault::Freeze => cluster.members[leader].signal(Signal::SIGSTOP),
+        Fault::Partition => others.iter().for_each(|other| {
+            network.cut(leader, *other);
+            network.cut(*other, leader);
+        }),
+    }
+    wait_for_entries(30, before.raft_term + 1).await;
+    match fault {
+        Fault::Kill => cluster.members[leader].launch(),
+        Fault::Freeze => cluster.members[leader].signal(Signal::SIGCONT),
+        Fault::Partition => network.heal(),
+    }
+    cluster.wait_until_ready().await;
+    stop.store(true, Ordering::Relaxed);
+    deposed.join_all().await;
+    connected.join_all().await.into_iter().filter_map(Result::err).collect()
+}
+
+/// Writes new keys, reads them and renews a lease, until a call fails or `stop` is set.
+async fn call_until(stop: Arc<AtomicBool>, client: Client, keys: Arc<AtomicU64>) -> Result<(), Status> {
+    while !stop.load(Ordering::Relaxed) {
+        let key = format!("key-{}", keys.fetch_add(1, Ordering::Relaxed));
+        client.put(key.clone(), "").await?;
+        let mut read = Request::new(get(key));
+        read.metadata_mut().insert("hasleader", "true".parse().expect("text"));
+        assert_eq!(client.kv.clone().range(read).await?.into_inner().count, 1);
+        assert_eq!(renew(&client, &[LEASE]).await?, [600]);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn absent_member_gets_large_values_from_the_log_of_a_new_leader() {
+    let mut cluster = PRODUCTION.cluster(&THREE, &["--unsafe-no-fsync"]).await;
+    let absent = cluster.leader_index().await;
+    let mut returning = cluster.members.remove(absent);
+    returning.kill_process();
+    let client = cluster.members[0].client();
+    // Twice as much as a member keeps in memory.
+    for number in 0..32 {
+        retry(async || client.put(format!("{number}"), vec![b'x'; 512 << 10]).await).await;
+    }
+    let follower = 1 - cluster.leader_index().await;
+    cluster.make_leader(follower).await;
+    returning.launch();
+    returning.wait_until_ready().await;
+    assert!(!returning.log().contains("receiving database snapshot"));
+    cluster.members.push(returning);
+    cluster.wait_for_same_hash().await;
+}
