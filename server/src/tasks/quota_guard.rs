@@ -1,4 +1,4 @@
-//! Runs the quota guard's [rule](crate::space::rule) on the leader, and logs its result on every member.
+//! Runs the quota guard's [`rule`] on the leader, and logs its result on every member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,19 +45,25 @@ pub(crate) async fn run(config: &Config, member: &Arc<LocalMember>) {
 
 async fn lead(config: &Config, member: &Arc<LocalMember>, quota: Quota) {
     let mut schedule: Option<Schedule> = None;
+    let mut leaders = member.consensus.watch_leader();
     loop {
-        let due_at = schedule.as_ref().map_or(0, |it| it.used_min + it.headroom);
-        let due_at = if member.is_leader() {
-            due_at.max(quota.low_space())
-        } else {
-            u64::MAX
-        };
-        let _ = tokio::time::timeout(POLL_INTERVAL, member.space.wait_for_use(due_at)).await;
+        if leaders
+            .wait_for(|leader| *leader == member.identity.member.0)
+            .await
+            .is_err()
+        {
+            return std::future::pending().await;
+        }
         let term = Term(member.consensus.term());
-        if !member.is_leader() {
+        schedule = schedule.filter(|it| it.term == term);
+        let due_at = schedule
+            .as_ref()
+            .map_or(0, |it| it.used_min + it.headroom)
+            .max(quota.low_space());
+        let _ = tokio::time::timeout(POLL_INTERVAL, member.space.wait_for_use(due_at)).await;
+        if !member.is_leader() || member.consensus.term() != term.0 {
             continue;
         }
-        schedule = schedule.filter(|it| it.term == term);
         let used = used_bytes(&member.state().view);
         let result = match &mut schedule {
             _ if used < quota.low_space() => {
