@@ -342,7 +342,12 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
     let kept_from = first.max(now() - KEEP);
 
     // A restore time may be rejected only if it has been pruned from the archive.
-    for second in first..=last {
+    let mut restorable = Vec::new();
+    for second in first.. {
+        // On a busy machine the archivers can take so long to stop that they prune every second up to `last`.
+        if second > last && !restorable.is_empty() {
+            break;
+        }
         let at = format!("@{second}");
         for node in &fixture.nodes {
             let plan = tool(&node.member, &["undo", "/model/", "--prefix", "--to", &at]);
@@ -360,10 +365,11 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
         let revision = plan.expect(4).result()["revision"].as_i64().expect("a revision");
         let keys = keys_at(&node.member, revision);
         model.check(second, &keys, &format!("restore on {}", node.name));
+        restorable.push(second);
     }
-    // On a busy machine the archivers can take so long to stop that they prune every second up to `last`.
-    let archived = *fixture.nodes[0].host.spans(&["--remote"]).pop().expect("a span").end();
-    let mut any_second = || rng.u64(kept_from.min(archived)..=archived);
+    // Seconds before `kept_from` may be restorable on some hosts only.
+    let newest = *restorable.last().expect("a restorable second");
+    let mut any_second = || rng.u64(kept_from.min(newest)..=newest);
     let second = any_second();
     let at = format!("@{second}");
     let undo = ["undo", "/model/", "--prefix", "--yes", "--to", &at];
