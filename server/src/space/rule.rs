@@ -105,10 +105,9 @@ pub(crate) fn decide(quota: Quota, before: &QuotaRecord, now: &Measurement) -> D
 /// About how many bytes can be written before sizes must be recorded, or a prefix must be refused.
 fn until_refusal(quota: Quota, before: &QuotaRecord, record: &QuotaRecord, level: u64) -> u64 {
     if record.allowance == 0 {
-        return quota
-            .record_level()
-            .saturating_sub(level)
-            .clamp(quota.resolution(), quota.allowance().max(1));
+        // Sizes that are recorded a little late only shorten the allowance.
+        let until_record = quota.record_level().saturating_sub(level);
+        return until_record.min(quota.allowance()).max(2 * quota.resolution());
     }
     // A prefix that has stopped just below its allowance must not keep the scans frequent.
     let has_stopped = |now: &GrowingPrefix| {

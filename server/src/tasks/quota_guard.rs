@@ -33,6 +33,14 @@ struct Schedule {
     used_min: u64,
     headroom: u64,
     repeat_at: Instant,
+    is_any_refused: bool,
+}
+
+impl Schedule {
+    /// Whether a scan is due although the store has not grown: after the pause, or if a refusal may have ended.
+    fn is_due(&self, quota: Quota, used: u64) -> bool {
+        clock::monotonic() >= self.repeat_at || self.is_any_refused && used + quota.allowance() <= self.used
+    }
 }
 
 /// Runs until the future is dropped.
@@ -73,9 +81,7 @@ async fn lead(config: &Config, member: &Arc<LocalMember>, quota: Quota) {
                 }
                 store(member, term, QuotaRecord::default()).await
             }
-            Some(last)
-                if used < due_at && used + quota.allowance() > last.used && clock::monotonic() < last.repeat_at =>
-            {
+            Some(last) if used < due_at && !last.is_due(quota, used) => {
                 last.used_min = last.used_min.min(used);
                 continue;
             }
@@ -117,6 +123,7 @@ async fn scan_and_act(
         .map_err(|error: MvccError| member.handle_read_error(error))?;
     let took = clock::monotonic() - started;
     member.metrics.space.scan_seconds.inc_by(took.as_secs_f64());
+    let is_any_refused = decision.record.growing.iter().any(|it| it.refused_at != 0);
     // A member that ran etcd or an earlier release has missed the updates, so a new leader repeats the record.
     if decision.record != *before || is_first && decision.record != QuotaRecord::default() {
         store(member, term, decision.record).await?;
@@ -135,6 +142,7 @@ async fn scan_and_act(
         used_min: used,
         headroom: decision.headroom,
         repeat_at: started + took * PAUSE_FACTOR,
+        is_any_refused,
     })
 }
 
