@@ -207,3 +207,27 @@ fn new_wal_dir_is_refused_until_the_log_is_moved() {
     std::fs::rename(&log, path("srv/wal/0-0.wal")).expect("moved");
     assert_eq!(run("apply").0, Some(0));
 }
+
+#[test]
+fn quota_is_not_lowered_below_the_database() {
+    const MIB: u64 = 1 << 20;
+    require!(Need::Root, "systemctl", "systemd-sysusers");
+    let tree = tree();
+    assert_eq!(apply(&[], tree.path()).0, 0);
+    let snap = tree.path().join("var/lib/holdfast/member/snap");
+    std::fs::create_dir_all(&snap).expect("directory");
+    let apply_with = |quota: &str, database: u64| {
+        let config = format!("schema = 1\n[storage]\nquota = \"{quota}\"\n");
+        std::fs::write(tree.path().join("etc/holdfast/provision.toml"), config).expect("written");
+        let file = std::fs::File::create(snap.join("db")).expect("a database");
+        file.set_len(database).expect("resized");
+        apply(&[], tree.path())
+    };
+    let (code, output) = apply_with("64MiB", 60 * MIB);
+    assert_eq!(code, 4, "{output}");
+    assert!(output.contains("is too low for the database of 60"), "{output}");
+    assert_eq!(apply_with("64MiB", 50 * MIB).0, 0);
+    // A full database blocks neither other changes nor a higher quota.
+    assert_eq!(apply_with("64MiB", 70 * MIB).0, 0);
+    assert_eq!(apply_with("65MiB", 70 * MIB).0, 0);
+}

@@ -11,6 +11,7 @@ pub(crate) mod execute;
 mod execute_tests;
 pub(crate) mod first_boot_state;
 mod hidden_files;
+mod lowered_quota;
 pub(crate) mod membership;
 pub(crate) mod plan;
 pub(crate) mod planning;

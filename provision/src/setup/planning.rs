@@ -15,7 +15,7 @@ use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::membership::ClusterError;
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
-use crate::setup::{hidden_files, sandbox};
+use crate::setup::{hidden_files, lowered_quota, sandbox};
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
@@ -72,6 +72,7 @@ pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
     let (spec, target) = (&prepared.configuration.spec, &prepared.facts.target);
     plan.conflicts.extend(sandbox::conflicts(spec, target));
     plan.conflicts.extend(hidden_files::conflicts(spec, target));
+    plan.conflicts.extend(lowered_quota::conflict(spec, &prepared.facts));
     plan
 }
 

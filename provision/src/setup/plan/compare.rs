@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::ByteSize;
 use crate::host::facts::Facts;
 use crate::host::render::{Access, Account, DesiredFile, is_packaged_content};
 use crate::host::state::Sha256Hex;
@@ -45,6 +46,8 @@ pub(crate) enum ConflictKind {
     WithoutLog(String),
     /// A setting names a path that its unit cannot use; the text says why.
     OutsideSandbox(String),
+    /// The quota would be lowered so far that the database fills it.
+    AboveQuota { size: ByteSize, quota: ByteSize },
 }
 
 /// The keys of a conflict in the JSON output, which `provision deploy` reads.
@@ -84,6 +87,12 @@ impl fmt::Display for Conflict {
                 self.path
             ),
             ConflictKind::OutsideSandbox(why) => formatter.write_str(why),
+            ConflictKind::AboveQuota { size, quota } => write!(
+                formatter,
+                "storage.quota = \"{quota}\" is too low for the database of {}, so the cluster would reject writes. \
+                 Choose a higher quota, or first delete keys, compact, and run: provision defrag --now",
+                size.rounded()
+            ),
             ConflictKind::NotAFile(kind) => {
                 write!(
                     formatter,
