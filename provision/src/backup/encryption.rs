@@ -58,6 +58,12 @@ pub(crate) fn decrypt<R: Read>(input: R, identities: &str) -> Result<StreamReade
         .map_err(failed)
 }
 
+/// Whether one of `identities` decrypts what is encrypted for `recipients`.
+pub(crate) fn can_decrypt(recipients: &[String], identities: &str) -> bool {
+    let sealed = encrypt(recipients, Vec::new()).and_then(StreamWriter::finish);
+    sealed.is_ok_and(|sealed| decrypt(&sealed[..], identities).is_ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -85,5 +91,10 @@ mod tests {
         flipped[150_000] ^= 1;
         assert!(open(&flipped, &pair).is_err(), "flipped");
         assert!(decrypt(&sealed[..], "no identity").is_err());
+
+        let recipients = [pair.to_public().to_string()];
+        assert!(can_decrypt(&recipients, pair.to_string().expose_secret()));
+        assert!(!can_decrypt(&recipients, other.to_string().expose_secret()));
+        assert!(!can_decrypt(&recipients, "no identity"));
     }
 }

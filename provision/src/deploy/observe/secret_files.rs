@@ -1,6 +1,7 @@
 //! Compares this machine's credentials and key for the bucket with those of a host.
 
 use super::{Backups, find_backups};
+use crate::backup::encryption;
 use crate::command::guard::{Consent, Loss};
 use crate::config::KeySource;
 use crate::deploy::DeployError;
@@ -21,6 +22,7 @@ pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, DeployError> {
     let mut files = SecretFiles::default();
     for file in &remote.entry.secret_files {
         let present = remote.run(&Script::HashFile(&file.destination()))?;
+        files.losses.extend(loss_by_wrong_identity(remote, file));
         match file.hash() {
             Ok(hash) if present.starts_with(hash.as_str()) => {}
             Ok(_) if present.is_empty() => files.are_outdated = true,
@@ -36,6 +38,23 @@ pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, DeployError> {
         }
     }
     Ok(files)
+}
+
+/// With an identity of another key pair, every backup would succeed, and none could be restored.
+fn loss_by_wrong_identity(remote: &Remote, file: &SecretFile) -> Option<Loss> {
+    let bucket = remote.entry.spec.backup.remote.as_ref()?;
+    if bucket.encrypt_to.is_empty() || bucket.identity.as_ref() != Some(&file.to) {
+        return None;
+    }
+    let identity = std::fs::read_to_string(&file.from).ok()?;
+    (!encryption::can_decrypt(&bucket.encrypt_to, &identity)).then(|| Loss {
+        consent: Consent::Disable("backup.remote.identity".to_owned()),
+        text: format!(
+            "{} has no key for backup.remote.encrypt_to, so it could not decrypt new backups. Add the matching private \
+             key to it, or correct encrypt_to",
+            file.from.display()
+        ),
+    })
 }
 
 /// The file on this machine may be an earlier one than the host's.
