@@ -142,6 +142,7 @@ impl Command {
     fn forwarded(&self, command_line: &[OsString]) -> Option<(ClusterCall<'_>, Scope)> {
         let (hosts, scope) = match self {
             Command::Members(WithCluster { hosts, .. }) => (hosts, Scope::Any(SHORT_LIMIT)),
+            Command::Defrag(WithCluster { hosts, local }) if local.recover_space => (hosts, Scope::Leader(LONG_LIMIT)),
             Command::Defrag(WithCluster { hosts, .. }) => (hosts, Scope::Any(LONG_LIMIT)),
             Command::Check(WithCluster { hosts, .. })
             | Command::Pki(pki::PkiCommand::Status(hosts) | pki::PkiCommand::Renew(WithCluster { hosts, .. })) => {

@@ -15,7 +15,7 @@ use crate::deploy::DeployError;
 use crate::deploy::advice::{self, Condition};
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, read_file};
 use crate::deploy::history::{self, History};
-use crate::deploy::observe::{HostState, inspect};
+use crate::deploy::observe::inspect;
 use crate::deploy::remote::{Presence, Reply, SHORT_LIMIT, exit_for};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments};
@@ -105,10 +105,36 @@ pub(crate) fn status(
 pub(crate) enum Scope {
     /// On the first whose member runs, because the command covers the whole cluster. It has this time limit.
     Any(Duration),
+    /// Like `Any`, but on the leader's host if there is a leader.
+    Leader(Duration),
     /// On one after the other, whatever their results.
     Each,
     /// Under the lock of the run: on one after the other, the leader last, up to the first failure.
     Rolling,
+}
+
+/// The state of a host's member, from the least to the most able to run a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    Unreachable,
+    Stopped,
+    Follower,
+    Leader,
+}
+
+impl Scope {
+    /// Keeps the hosts on which the command runs, in its order.
+    fn select<H>(self, hosts: &mut Vec<H>, role: impl Fn(&H) -> Role) {
+        match self {
+            Scope::Any(_) => hosts.sort_by_key(|host| Reverse(role(host).min(Role::Follower))),
+            Scope::Leader(_) => hosts.sort_by_key(|host| Reverse(role(host))),
+            Scope::Rolling => hosts.sort_by_key(|host| role(host) == Role::Leader),
+            Scope::Each => {}
+        }
+        if matches!(self, Scope::Any(_) | Scope::Leader(_)) {
+            hosts.truncate(1);
+        }
+    }
 }
 
 /// Runs the command on all hosts in parallel, and prints the output of each under its name.
@@ -146,7 +172,7 @@ pub(crate) fn run_in_turn(
             },
             output,
         )?,
-        Scope::Any(limit) => Context::new(file, reading_within(limit), output)?,
+        Scope::Any(limit) | Scope::Leader(limit) => Context::new(file, reading_within(limit), output)?,
         Scope::Each => Context::new(file, reading_within(SHORT_LIMIT), output)?,
     };
     let bar = output.bar(PHASE);
@@ -159,14 +185,12 @@ pub(crate) fn run_in_turn(
     });
     bar.clear();
     let mut hosts: Vec<_> = context.remotes.iter().zip(states).collect();
-    match scope {
-        Scope::Any(_) => {
-            hosts.sort_by_key(|(_, state)| Reverse(state.as_ref().ok().map(|it| it.member.is_some())));
-            hosts.truncate(1);
-        }
-        Scope::Rolling => hosts.sort_by_key(|(_, state)| state.as_ref().is_ok_and(HostState::is_leader)),
-        Scope::Each => {}
-    }
+    scope.select(&mut hosts, |(_, state)| match state {
+        Err(_) => Role::Unreachable,
+        Ok(state) if state.is_leader() => Role::Leader,
+        Ok(state) if state.member.is_some() => Role::Follower,
+        Ok(_) => Role::Stopped,
+    });
     let mut results = Results::default();
     for (host, state) in hosts {
         let name = host.entry.name.to_string();
@@ -186,7 +210,7 @@ pub(crate) fn run_in_turn(
             break;
         }
     }
-    if !matches!(scope, Scope::Any(_)) {
+    if matches!(scope, Scope::Each | Scope::Rolling) {
         output.line(&summary(&results.exits));
     }
     Ok(results.finish(output))
@@ -276,6 +300,24 @@ pub(crate) fn worst(exits: impl IntoIterator<Item = Exit>) -> Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn scope_selects_hosts_by_role() {
+        use Role::{Follower, Leader, Stopped, Unreachable};
+        let check = |scope: Scope, roles: &[Role], expected: &[Role]| {
+            let mut hosts = roles.to_vec();
+            scope.select(&mut hosts, |role| *role);
+            assert_eq!(hosts, expected);
+        };
+        check(Scope::Any(SHORT_LIMIT), &[Stopped, Follower, Leader], &[Follower]);
+        check(Scope::Leader(SHORT_LIMIT), &[Stopped, Follower, Leader], &[Leader]);
+        check(Scope::Leader(SHORT_LIMIT), &[Unreachable, Stopped], &[Stopped]);
+        check(
+            Scope::Rolling,
+            &[Leader, Stopped, Follower],
+            &[Stopped, Follower, Leader],
+        );
+    }
 
     #[test]
     fn summary_groups_hosts_by_exit_code() {

@@ -23,7 +23,7 @@ pub(crate) struct DefragArguments {
     pub(super) now: bool,
     /// Recover from the NOSPACE alarm: compact, reclaim space on every member, clear the alarm
     #[arg(long, conflicts_with = "endpoint")]
-    pub(super) recover_space: bool,
+    pub(crate) recover_space: bool,
     /// Only the member at this client URL; defaults to all members of the cluster, one after the other
     #[arg(long, value_name = "URL")]
     pub(super) endpoint: Option<HttpUrl>,
