@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use holdfast_tests::curl::{CurlResponse, curl};
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::http::{self, HttpResponse};
 use holdfast_tests::member::{Member, Product, subject_and};
 use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::EtcdVersion;
@@ -276,6 +277,65 @@ async fn gateway_supports_token_authentication() {
     }
 }
 
+/// [HT-3]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn errors_and_version_follow_the_cluster_level() {
+    let member = FIXTURE.start(Product::Holdfast).await;
+    let send = |path: &str, body: &str| http::post(&member.endpoint(), path, &[], body.as_bytes());
+    send("/v3/auth/user/add", r#"{"name":"root","password":"pw"}"#);
+    send("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#);
+    send("/v3/auth/enable", "{}");
+    let observe = || {
+        let json = |response: HttpResponse| {
+            let line = response.body.lines().find(|line| line.starts_with('{'));
+            serde_json::from_str::<Value>(line.expect("a line of JSON")).expect("JSON")
+        };
+        (
+            json(send("/v3/kv/range", r#"{"key":"YQ=="}"#)),
+            json(send("/v3/maintenance/snapshot", "{}")),
+            json(http::request("GET", &member.endpoint(), "/version")),
+        )
+    };
+    let text = "etcdserver: user name is empty";
+    let (unary, stream, version) = observe();
+    assert_eq!(unary, json!({"code": 3, "message": text}));
+    assert_eq!(stream, json!({"error": {"code": 3, "message": text}}));
+    assert!(version["storage"].is_string(), "{version}");
+
+    member.set_level(EtcdVersion::V3_5, &["--user=root:pw"]).await;
+    let (unary, stream, version) = observe();
+    assert_eq!(unary, json!({"code": 3, "message": text, "error": text}));
+    let error = json!({"code": 3, "message": text, "grpc_code": 3, "http_code": 400, "http_status": "Bad Request"});
+    assert_eq!(stream, json!({"error": error}));
+    assert_eq!(
+        version,
+        json!({"etcdserver": version["etcdserver"], "etcdcluster": "3.5.0"})
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unary_calls_are_counted_with_their_result() {
+    let member = FIXTURE.start(Product::Holdfast).await;
+    for body in [r#"{"key":"YQ=="}"#, r#"{"key":"Yg=="}"#, "{}"] {
+        http::post(&member.endpoint(), "/v3/kv/put", &[], body.as_bytes());
+    }
+    let metrics = http::request("GET", &member.endpoint(), "/metrics").body;
+    let handled = |code: &str| -> f64 {
+        let parts = [
+            "grpc_server_handled_total{",
+            r#"grpc_method="Put""#,
+            &format!(r#"grpc_code="{code}""#),
+        ];
+        let lines = metrics
+            .lines()
+            .filter(|line| parts.iter().all(|part| line.contains(part)));
+        lines
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+            .sum()
+    };
+    assert_eq!(["OK", "InvalidArgument", "Canceled"].map(handled), [2.0, 1.0, 0.0]);
+}
+
 /// [HT-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_works_over_websocket() {
@@ -292,6 +352,8 @@ async fn watch_works_over_websocket() {
         let (mut socket, _) = opened.expect("a WebSocket");
         let create = Message::text(r#"{"create_request":{"key":"Zm9v"}}"#);
         socket.send(create).await.expect("sent");
+        let two_more = r#"{"create_request":{"key":"YQ=="}} {"create_request":{"key":"Yg=="}}"#;
+        socket.send(Message::binary(two_more)).await.expect("sent");
         let mut next = async || {
             let message = tokio::time::timeout(Duration::from_secs(20), socket.next())
                 .await
@@ -300,7 +362,9 @@ async fn watch_works_over_websocket() {
                 .expect("no error");
             comparable(serde_json::from_str(message.to_text().expect("text")).expect("JSON"))
         };
-        assert_eq!(next().await["result"]["created"], true, "{product:?}");
+        for _ in 0..3 {
+            assert_eq!(next().await["result"]["created"], true, "{product:?}");
+        }
         post(&member, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
         let event = next().await;
         assert_eq!(event["result"]["events"][0]["kv"]["value"], "YmFy", "{product:?}");

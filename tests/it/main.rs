@@ -47,6 +47,7 @@ mod mixed_clusters;
 mod observability;
 mod offline_tools;
 mod overload;
+mod patroni;
 mod peer_certificates;
 mod permissions;
 mod project_layout;

@@ -90,6 +90,13 @@ pub(crate) struct Versions {
     pub storage: Option<String>,
 }
 
+impl Versions {
+    /// Whether the cluster's level is 3.4 or 3.5, so that its clients may expect the JSON of those releases.
+    pub(super) fn is_before_3_6(&self) -> bool {
+        matches!(self.cluster.as_deref(), Some("3.4.0" | "3.5.0"))
+    }
+}
+
 /// The kind of listener that received a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ListenerKind {
@@ -281,11 +288,19 @@ impl HealthCheck {
 
 fn version(provider: &dyn StatusProvider) -> BufferedResponse {
     let versions = provider.versions();
+    // Clients of older etcd, such as etcd3-py, fail on a field that they do not know.
+    let storage = if versions.is_before_3_6() {
+        String::new()
+    } else {
+        format!(
+            ",\"storage\":{}",
+            json(versions.storage.as_deref().unwrap_or("unknown"))
+        )
+    };
     let body = format!(
-        "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
+        "{{\"etcdserver\":{},\"etcdcluster\":{}{storage}}}",
         json(ETCD_VERSION),
         json(versions.cluster.as_deref().unwrap_or("not_decided")),
-        json(versions.storage.as_deref().unwrap_or("unknown")),
     );
     let mut page = with_type(StatusCode::OK, JSON, body);
     page.headers_mut().insert(SERVER, SERVER_HEADER);

@@ -1,6 +1,7 @@
 //! The JSON gateway: gRPC for clients that only have HTTP/1 and JSON. It translates requests based on their message
 //! descriptors, passes them to the same service that gRPC clients call, and translates the responses back.
 
+mod errors;
 mod messages;
 mod value_ends;
 mod websocket;
@@ -24,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 use tower_service::Service;
 
+use self::errors::{ErrorFormat, http_status};
 use self::value_ends::ValueEnds;
 use super::call_metrics::{self, BodySource, CallBody};
 use super::client_certificate::ClientCertificate;
@@ -109,7 +111,8 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<BoxError> + Send + Sync,
 {
-    let method = match resolve_method(&request, provider) {
+    let errors = ErrorFormat::of(provider);
+    let method = match resolve_method(&request, provider, errors) {
         Ok(found) => found,
         Err(response) => {
             drain(request.into_body()).await;
@@ -119,11 +122,11 @@ where
     if websocket::is_upgrade_request(request.headers()) {
         let upgrade = hyper::upgrade::on(&mut request);
         let (head, _) = request.into_parts();
-        let call = GatewayCall::new(&head, method);
+        let call = GatewayCall::new(&head, method, errors);
         return websocket::serve(grpc, provider, call, &head, upgrade).await;
     }
     let (head, body) = request.into_parts();
-    let call = GatewayCall::new(&head, method);
+    let call = GatewayCall::new(&head, method, errors);
     let bytes_max = JSON_BYTES_PER_BYTE * provider.call_limits().message_bytes;
     let mut memory = head
         .extensions
@@ -138,14 +141,14 @@ where
     }
     let json = match read_body(body, bytes_max, &mut memory).await {
         Ok(json) => json,
-        Err(status) => return error_response(&status, http_status(status.code())),
+        Err(status) => return errors.response(&status),
     };
     match messages::to_frame(&json, true, &call.method.input()) {
         Ok(frame) => {
             let (frame, _) = frame.expect("the JSON is complete");
             call.execute(grpc, provider, full_body(frame)).await
         }
-        Err(text) => error_response(&Status::invalid_argument(text), StatusCode::BAD_REQUEST),
+        Err(text) => errors.response(&Status::invalid_argument(text)),
     }
 }
 
@@ -159,7 +162,7 @@ pub(super) async fn drain(body: RequestBody) {
 /// The response to a request whose task has panicked or was aborted.
 pub(super) fn task_failure_response(_: JoinError) -> Response<BoxBody> {
     let status = Status::internal("the request has failed; see the server's log");
-    error_response(&status, StatusCode::INTERNAL_SERVER_ERROR)
+    ErrorFormat::GatewayV2.response(&status)
 }
 
 /// Reads the whole body of a request. If the announced size is too large, the body is rejected without being read.
@@ -188,6 +191,7 @@ async fn read_body(mut body: RequestBody, bytes_max: usize, memory: &mut Reserva
 fn resolve_method(
     request: &Request<RequestBody>,
     provider: &dyn StatusProvider,
+    errors: ErrorFormat,
 ) -> Result<MethodDescriptor, Box<Response<BoxBody>>> {
     // A browser shows its certificate for any page that sends a request, so that must not identify a user.
     let is_from_browser = request.headers().contains_key(ORIGIN);
@@ -196,13 +200,10 @@ fn resolve_method(
                     used as expected";
         return Err(Box::new(text_response(StatusCode::BAD_REQUEST, text)));
     }
-    let found = call_of(request).ok_or_else(|| {
-        let status = Status::not_found("Not Found");
-        Box::new(error_response(&status, StatusCode::NOT_FOUND))
-    })?;
+    let found = call_of(request).ok_or_else(|| errors.response(&Status::not_found("Not Found")))?;
     if request.method() != Method::POST && !websocket::is_upgrade_request(request.headers()) {
         let status = Status::unimplemented("Method Not Allowed");
-        return Err(error_response(&status, StatusCode::NOT_IMPLEMENTED).into());
+        return Err(errors.response(&status).into());
     }
     Ok(found.descriptor().clone())
 }
@@ -242,12 +243,14 @@ struct GatewayCall {
     timeout: Option<Duration>,
     remote: Option<SocketAddr>,
     certificate: Option<ClientCertificate>,
+    errors: ErrorFormat,
 }
 
 impl GatewayCall {
-    fn new(head: &http::request::Parts, method: MethodDescriptor) -> GatewayCall {
+    fn new(head: &http::request::Parts, method: MethodDescriptor, errors: ErrorFormat) -> GatewayCall {
         GatewayCall {
             method,
+            errors,
             metadata: metadata(&head.headers),
             timeout: head
                 .headers
@@ -286,23 +289,27 @@ impl GatewayCall {
         B: Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<BoxError> + Send + Sync,
     {
+        let (errors, is_stream) = (self.errors, self.method.is_server_streaming());
         let started = async {
             let mut responses = self.prepare(provider, body).send(grpc).await;
-            let first = responses.next().await;
+            let mut first = responses.next().await;
+            // The trailers have the result of a unary call. If they are not read, it counts as canceled.
+            if !is_stream
+                && matches!(first, Some(Ok(_)))
+                && let Some(Err(status)) = responses.next().await
+            {
+                first = Some(Err(status));
+            }
             (responses, first)
         };
         let (responses, first) = match self.timeout {
             None => started.await,
             Some(limit) => match tokio::time::timeout(limit, started).await {
                 Ok(started) => started,
-                Err(_) => {
-                    let status = Status::deadline_exceeded("context deadline exceeded");
-                    return error_response(&status, StatusCode::GATEWAY_TIMEOUT);
-                }
+                Err(_) => return errors.response(&Status::deadline_exceeded("context deadline exceeded")),
             },
         };
         let kind = self.method.output();
-        let is_stream = self.method.is_server_streaming();
         let json = match first {
             Some(Ok(message)) => messages::to_json(message, &kind).map_err(Status::internal),
             Some(Err(status)) => Err(status),
@@ -312,16 +319,15 @@ impl GatewayCall {
         match json {
             Err(status) if is_stream => {
                 let code = http_status(status.code());
-                let line = [error_line(&status), b"\n".to_vec()].concat();
-                json_response(code, full_body(line), Some(&status))
+                json_response(code, full_body(errors.line(&status)), Some(&status))
             }
-            Err(status) => error_response(&status, http_status(status.code())),
+            Err(status) => errors.response(&status),
             Ok(json) if is_stream => {
                 let (sender, lines) = mpsc::channel(BUFFERED_RESPONSES_MAX);
                 tokio::spawn(async move {
                     // The first send always succeeds. Later sends fail if the client disconnects.
                     if !json.is_empty() && sender.send(result_line(&json)).await.is_ok() {
-                        send_lines(responses, kind, sender).await;
+                        send_lines(responses, kind, errors, sender).await;
                     }
                 });
                 json_response(StatusCode::OK, stream_body(lines), None)
@@ -382,6 +388,7 @@ fn error_status(headers: &HeaderMap) -> Option<Status> {
 async fn send_lines<B: Body<Data = Bytes> + Unpin>(
     mut responses: ResponseReader<B>,
     kind: MessageDescriptor,
+    errors: ErrorFormat,
     lines: mpsc::Sender<Bytes>,
 ) where
     B::Error: Into<BoxError>,
@@ -398,7 +405,7 @@ async fn send_lines<B: Body<Data = Bytes> + Unpin>(
         };
         let (line, done) = match json {
             Ok(json) => (result_line(&json), false),
-            Err(status) => ([error_line(&status), b"\n".to_vec()].concat().into(), true),
+            Err(status) => (errors.line(&status).into(), true),
         };
         if lines.send(line).await.is_err() || done {
             return;
@@ -408,15 +415,6 @@ async fn send_lines<B: Body<Data = Bytes> + Unpin>(
 
 fn result_line(json: &[u8]) -> Bytes {
     [&b"{\"result\":"[..], json, b"}\n"].concat().into()
-}
-
-fn error_line(status: &Status) -> Vec<u8> {
-    [&b"{\"error\":"[..], &error_json(status), b"}"].concat()
-}
-
-fn error_json(status: &Status) -> Vec<u8> {
-    let json = serde_json::json!({ "code": status.code() as i32, "message": status.message() });
-    json.to_string().into_bytes()
 }
 
 /// Translates the JSON values of a body as they arrive, until the body ends or has an invalid value. If a value is
@@ -513,10 +511,6 @@ fn json_response(status: StatusCode, body: BoxBody, error: Option<&Status>) -> R
     response
 }
 
-fn error_response(status: &Status, code: StatusCode) -> Response<BoxBody> {
-    json_response(code, full_body(error_json(status)), Some(status))
-}
-
 fn text_response(code: StatusCode, text: &str) -> Response<BoxBody> {
     let mut response = Response::new(full_body(format!("{text}\n")));
     *response.status_mut() = code;
@@ -558,25 +552,6 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
         metadata.insert(AUTHORIZATION, token);
     }
     metadata
-}
-
-/// The HTTP status for a gRPC code.
-fn http_status(code: Code) -> StatusCode {
-    match code {
-        Code::Ok => StatusCode::OK,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        // Not registered at IANA, but commonly used as "client closed request".
-        Code::Cancelled => StatusCode::from_u16(499).expect("a valid code"),
-        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The JSON gateway over a WebSocket. Each incoming text message is a JSON value, and each outgoing message is one line
-//! of the response.
+//! The JSON gateway over a WebSocket. Each incoming message, text or binary, has one or more JSON values. Each outgoing
+//! message is one line of the response.
 
 use std::convert::Infallible;
 
@@ -15,8 +15,10 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tonic::Status;
 use tower_service::Service;
 
+use super::errors::ErrorFormat;
 use super::{
     BUFFERED_REQUESTS_MAX, BUFFERED_RESPONSES_MAX, BoxBody, BoxError, CallBody, GatewayCall, SEC_WEBSOCKET_PROTOCOL,
     StatusProvider, UPGRADE, full_body, messages, send_lines, stream_body, text_response,
@@ -84,7 +86,7 @@ where
         .max_frame_size(bytes_max);
     let (requests, frames) = mpsc::channel(BUFFERED_REQUESTS_MAX);
     let prepared = call.prepare(provider, stream_body(frames));
-    let method = call.method;
+    let (method, errors) = (call.method, call.errors);
     task.spawn(async move {
         // The client disconnected before the upgrade.
         let Ok(upgraded) = upgrade.await else {
@@ -96,8 +98,8 @@ where
         // receive the first message.
         let (sender, lines) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let output = method.output();
-        tokio::spawn(async move { send_lines(prepared.send(grpc).await, output, sender).await });
-        relay_messages(socket, &method, lines, requests).await;
+        tokio::spawn(async move { send_lines(prepared.send(grpc).await, output, errors, sender).await });
+        relay_messages(socket, &method, errors, lines, requests).await;
     });
     let mut response = Response::new(full_body(Bytes::new()));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -116,38 +118,22 @@ where
 async fn relay_messages<S>(
     mut socket: WebSocketStream<S>,
     method: &MethodDescriptor,
+    errors: ErrorFormat,
     mut lines: mpsc::Receiver<Bytes>,
     requests: mpsc::Sender<Bytes>,
 ) where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
 {
     use futures_util::{SinkExt, StreamExt};
-    let input = method.input();
     let mut requests = Some(requests);
     loop {
         let line: Option<Bytes> = tokio::select! {
             line = lines.recv() => line,
             message = socket.next() => match message {
-                Some(Ok(Message::Text(text))) => {
-                    match messages::to_frame(text.as_bytes(), true, &input) {
-                        Ok(frame) => {
-                            let (frame, _) = frame.expect("the JSON is complete");
-                            if let Some(sender) = &requests
-                                && sender.send(frame).await.is_err()
-                            {
-                                return;
-                            }
-                            // For a method with a single request, drop the sender after that request, because the
-                            // service waits for the end of the stream.
-                            if !method.is_client_streaming() {
-                                requests = None;
-                            }
-                            continue;
-                        }
-                        Err(text) => {
-                            let status = tonic::Status::invalid_argument(text);
-                            Some(super::error_line(&status).into())
-                        }
+                Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
+                    match send_requests(&message.into_data(), method, &mut requests).await {
+                        Ok(()) => continue,
+                        Err(text) => Some(errors.line(&Status::invalid_argument(text)).into()),
                     }
                 }
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return,
@@ -164,4 +150,24 @@ async fn relay_messages<S>(
             return;
         }
     }
+}
+
+/// Passes the JSON values of one message to the service. Fails at the first invalid value.
+async fn send_requests(
+    mut json: &[u8],
+    method: &MethodDescriptor,
+    requests: &mut Option<mpsc::Sender<Bytes>>,
+) -> Result<(), String> {
+    while let Some(sender) = requests {
+        let (frame, consumed) = messages::to_frame(json, true, &method.input())?.expect("the JSON is complete");
+        // Sending fails if the service has finished. A method with a single request waits for the end of the stream.
+        if sender.send(frame).await.is_err() || !method.is_client_streaming() {
+            *requests = None;
+        }
+        json = json[consumed..].trim_ascii_start();
+        if json.is_empty() {
+            break;
+        }
+    }
+    Ok(())
 }
