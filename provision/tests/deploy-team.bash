@@ -129,7 +129,7 @@ restore_that_a_colleague_has_finished_is_not_repeated() {
 kill_once_restored() {
     rm -f "$HOME_DIR/deploy.out"
     on operator systemd-run --quiet --collect --unit=deploy --working-directory="$1" \
-        sh -c "exec env -u JOURNAL_STREAM $2 >/root/deploy.out 2>&1"
+        sh -c "exec $2 >/root/deploy.out 2>&1"
     STATE_SECONDS=$COMMAND_SECONDS wait_for "continue with: $2" operator cat /root/deploy.out
     on operator systemctl kill --signal=KILL deploy
 }

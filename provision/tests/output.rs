@@ -1,7 +1,7 @@
 //! Every command fails if its result cannot be written, but not if the reader closes the pipe early.
 
 use std::fs::{File, OpenOptions};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::{Command, Stdio};
 
 /// The exit code and errors of `provision ARGUMENTS` with this `stdout`.
@@ -90,4 +90,26 @@ fn report_is_written_even_if_config_is_missing() {
     let (code, stderr) = run_with_stdout(&arguments, Stdio::null());
     assert_eq!(code, Some(1), "an existing file stays");
     assert!(stderr.contains(path), "{stderr}");
+}
+
+#[test]
+fn lines_have_a_priority_only_on_the_stream_that_journal_stream_names() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let errors = |journal: &str| {
+        let create = |name: &str| File::create(dir.path().join(name)).expect("a file");
+        let (stdout, stderr) = (create("stdout"), create("stderr"));
+        let journal = std::fs::metadata(dir.path().join(journal)).expect("a file");
+        Command::new(env!("CARGO_BIN_EXE_provision"))
+            .args(["--config", "/nowhere", "plan"])
+            .env("JOURNAL_STREAM", format!("{}:{}", journal.dev(), journal.ino()))
+            .stdout(stdout)
+            .stderr(stderr)
+            .status()
+            .expect("it runs");
+        std::fs::read_to_string(dir.path().join("stderr")).expect("a file")
+    };
+    for (journal, start) in [("stderr", "<3>error: "), ("stdout", "error: "), (".", "error: ")] {
+        let text = errors(journal);
+        assert!(text.starts_with(start), "{journal}: {text}");
+    }
 }

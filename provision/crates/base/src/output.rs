@@ -4,6 +4,7 @@
 //! last one has the key `result`.
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -88,7 +89,9 @@ pub struct StepEvent<F = ()> {
 pub struct Output {
     json: bool,
     colour: bool,
+    /// Whether the stream for results is connected to the journal.
     journal: bool,
+    stderr_is_journal: bool,
     /// The first error while writing to stdout.
     write_error: Arc<OnceLock<io::Error>>,
 }
@@ -97,21 +100,22 @@ impl Output {
     /// Chooses the output style from whether stdout is a terminal, and from the variables `NO_COLOR` and
     /// `JOURNAL_STREAM`.
     pub fn from_process(json: bool) -> Output {
-        Output::new(json, io::stdout().is_terminal())
+        Output::new(json, &io::stdout())
     }
 
     /// The style for lines on stderr.
     pub(crate) fn for_stderr() -> Output {
-        Output::new(false, io::stderr().is_terminal())
+        Output::new(false, &io::stderr())
     }
 
-    fn new(json: bool, is_terminal: bool) -> Output {
-        let journal = std::env::var_os("JOURNAL_STREAM").is_some();
+    fn new(json: bool, stream: &(impl AsFd + IsTerminal)) -> Output {
+        let journal = is_journal(stream);
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Output {
             json,
-            colour: !json && !journal && !no_colour && is_terminal,
+            colour: !json && !journal && !no_colour && stream.is_terminal(),
             journal,
+            stderr_is_journal: is_journal(&io::stderr()),
             write_error: Arc::default(),
         }
     }
@@ -220,7 +224,12 @@ impl Output {
     /// Reports progress on stderr. Prints nothing with `--json`, unless [`PROGRESS_VARIABLE`] is set.
     pub fn progress(&self, text: &str) {
         if !self.json || std::env::var_os(PROGRESS_VARIABLE).is_some() {
-            print_stderr(&format!("{}{text}", self.priority(6)));
+            let prefix = if self.stderr_is_journal && !self.json {
+                "<6>"
+            } else {
+                ""
+            };
+            print_stderr(&format!("{prefix}{text}"));
         }
     }
 
@@ -262,7 +271,7 @@ impl Output {
 
     /// Like [`Output::error`], with the fields of `facts` in the event.
     pub fn error_with(&self, text: &str, facts: &Value) {
-        let prefix = if self.journal { "<3>" } else { "" };
+        let prefix = if self.stderr_is_journal { "<3>" } else { "" };
         let label = self.paint("31", "error:");
         for (index, line) in text.lines().enumerate() {
             let label = if index == 0 {
@@ -312,6 +321,13 @@ impl Output {
             let _ = self.write_error.set(error);
         }
     }
+}
+
+/// Whether `JOURNAL_STREAM` has the device and inode of `stream`. A process inherits the variable even if its output is
+/// redirected.
+fn is_journal(stream: &impl AsFd) -> bool {
+    let named = std::env::var("JOURNAL_STREAM").unwrap_or_default();
+    nix::sys::stat::fstat(stream).is_ok_and(|file| named == format!("{}:{}", file.st_dev, file.st_ino))
 }
 
 /// Prints help to stdout and usage errors to stderr, as clap does. Returns the exit code.
