@@ -8,7 +8,7 @@ use super::slow_disk::slow_disk;
 use super::view::{ClusterView, MemberView};
 use super::{MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, parallel_map};
 use crate::clock;
-use crate::config::Spec;
+use crate::config::{HttpUrl, Spec};
 
 /// The usual timeout for the connection to a member, and for each call.
 pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ pub(crate) enum ReachError {
 pub(crate) fn reach_member(spec: &Spec, member: &PeerMember, timeout: Duration) -> Result<ReachedMember, ReachError> {
     let (sender, results) = mpsc::channel();
     let mut errors = Vec::new();
-    for url in member.client_urls.iter().filter_map(|url| url.parse().ok()) {
+    for url in client_urls(member) {
         let (address, id, sender) = (MemberAddress::new(spec, url), member.id, sender.clone());
         // An attempt that is no longer needed ends with its timeout.
         thread::spawn(move || drop(sender.send(reach_at(address, id, timeout))));
@@ -68,6 +68,21 @@ pub(crate) fn reach_member(spec: &Spec, member: &PeerMember, timeout: Duration) 
         1 => errors.remove(0),
         _ => ReachError::AllUrls(errors),
     })
+}
+
+/// The URLs at which a member may respond. Many etcd members advertise `0.0.0.0` or `localhost`, which mean nothing on
+/// another host, so the host of the peer URL is tried for them.
+fn client_urls(member: &PeerMember) -> Vec<HttpUrl> {
+    let peer: Option<HttpUrl> = member.peer_urls.first().and_then(|url| url.parse().ok());
+    let mut urls: Vec<HttpUrl> = member.client_urls.iter().filter_map(|url| url.parse().ok()).collect();
+    let is_local = |url: &HttpUrl| url.is_wildcard() || url.is_loopback();
+    if let Some(peer) = peer.filter(|peer| !is_local(peer))
+        && urls.iter().all(is_local)
+    {
+        let on_peer_host = |url: &HttpUrl| peer.with_port(url.port()).with_tls(url.is_https());
+        urls = urls.iter().map(on_peer_host).chain(urls.iter().cloned()).collect();
+    }
+    urls
 }
 
 fn reach_at(address: MemberAddress, id: u64, timeout: Duration) -> Result<ReachedMember, ReachError> {
@@ -153,6 +168,22 @@ mod tests {
 
     /// Longer than the test may run, so that it fails if it waits for a URL that does not respond.
     const NEVER: Duration = Duration::from_secs(24 * 3600);
+
+    #[test]
+    fn host_of_the_peer_url_stands_in_for_a_local_client_url() {
+        let first = |client: &str, peer: &str| {
+            let member = PeerMember {
+                client_urls: vec![client.to_owned()],
+                peer_urls: vec![peer.to_owned()],
+                ..PeerMember::default()
+            };
+            client_urls(&member)[0].to_string()
+        };
+        assert_eq!(first("https://0.0.0.0:1", "http://a:2"), "https://a:1");
+        assert_eq!(first("http://localhost:1", "http://a:2"), "http://a:1");
+        assert_eq!(first("http://b:1", "http://a:2"), "http://b:1");
+        assert_eq!(first("http://127.0.0.2:1", "http://localhost:2"), "http://127.0.0.2:1");
+    }
 
     #[test]
     fn member_is_reached_only_at_a_url_of_its_own() {
