@@ -210,10 +210,7 @@ pub(crate) fn wait_for_leadership(
     timeout: Duration,
 ) -> Result<(MemberClient, ResponseHeader, bool), String> {
     // Loopback connections do not need TLS.
-    let address = MemberAddress {
-        url: member.client().clone(),
-        tls: None,
-    };
+    let address = MemberAddress::at(member.client().clone(), None);
     let result = clock::wait_for(timeout, || {
         if let Some(why) = member.exit_reason() {
             return Some(Err(why));

@@ -170,12 +170,13 @@ pub(crate) fn taken_port(spec: &Spec) -> Option<String> {
 
 /// The load of the server on this host. If another process holds the server's port, that process is not queried.
 fn own_server_load(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<MemberLoad> {
+    let client = spec.local_client();
     let endpoint = spec
         .listen
         .metrics
         .iter()
         .map(HttpUrl::for_local_connect)
-        .chain([spec.local_client()])
+        .chain([spec.client_http_url(&client).unwrap_or(client)])
         .find(|url| !url.is_https())?;
     let is_ours = |port: &Port| port.number == endpoint.port() && port.usage == PortUse::Ours;
     ports?.iter().any(is_ours).then_some(())?;
@@ -201,7 +202,8 @@ fn data_storage(spec: &Spec) -> Option<Result<PathStorage, String>> {
 }
 
 fn listen_ports(spec: &Spec) -> BTreeSet<u16> {
-    let urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
+    let http = spec.client_http_listeners();
+    let urls = [&spec.listen.client, &http, &spec.listen.peer, &spec.listen.metrics];
     urls.into_iter().flatten().map(HttpUrl::port).collect()
 }
 

@@ -332,10 +332,7 @@ mod tests {
     use super::*;
 
     fn address(port: u16) -> MemberAddress {
-        MemberAddress {
-            url: HttpUrl::on_loopback(port),
-            tls: None,
-        }
+        MemberAddress::at(HttpUrl::on_loopback(port), None)
     }
 
     #[test]
@@ -354,7 +351,7 @@ mod tests {
     #[test]
     fn unresolvable_name_is_unreachable_with_reason() {
         let url = "http://no-such-host.invalid:2380".parse().expect("address");
-        let link = peer(&MemberAddress { url, tls: None });
+        let link = peer(&MemberAddress::at(url, None));
         assert!(!link.handshakes.is_reachable());
         let failure = link.handshakes.failure.expect("why");
         assert!(failure.contains("cannot be resolved"), "{failure}");

@@ -15,6 +15,8 @@ pub(crate) struct MemberAddress {
     pub(crate) url: HttpUrl,
     /// The certificate files for the connection; absent without TLS.
     pub(crate) tls: Option<TlsFiles>,
+    /// Where `/health`, `/version` and `/metrics` are served, if `url` serves only gRPC.
+    pub(crate) http: Option<Box<MemberAddress>>,
 }
 
 /// The PEM files that a client of a member needs.
@@ -58,7 +60,7 @@ impl MemberAddress {
 
     /// The address of a member of this host's cluster.
     pub(crate) fn new(spec: &Spec, url: HttpUrl) -> MemberAddress {
-        let tls = (spec.tls.is_on() && url.is_https()).then(|| {
+        let tls = spec.tls.is_on().then(|| {
             let certificate = spec.tls.certificate(LeafRole::Client).as_path().to_owned();
             let key = spec.tls.key(LeafRole::Client).as_path().to_owned();
             // A required certificate is loaded even if it is missing, so that the error names it.
@@ -68,7 +70,27 @@ impl MemberAddress {
                 pair: is_used.then_some((certificate, key)),
             }
         });
-        MemberAddress { url, tls }
+        MemberAddress::with_files(spec, url, tls.as_ref())
+    }
+
+    /// Like [`MemberAddress::new`], with other certificate files than those of `spec`.
+    pub(crate) fn with_files(spec: &Spec, url: HttpUrl, tls: Option<&TlsFiles>) -> MemberAddress {
+        let at = |url: HttpUrl| {
+            let tls = tls.filter(|_| url.is_https()).cloned();
+            MemberAddress::at(url, tls)
+        };
+        let http = spec.client_http_url(&url).map(at).map(Box::new);
+        MemberAddress { http, ..at(url) }
+    }
+
+    /// An address that serves everything at `url`.
+    pub(crate) fn at(url: HttpUrl, tls: Option<TlsFiles>) -> MemberAddress {
+        MemberAddress { url, tls, http: None }
+    }
+
+    /// The address for HTTP requests.
+    pub(super) fn for_http(&self) -> &MemberAddress {
+        self.http.as_deref().unwrap_or(self)
     }
 
     /// The TLS configuration for a client; `None` without TLS.

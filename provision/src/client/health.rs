@@ -77,7 +77,8 @@ pub(crate) fn is_holdfast(client: &MemberAddress) -> bool {
 
 /// As [`is_holdfast`], but `None` if the member does not respond.
 pub(crate) fn runs_holdfast(client: &MemberAddress) -> Option<bool> {
-    let page = http_get(client, "/version", VERSION_TIMEOUT).ok()?;
+    let page = http_get(client.for_http(), "/version", VERSION_TIMEOUT).ok();
+    let page = page.filter(|page| page.status == 200)?;
     let program = page.header("server");
     Some(program.is_some_and(|program| program.starts_with("holdfast/")))
 }
@@ -104,6 +105,7 @@ pub(crate) fn health(client: &MemberAddress) -> Result<Health, HealthError> {
 }
 
 fn request_health(client: &MemberAddress, path: &str) -> Result<Health, HealthError> {
+    let client = client.for_http();
     let url = format!("{client}/health");
     let response = match http_get(client, path, HEALTH_TIMEOUT) {
         Ok(response) => response,

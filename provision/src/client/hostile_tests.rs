@@ -92,10 +92,7 @@ fn misbehaving_servers_fail_without_blocking_client() {
     for (behaviour, handler) in BEHAVIOURS {
         let url = listen(handler);
         for tls in [None, Some(tls.clone())] {
-            let address = MemberAddress {
-                url: url.clone().with_tls(tls.is_some()),
-                tls,
-            };
+            let address = MemberAddress::at(url.clone().with_tls(tls.is_some()), tls);
             let result = probe_peer(&address, TIMEOUT);
             assert!(
                 matches!(result, ProbeResult::Unrecognized(_)),
@@ -111,10 +108,7 @@ fn misbehaving_servers_fail_without_blocking_client() {
     }
     // `health` has a fixed timeout of ten seconds, so it is tested with only two of the behaviours.
     for (behaviour, handler) in &BEHAVIOURS[1..3] {
-        let address = MemberAddress {
-            url: listen(*handler),
-            tls: None,
-        };
+        let address = MemberAddress::at(listen(*handler), None);
         assert!(health(&address).is_err(), "{behaviour}");
     }
 }

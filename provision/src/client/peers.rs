@@ -64,7 +64,7 @@ pub(crate) fn peer_address(spec: &Spec, url: HttpUrl) -> MemberAddress {
             spec.tls.key(LeafRole::Peer).as_path().to_owned(),
         )),
     });
-    MemberAddress { url, tls }
+    MemberAddress::at(url, tls)
 }
 
 /// The current time according to the member at a peer URL, as an HTTP date.

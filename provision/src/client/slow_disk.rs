@@ -18,7 +18,9 @@ pub(crate) struct SlowDisk {
 
 /// Returns `None` also for a member that does not tell, such as etcd.
 pub(crate) fn slow_disk(address: &MemberAddress) -> Option<SlowDisk> {
-    let page = http_get_limited(address, "/metrics", METRICS_TIMEOUT, PAGE_BYTES_MAX).ok()?;
+    let get = |address: &MemberAddress| http_get_limited(address, "/metrics", METRICS_TIMEOUT, PAGE_BYTES_MAX).ok();
+    // Another member need not have the separate HTTP listener that this host has.
+    let page = address.http.as_deref().and_then(get).or_else(|| get(address))?;
     parse(&page.body)
 }
 

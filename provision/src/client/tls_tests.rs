@@ -5,7 +5,7 @@ use holdfast_tests::member::Member;
 use holdfast_tests::ports::free_ports;
 
 use super::test_server::{path, rendered_env, wait_until_healthy};
-use super::{MemberAddress, MemberClient, TlsFiles, health};
+use super::{MemberAddress, MemberClient, TlsFiles, health, runs_holdfast};
 use crate::clock::unix_seconds;
 use crate::config::{self, HttpUrl, Spec};
 use crate::pki::{self, CertDir, FileOwner};
@@ -111,4 +111,18 @@ fn client_certificate_is_optional_without_client_auth() {
     let no_client_cert = MemberAddress::local(&fixture.spec);
     assert!(health(&no_client_cert).expect("a response").is_healthy());
     MemberClient::status_at(&no_client_cert).expect("status");
+}
+
+#[test]
+fn http_requests_go_to_the_separate_http_listener() {
+    let [port] = free_ports();
+    let fixture = fixture(&format!(
+        "[server.flags]\nlisten-client-http-urls = 'https://127.0.0.1:{port}'"
+    ));
+    let address = MemberAddress::local(&fixture.spec);
+    assert!(health(&address).expect("a response").is_healthy());
+    assert_eq!(runs_holdfast(&address), Some(true));
+    MemberClient::status_at(&address).expect("status");
+    let only_grpc = MemberAddress { http: None, ..address };
+    assert_eq!(runs_holdfast(&only_grpc), None);
 }

@@ -49,11 +49,12 @@ pub(crate) use raw::{LoadClass, Profile, RawSpec};
 pub(crate) use remote::{KeySource, Remote, RemoteKind};
 pub(crate) use secret::SecretSource;
 pub(crate) use server::shared_ca_note;
-pub(crate) use server::{LOG_OUTPUTS, log_files};
+pub(crate) use server::{CLIENT_HTTP_URLS, LOG_OUTPUTS, log_files};
 pub(crate) use server_flags::{FlagUnit, SERVER_FLAGS, flag_of_variable, is_unreserved_flag, setting_of_flag};
 pub(crate) use time_span::TimeSpan;
 pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name};
 pub(crate) use url::{Host, HttpUrl};
 pub(crate) use validated::{
-    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Retention, SkippedCheck, Spec,
+    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, QUOTA_MIN, REQUEST_MAX, Retention, SkippedCheck,
+    Spec,
 };

@@ -58,6 +58,12 @@ impl MemberName {
 }
 
 impl ClusterToken {
+    /// The token for an arbitrary text that is not empty: other characters become `-`, and the excess is cut off.
+    pub(crate) fn similar_to(text: &str) -> ClusterToken {
+        let replace = |byte: u8| if is_allowed(byte) { char::from(byte) } else { '-' };
+        ClusterToken(text.bytes().take(NAME_BYTES_MAX).map(replace).collect())
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
@@ -93,8 +99,11 @@ impl fmt::Display for ClusterToken {
     }
 }
 
+fn is_allowed(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
+}
+
 fn check_name(what: &str, text: &str) -> Result<(), String> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if text.is_empty() || text.len() > NAME_BYTES_MAX || !text.bytes().all(is_allowed) {
         return Err(format!(
             "{text:?} is not a {what}; use 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' and '-'"

@@ -12,6 +12,8 @@ use super::tls::{Tls, TlsMode};
 /// Longest value of a flag.
 const VALUE_BYTES_MAX: usize = 4096;
 
+/// With this flag, the client URLs serve only gRPC.
+pub(crate) const CLIENT_HTTP_URLS: &str = "listen-client-http-urls";
 pub(crate) const LOG_OUTPUTS: &str = "log-outputs";
 /// The values of `log-outputs` that are not files.
 const LOG_STREAMS: [&str; 5] = ["", "default", "stderr", "stdout", "systemd/journal"];
@@ -93,6 +95,23 @@ mod tests {
         ] {
             let error = spec(bad).expect_err(bad);
             assert!(error.starts_with("server.flags has "), "{error}");
+        }
+    }
+
+    #[test]
+    fn http_url_of_a_member_follows_the_http_listeners() {
+        let (own, other) = ("http://127.0.0.1:2379", "http://10.0.0.2:2379");
+        for (listeners, client, expected) in [
+            ("", own, None),
+            ("unix:///run/holdfast/http", own, None),
+            ("http://0.0.0.0:9", own, Some("http://127.0.0.1:9")),
+            ("https://10.0.0.1:9", own, Some("https://10.0.0.1:9")),
+            ("http://10.0.0.1:8,http://127.0.0.1:9", own, Some("http://127.0.0.1:9")),
+            ("http://127.0.0.1:9", other, Some("http://10.0.0.2:9")),
+        ] {
+            let spec = spec(&format!("listen-client-http-urls = {listeners:?}")).expect("valid");
+            let url = spec.client_http_url(&client.parse().expect("a URL"));
+            assert_eq!(url.map(|url| url.to_string()).as_deref(), expected, "{listeners}");
         }
     }
 

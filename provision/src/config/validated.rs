@@ -17,7 +17,7 @@ use super::raw::{
     RawNode, RawPreflight, RawResources, RawSpec, RawStorage, RawTiming, spanned_or,
 };
 use super::remote::{Remote, check_remote};
-use super::server::{Flags, check_server, shared_ca_note};
+use super::server::{CLIENT_HTTP_URLS, Flags, check_server, shared_ca_note};
 use super::space::{SpaceLimits, check_space};
 use super::tls::{Tls, TlsMode, check_schemes, check_tls};
 use super::url::Host;
@@ -41,15 +41,15 @@ const SHARED_DIRS: [&str; 9] = [
 /// The supported version of the configuration's format.
 const SCHEMA: u64 = 1;
 /// Smallest useful quota: the database file grows in steps of this size.
-const QUOTA_MIN: ByteSize = ByteSize::from_mib(16);
+pub(crate) const QUOTA_MIN: ByteSize = ByteSize::from_mib(16);
 /// The server rejects a longer election timeout.
 const ELECTION_MAX: TimeSpan = TimeSpan::from_secs(50);
 /// The server rejects an election timeout below this many heartbeats.
 const HEARTBEATS_PER_ELECTION: u64 = 5;
 /// Maximum number of URLs in a list. A longer list is assumed to be a mistake.
 const URLS_MAX: usize = 16;
-/// Upper bound for the request size limit. Larger requests would block the log for all clients.
-const REQUEST_MAX: ByteSize = ByteSize::from_mib(64);
+/// The server's upper bound for the request size limit, which follows from gRPC's 32-bit length.
+pub(crate) const REQUEST_MAX: ByteSize = ByteSize::from_bytes(i32::MAX as u64 - (512 << 10));
 /// Lower bound for the open file limit: enough for the server's own files and a few clients.
 const NOFILE_MIN: u64 = 1024;
 /// Largest plausible open file limit. The kernel also enforces its own limit, fs.nr_open.
@@ -283,6 +283,29 @@ impl Spec {
             return url.clone();
         }
         first.for_local_connect()
+    }
+
+    /// The TCP listeners that serve HTTP in place of the client URLs.
+    pub(crate) fn client_http_listeners(&self) -> Vec<HttpUrl> {
+        let urls = self.flags.get(CLIENT_HTTP_URLS).map_or("", String::as_str);
+        urls.split(',').filter_map(|url| url.trim().parse().ok()).collect()
+    }
+
+    /// Where the member with the URL `client` serves HTTP, if not at that URL. Members do not advertise these
+    /// listeners, so other members are assumed to use the same port as this one.
+    pub(crate) fn client_http_url(&self, client: &HttpUrl) -> Option<HttpUrl> {
+        let listeners = self.client_http_listeners();
+        let on_same_host = listeners
+            .iter()
+            .find(|url| url.is_wildcard() || url.host() == client.host());
+        let listener = on_same_host.or(listeners.first())?;
+        let advertised = AdvertisedUrl::Fixed(client.clone());
+        let is_own = *client == self.local_client() || self.listen.advertise_client.contains(&advertised);
+        Some(if is_own && !listener.is_wildcard() {
+            listener.clone()
+        } else {
+            client.with_port(listener.port()).with_tls(listener.is_https())
+        })
     }
 
     pub(super) fn check(raw: &RawSpec, profile: Option<Profile>, validator: &mut Validator<'_>) -> Spec {

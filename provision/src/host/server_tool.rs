@@ -187,6 +187,16 @@ impl ServerTool {
         parse_json("holdfast settings", printed)
     }
 
+    /// The settings in the text of a configuration file.
+    ///
+    /// # Errors
+    /// As [`ServerTool::settings`].
+    pub(crate) fn file_settings(&self, text: &str, timeout: Duration) -> Result<EffectiveSettings, ToolError> {
+        let arguments = ["settings", "--json", "--", "--config-file=/dev/stdin"];
+        let printed = self.child(timeout).args(arguments).input(text).run()?.stdout_text();
+        parse_json("holdfast settings", printed)
+    }
+
     /// Reads every page, record and checksum of a stopped member's data.
     ///
     /// # Errors

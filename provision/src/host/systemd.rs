@@ -62,8 +62,13 @@ fn show(name: &str, properties: &str) -> Result<String, HostError> {
     Ok(child.run()?.stdout_text())
 }
 
+/// The value of one property of a unit.
+pub(crate) fn unit_property(name: &str, key: &str) -> Result<String, HostError> {
+    Ok(property(&show(name, &format!("--property={key}"))?, key).to_owned())
+}
+
 /// A value in the output of `systemctl show`; empty if it is missing.
-fn property<'a>(output: &'a str, key: &str) -> &'a str {
+pub(crate) fn property<'a>(output: &'a str, key: &str) -> &'a str {
     let value = |line: &'a str| line.strip_prefix(key)?.strip_prefix('=');
     output.lines().find_map(value).unwrap_or_default()
 }

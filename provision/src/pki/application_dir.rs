@@ -153,10 +153,7 @@ impl ApplicationDir {
     /// Shows the certificate to the members. They would otherwise report the one of a long-lived connection.
     pub(super) fn connect_to_members(&self) {
         parallel_map(self.urls().collect::<Vec<_>>(), |url| {
-            let address = MemberAddress {
-                url,
-                tls: Some(self.tls_files()),
-            };
+            let address = MemberAddress::at(url, Some(self.tls_files()));
             // Only the handshake matters, and a member that is down has no old connection.
             let _ = MemberClient::connect_for_probe(&address, MEMBER_TIMEOUT).and_then(|mut client| client.status());
         });

@@ -15,6 +15,7 @@ pub(crate) fn names(spec: &Spec, role: LeafRole, host: &str) -> Vec<String> {
         LeafRole::Server => {
             names.add_advertised(&listen.advertise_client, host);
             names.add_listen_urls(&listen.client);
+            names.add_listen_urls(&spec.client_http_listeners());
             names.add_listen_urls(&listen.metrics);
             for name in &spec.tls.names {
                 names.add(name);

@@ -18,4 +18,5 @@ pub(crate) mod planning;
 pub(crate) mod repair;
 mod rolling_apply;
 mod sandbox;
+pub(crate) mod server_check;
 pub(crate) mod wait_for_members;

@@ -117,7 +117,7 @@ fn serve(member: MockMember) -> MemberClient {
         });
     });
     let url = format!("http://{address}").parse().expect("url");
-    MemberClient::connect(&MemberAddress { url, tls: None }).expect("connect")
+    MemberClient::connect(&MemberAddress::at(url, None)).expect("connect")
 }
 
 /// A one-page database in three chunks. The trailing hash is split across the last two chunks.

@@ -3,7 +3,9 @@
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{AuthStatusRequest, Member, MemberListRequest, RangeRequest, ResponseHeader};
+use proto::etcdserverpb::{
+    AuthStatusRequest, AuthenticateRequest, Member, MemberListRequest, RangeRequest, ResponseHeader,
+};
 use proto::holdfastpb::conditions_client::ConditionsClient;
 use proto::holdfastpb::{ConditionsRequest, ConditionsResponse, ScrubRequest};
 use tonic::Code;
@@ -70,6 +72,33 @@ impl MemberClient {
         let call = auth.auth_status(AuthStatusRequest {});
         let response = self.call("Auth.AuthStatus", self.read_timeout, call)?;
         Ok((response.header.unwrap_or_default(), response.enabled))
+    }
+
+    /// Whether authentication is enabled, also with etcd 3.4, which lacks `AuthStatus`; `None` if the member does not
+    /// tell.
+    pub(crate) fn has_authentication(&mut self) -> Option<bool> {
+        if let Ok((_, is_enabled)) = self.auth_status() {
+            return Some(is_enabled);
+        }
+        // No user has an empty name.
+        let mut auth = AuthClient::new(self.channel.clone());
+        let call = auth.authenticate(AuthenticateRequest::default());
+        let refusal = self
+            .call("Auth.Authenticate", self.read_timeout, call)
+            .err()?
+            .to_string();
+        [("authentication failed", true), ("is not enabled", false)]
+            .into_iter()
+            .find_map(|(words, is_enabled)| refusal.contains(words).then_some(is_enabled))
+    }
+
+    /// Checks that this client may do maintenance, which needs the role root if authentication is enabled. The member
+    /// checks the role before it rejects the revision, so the call does no work and needs no quorum.
+    pub(crate) fn check_root_access(&mut self) -> Result<(), MemberError> {
+        match self.hash_kv(i64::MAX, self.read_timeout) {
+            Err(MemberError::Refused { message, .. }) if message.contains("future revision") => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Reads one key linearizably. As in `etcdctl endpoint health`, a missing user or permission is no failure.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use crate::checks::{has_data, own_addresses};
@@ -18,10 +17,11 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
 use crate::host::os_update::kernel_fallback;
 use crate::host::prepare::{WhenMissing, configuration};
-use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, render, server_damage};
+use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, server_damage};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
 use crate::setup::commands::adopt;
+use crate::setup::server_check;
 use crate::{clock, paths};
 
 /// How long a running member may take to find its leader: it may have just started, or an election may be under way.
@@ -44,7 +44,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let spec = present.as_ref().unwrap_or(&wanted);
     let running = ServerBinary::running()?;
     let installed = ServerBinary::from_path(paths::SERVER_BINARY.as_ref()).ok();
-    let etcd_config = adopt::derived_config()?;
+    let (etcd_config, adoption_notes) = adopt::preview()?.unzip();
     let etcd = etcd_config.as_ref().map(|text| config::parse(text, None));
     let name = |spec: &Spec| spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
     let mut state = HostState {
@@ -52,6 +52,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         config_files: config_files()?,
         name: etcd.and_then(Result::ok).or(present.clone()).map(|it| name(&it)),
         etcd_config,
+        adoption_notes: adoption_notes.unwrap_or_default(),
         is_adopting: adopt::is_unfinished()?,
         addresses: own_addresses(),
         has_data: has_data(spec) || has_data(&wanted) || is_data_disk_unmounted(&wanted),
@@ -82,26 +83,8 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
 
 /// Has the server beside this program, which may be a staged one, validate the settings.
 fn rejection(spec: &Spec) -> Result<Option<String>, CommandError> {
-    // The quoting of these files is also that of the shell.
-    const CHECK: &str = r#"set -a; eval "$(cat)"; exec "$0" settings --check"#;
-    const INVALID_SETTINGS: i32 = 2;
-    let mut files = render::desired(spec, "")?.files;
-    files.retain(|file| [paths::CLUSTER_FILE, paths::ENVIRONMENT_FILE].contains(&file.path.as_str()));
-    let variables: String = files.into_iter().map(|file| file.content).collect();
-    let server = std::env::current_exe()
-        .map_err(file_error("find", "this program"))?
-        .with_file_name("holdfast");
-    let checked = Subprocess::new("sh")
-        .args(["-c", CHECK])
-        .arg(server)
-        .without_variables("ETCD_")
-        .input(variables)
-        .run_unchecked();
-    // A server that cannot run at all fails its trial.
-    Ok(checked
-        .ok()
-        .filter(|it| it.status.code() == Some(INVALID_SETTINGS))
-        .map(|it| it.message().replacen("holdfast settings: ", "", 1)))
+    let program = std::env::current_exe().map_err(file_error("find", "this program"))?;
+    server_check::rejection(spec, &program.with_file_name("holdfast"))
 }
 
 /// Adds the member and its cluster to `state`, if the member has a leader.

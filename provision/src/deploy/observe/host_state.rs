@@ -19,6 +19,9 @@ pub(crate) struct HostState {
     pub(crate) config_files: Vec<ConfigFile>,
     /// The configuration that `provision adopt` derives, if an etcd runs on the host.
     pub(crate) etcd_config: Option<String>,
+    /// What the operator should know before that etcd is adopted.
+    #[serde(default)]
+    pub(crate) adoption_notes: Vec<String>,
     /// Whether `provision adopt` was interrupted.
     pub(crate) is_adopting: bool,
     pub(crate) addresses: BTreeSet<IpAddr>,

@@ -103,6 +103,9 @@ impl<'a> Planner<'a, '_> {
                 let text = "etcd runs on this host; to replace it with holdfast on the same data, add --adopt";
                 self.plan.refuse(host, text);
             }
+            for note in &host.state.adoption_notes {
+                self.plan.notes.push(format!("{}: {note}", host.name()));
+            }
             let listed = host.present.iter().flat_map(|spec| spec.cluster.listed());
             let is_in_file = |name: &str| self.hosts.iter().any(|it| it.name() == name);
             for member in listed.filter(|member| !is_in_file(member.name.as_str())) {

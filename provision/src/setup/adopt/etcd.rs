@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
+use super::{Dependents, shared_unit, stand_in};
 use crate::host::{
     EtcdProcess, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file, sync_parent,
     systemd,
@@ -99,9 +100,9 @@ impl RunningEtcd {
         let is_in_container = link(&dir.join("ns/pid"))? != link(Path::new("/proc/self/ns/pid"))?;
         let kind = classify_cgroup(&group, is_in_container, Path::new(MANIFEST).exists());
         let supervisor = match kind.map_err(HostError::NotServing)? {
-            CgroupKind::Unit(unit) => Supervisor::Unit(unit),
+            CgroupKind::Unit(unit) if !is_transient(&unit) => Supervisor::Unit(unit),
             CgroupKind::StaticPod => Supervisor::StaticPod,
-            CgroupKind::Unmanaged => {
+            CgroupKind::Unit(_) | CgroupKind::Unmanaged => {
                 let owner = std::fs::metadata(&dir).map_err(file_error("access", dir.display()))?;
                 Supervisor::Hand(Box::new(ManualProcess {
                     program: link(&dir.join("exe"))?,
@@ -118,12 +119,49 @@ impl RunningEtcd {
         })
     }
 
-    /// Stops this etcd and keeps it from starting at boot.
+    /// The binary of the process. The path is valid also if the file is in a container, or was replaced.
+    pub(crate) fn program(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/{}/exe", self.pid))
+    }
+
+    /// Why etcd's unit must not or cannot be stopped and started again.
     ///
     /// # Errors
-    /// When etcd cannot be stopped or disabled.
-    pub(crate) fn stop_and_disable(&self) -> Result<(), HostError> {
-        self.supervisor.stop_and_disable(Some(self.pid))
+    /// When systemd or the processes cannot be queried.
+    pub(crate) fn unit_problem(&self) -> Result<Option<String>, HostError> {
+        let Supervisor::Unit(unit) = &self.supervisor else {
+            return Ok(None);
+        };
+        if let Some(problem) = shared_unit::problem(unit, self.pid)? {
+            return Ok(Some(problem));
+        }
+        for key in ["RefuseManualStop", "RefuseManualStart"] {
+            if systemd::unit_property(unit, key)? == "yes" {
+                return Ok(Some(format!(
+                    "{unit} has {key}=yes; remove that setting, and run: systemctl daemon-reload"
+                )));
+            }
+        }
+        let is_transient = systemd::unit_property(unit, "Transient")? == "yes";
+        Ok(is_transient.then(|| {
+            format!("{unit} is a transient unit, which is gone once it has stopped; start etcd from a unit file")
+        }))
+    }
+}
+
+/// Whether systemd-run has made the unit, and would not restart it. Such an etcd counts as started by hand, because
+/// its unit vanishes when it exits.
+fn is_transient(unit: &str) -> bool {
+    let has = |key, value| systemd::unit_property(unit, key).is_ok_and(|found| found == value);
+    has("Transient", "yes") && has("Restart", "no")
+}
+
+/// The unit of the host that a process belongs to.
+pub(super) fn unit_of(pid: u32) -> Option<String> {
+    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    match classify_cgroup(&groups, false, false) {
+        Ok(CgroupKind::Unit(unit)) => Some(unit),
+        _ => None,
     }
 }
 
@@ -140,8 +178,9 @@ impl Supervisor {
     ///
     /// # Errors
     /// When etcd cannot be stopped or disabled.
-    pub(crate) fn stop_and_disable(&self, pid: Option<u32>) -> Result<(), HostError> {
+    pub(crate) fn stop_and_disable(&self, pid: Option<u32>, dependents: &Dependents) -> Result<(), HostError> {
         match (self, pid) {
+            (Supervisor::Unit(unit), _) if !dependents.is_empty() => stand_in::replace_etcd(unit),
             (Supervisor::Unit(unit), _) => {
                 block_unit(unit)?;
                 systemd::run_unit_action(&Target::Live, unit, UnitAction::Stop)?;
@@ -177,8 +216,10 @@ impl Supervisor {
         match self {
             Supervisor::Unit(unit) => {
                 unblock_unit(unit)?;
+                stand_in::remove(unit)?;
                 systemd::run_unit_action(&Target::Live, unit, UnitAction::Enable)?;
                 systemd::reload()?;
+                stand_in::restart_if_active(unit)?;
                 systemd::run_unit_action(&Target::Live, unit, UnitAction::Start)
             }
             Supervisor::StaticPod => move_file(MANIFEST_ASIDE, MANIFEST),

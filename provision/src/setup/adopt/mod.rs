@@ -1,4 +1,4 @@
-//! Converts the settings of a running etcd into a provision.toml. The conversion has no side effects.
+//! Converts the settings of a running etcd into a provision.toml. The conversion changes nothing.
 //!
 //! The settings come from the process itself, so this works with any unit, manifest or environment file.
 
@@ -6,28 +6,38 @@ use std::path::{Component, Path, PathBuf};
 
 use toml::Value;
 
-use crate::client::{PeerMember, TlsFiles};
+use crate::client::PeerMember;
 use crate::config::{
-    API_SERVER_CLIENT, FlagUnit, HttpUrl, LOG_OUTPUTS, LeafRole, SERVER_FLAGS, is_unreserved_flag, log_files,
-    setting_of_flag,
+    self, ByteSize, CLIENT_HTTP_URLS, ClusterToken, FlagUnit, HttpUrl, LOG_OUTPUTS, QUOTA_MIN, REQUEST_MAX,
+    SERVER_FLAGS, Spec, is_unreserved_flag, log_files, setting_of_flag,
 };
 use crate::host::EffectiveSettings;
 
 pub(crate) mod config_management;
+mod dependents;
+mod effective;
 pub(crate) mod etcd;
+mod refusal;
+mod shared_unit;
+mod stand_in;
 #[cfg(test)]
 mod tests;
+mod tls;
+mod values;
 
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
+pub(crate) use dependents::{Dependents, UnitGraph};
+pub(crate) use effective::{effective_settings, tool_message};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
+pub(crate) use tls::FileToCopy;
 
 /// The flags with which etcd generates its own certificates. They are not carried over, because the new configuration
 /// uses certificate files.
 const AUTO_TLS_FLAGS: [&str; 2] = ["auto-tls", "peer-auto-tls"];
 /// Prefix of settings that matter only at the first start, before the members know each other.
 const DISCOVERY_PREFIX: &str = "discovery";
-/// The file name of the peer CA, used if it differs from the client CA.
-const PEER_CA: &str = "peer-ca.crt";
+/// The quota in place of none: the largest supported one. The checks and alerts of a host need a quota.
+const LARGEST_QUOTA: ByteSize = ByteSize::from_gib(16);
 
 /// The settings of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,11 +46,14 @@ pub(crate) struct Settings {
     dir: PathBuf,
 }
 
-/// A certificate or key file, and its new name in `tls.dir`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FileToCopy {
-    pub(crate) from: PathBuf,
-    pub(crate) name: String,
+/// The configuration that corresponds to the settings of an etcd.
+#[derive(Debug)]
+pub(crate) struct Derived {
+    /// The content of provision.toml.
+    pub(crate) text: String,
+    pub(crate) spec: Spec,
+    /// The flags that could not keep their values.
+    pub(crate) changes: Vec<String>,
 }
 
 impl Settings {
@@ -79,182 +92,112 @@ impl Settings {
         self.urls("listen-client-urls", "http://localhost:2379")
     }
 
-    /// The URL for queries: the first client URL that etcd listens on. No certificate is valid for a wildcard address,
-    /// so with TLS the advertised URL replaces it, as it does after the takeover.
+    /// The URLs for the first queries, the most likely one first. No certificate is valid for a wildcard address, so
+    /// the advertised URLs are included if etcd listens on one with TLS.
     ///
     /// # Errors
-    /// When etcd has no valid client URL.
-    pub(crate) fn local_client_url(&self) -> Result<HttpUrl, String> {
-        let listeners = self.client_urls();
-        let first: HttpUrl = listeners.first().ok_or("it has no client URL")?.parse()?;
-        let advertised = self
-            .urls("advertise-client-urls", "")
+    /// When provision cannot use one of etcd's client URLs.
+    pub(crate) fn local_client_urls(&self) -> Result<Vec<HttpUrl>, String> {
+        let first = self
+            .tcp_urls("listen-client-urls", "http://localhost:2379")?
             .into_iter()
-            .filter_map(|url| url.parse().ok())
-            .find(HttpUrl::is_https)
-            .filter(|_| first.is_https() && first.is_wildcard());
-        Ok(advertised.unwrap_or(first).for_local_connect())
+            .next();
+        let first = first.ok_or("its --listen-client-urls is empty")?;
+        let advertised = self.urls("advertise-client-urls", "");
+        let advertised = advertised.iter().filter_map(|url| url.parse::<HttpUrl>().ok());
+        let mut urls: Vec<HttpUrl> = advertised
+            .filter(|url| url.is_https() && !url.is_wildcard() && first.is_https() && first.is_wildcard())
+            .take(1)
+            .collect();
+        urls.push(first.for_local_connect());
+        urls.dedup();
+        Ok(urls)
     }
 
-    /// The TLS files with which a client can connect to this etcd's members; `None` without TLS.
+    fn tcp_urls(&self, flag: &str, default: &str) -> Result<Vec<HttpUrl>, String> {
+        let parse = |url: &String| {
+            if url.starts_with("unix") {
+                return Err(format!(
+                    "its --{flag} has the Unix socket {url}, and provision manages only TCP listeners; move the clients of that socket to an http:// or https:// URL, and remove it from the flag"
+                ));
+            }
+            url.parse().map_err(|why| format!("in its --{flag}, {why}"))
+        };
+        self.urls(flag, default).iter().map(parse).collect()
+    }
+
+    /// The equivalent configuration for a member of the cluster of `members`. `own` is this member's id, and `size`
+    /// that of its database.
     ///
     /// # Errors
-    /// When other programs cannot use this etcd's certificates.
-    pub(crate) fn tls(&self) -> Result<Option<TlsFiles>, String> {
-        let uses_auto_tls = |prefix: &str| self.is_on(&format!("{prefix}auto-tls")) && self.pair(prefix).is_none();
-        if uses_auto_tls("") || uses_auto_tls("peer-") {
-            return Err("it generates its own certificates (auto-tls), which no other program can use; configure certificate files first".to_owned());
-        }
-        let Some(first) = self.pair("").or_else(|| self.pair("peer-")) else {
-            return Ok(None);
-        };
-        let ca_file = self
-            .ca_file()
-            .ok_or("it has certificates but no trusted-ca-file, so clients cannot verify it")?;
-        // kubeadm creates a client certificate for health checks, so use that certificate if it exists.
-        let dir = first.0.parent().unwrap_or(Path::new("/"));
-        let health_check_cert = dir.join("healthcheck-client.crt");
-        let pair = match health_check_cert.exists() {
-            true => (health_check_cert, dir.join("healthcheck-client.key")),
-            // A peer certificate also works as a client certificate, unless peers use a separate CA.
-            false if self.peer_ca_file().is_none() => self.pair("peer-").unwrap_or(first),
-            false => first,
-        };
-        Ok(Some(TlsFiles {
-            ca_file,
-            pair: Some(pair),
-        }))
-    }
-
-    fn pair(&self, prefix: &str) -> Option<(PathBuf, PathBuf)> {
-        let certificate = self.path(&format!("{prefix}cert-file"))?;
-        Some((certificate, self.path(&format!("{prefix}key-file"))?))
-    }
-
-    fn ca_file(&self) -> Option<PathBuf> {
-        let peer = || self.path("peer-trusted-ca-file");
-        self.path("trusted-ca-file").or_else(peer)
-    }
-
-    /// The peer CA file, if it differs from the client CA file.
-    fn peer_ca_file(&self) -> Option<PathBuf> {
-        let peer = self.path("peer-trusted-ca-file");
-        peer.filter(|path| Some(path) != self.ca_file().as_ref())
-    }
-
-    /// kubeadm's certificate directory, if this is the etcd of a control plane host and uses the files there.
-    fn kubeadm_dir(&self) -> Option<PathBuf> {
-        let dir = self.ca_file()?.parent()?.parent()?.to_owned();
-        let file = |name: &str| dir.join("etcd").join(name);
-        let pair = |name: &str| Some((file(&format!("{name}.crt")), file(&format!("{name}.key"))));
-        let is_kubeadms = self.ca_file()? == file("ca.crt")
-            && self.peer_ca_file().is_none()
-            && self.pair("") == pair("server")
-            && self.pair("peer-") == pair("peer")
-            && file("healthcheck-client.crt").exists()
-            && dir.join(format!("{API_SERVER_CLIENT}.crt")).exists();
-        is_kubeadms.then_some(dir)
-    }
-
-    /// Certificates and keys to copy, so that the service can read them.
-    ///
-    /// # Errors
-    /// As [`Settings::tls`].
-    pub(crate) fn files_to_copy(&self) -> Result<Vec<FileToCopy>, String> {
-        let Some(TlsFiles { ca_file, pair }) = self.tls()? else {
-            return Ok(Vec::new());
-        };
-        let copy = |from: PathBuf, name: String| FileToCopy { from, name };
-        let mut copied = vec![copy(ca_file, "ca.crt".to_owned())];
-        let peer_ca = self.peer_ca_file();
-        copied.extend(peer_ca.map(|from| copy(from, PEER_CA.to_owned())));
-        let (server, peer) = (self.pair(""), self.pair("peer-"));
-        let pairs = [
-            (LeafRole::Server, server.clone().or_else(|| peer.clone())),
-            (LeafRole::Peer, peer.or(server)),
-            (LeafRole::Client, pair),
-        ];
-        for (role, pair) in pairs {
-            let (certificate, key) = pair.ok_or("a certificate has no key file")?;
-            copied.push(copy(certificate, format!("{role}.crt")));
-            copied.push(copy(key, format!("{role}.key")));
-        }
-        Ok(copied)
-    }
-
-    /// The equivalent provision.toml for a member of the cluster of `members`; `own` is this member's id.
-    ///
-    /// # Errors
-    /// When a setting has no equivalent.
-    pub(crate) fn configuration(&self, own: u64, members: &[PeerMember]) -> Result<String, String> {
+    /// When a setting has no equivalent. The error names etcd's flag.
+    pub(crate) fn configuration(&self, own: u64, members: &[PeerMember], size: ByteSize) -> Result<Derived, String> {
         let own = members
             .iter()
             .find(|member| member.id == own)
             .ok_or("it is not in its own member list")?;
+        if let Some(unstarted) = members.iter().find(|member| member.name.is_empty()) {
+            return Err(format!(
+                "member {0:x} was added but has never started; start it, or run: etcdctl member remove {0:x}",
+                unstarted.id
+            ));
+        }
         let mut table = TomlBuilder::default();
         table.add_flag("name", text(&own.name));
-        table.add_flag("data-dir", path_text(&self.data_dir()));
-        if let Some(wal) = self.path("wal-dir") {
-            table.add_flag("wal-dir", path_text(&wal));
-        }
-        let token = self.get("initial-cluster-token").unwrap_or("etcd-cluster");
-        table.add("cluster", "token", text(token));
+        self.add_dirs(&mut table)?;
+        self.add_token(&mut table);
         add_members(members, &mut table);
-        self.add_listeners(&mut table);
+        self.add_listeners(own, &mut table)?;
         if members.len() == 1 {
-            let advertised = own.peer_urls.iter().map(String::as_str);
-            table.add_flag("initial-advertise-peer-urls", list(advertised));
+            let advertised = without_wildcards(urls_as_written(&own.peer_urls.join(",")), None);
+            table.add_flag(
+                "initial-advertise-peer-urls",
+                list(advertised.iter().map(String::as_str)),
+            );
         }
         self.add_tls(members, &mut table)?;
-        self.add_limits(&mut table)?;
+        self.add_limits(size, &mut table)?;
         self.add_log(&mut table);
         self.add_flags(&mut table);
-        let mut config = "# Created by provision adopt from the settings of the running etcd.\n".to_owned();
-        config.push_str("schema = 1\n");
-        config.push_str(&table.text);
-        Ok(config)
+        let text = format!(
+            "# Created by provision adopt from the settings of the running etcd.\nschema = 1\n{}",
+            table.text
+        );
+        Ok(Derived {
+            spec: config::parse(&text, None).map_err(|issues| refusal::explain(&text, &issues))?,
+            text,
+            changes: table.changes,
+        })
     }
 
-    /// Adds the TLS settings, with the same certificate requirements that etcd had.
-    fn add_tls(&self, members: &[PeerMember], table: &mut TomlBuilder) -> Result<(), String> {
-        let mut client_urls = self.client_urls();
-        client_urls.extend(self.urls("advertise-client-urls", ""));
-        let mut peer_urls = self.urls("listen-peer-urls", "http://localhost:2380");
-        peer_urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
-        let is_secure = |url: &String| url.starts_with("https://");
-        let all = client_urls.iter().chain(&peer_urls);
-        if !all.clone().any(is_secure) {
-            return Ok(());
-        }
-        if self.tls()?.is_none() {
-            return Err("it has https:// URLs but no certificate files".to_owned());
-        }
-        table.add("tls", "mode", text("files"));
-        // Follow etcd's rules: if a trusted CA is set, every client must present a certificate, but the certificate's
-        // common name is used as a user name only with client-cert-auth.
-        let cn_is_user = self.is_on("client-cert-auth");
-        let requires_cert = cn_is_user || self.get("trusted-ca-file").is_some();
-        table.add("tls", "client_auth", requires_cert);
-        if requires_cert && !cn_is_user {
-            table.add("tls", "names_users", false);
-        }
-        let plain: Vec<&str> = [("client", &client_urls), ("peer", &peer_urls)]
-            .iter()
-            .filter(|(_, urls)| !urls.iter().all(is_secure))
-            .map(|(kind, _)| *kind)
-            .collect();
-        if !plain.is_empty() {
-            table.add("tls", "plain", list(plain.into_iter()));
-        }
-        if self.peer_ca_file().is_some() {
-            table.add("tls", "peer_ca", text(PEER_CA));
-        }
-        if let Some(dir) = self.kubeadm_dir() {
-            table.add("tls", "kubeadm_dir", path_text(&dir));
-            // Use the same validity as kubeadm, whose upgrades renew the certificates again after `adopt --back`.
-            table.add("tls", "validity", text("365d"));
+    fn add_dirs(&self, table: &mut TomlBuilder) -> Result<(), String> {
+        let data = self.data_dir();
+        table.add_flag("data-dir", path_text(&data));
+        let default = data.join("member/wal");
+        match self.path("wal-dir").filter(|wal| *wal != default) {
+            Some(wal) if wal.starts_with(&data) || data.starts_with(&wal) => {
+                return Err(format!(
+                    "its --wal-dir and --data-dir contain each other; stop etcd, move the log from {} to {}, and start etcd without --wal-dir",
+                    wal.display(),
+                    default.display()
+                ));
+            }
+            Some(wal) => table.add_flag("wal-dir", path_text(&wal)),
+            None => {}
         }
         Ok(())
+    }
+
+    /// The IDs that were derived from the token are in the data, so another token changes nothing for the members.
+    fn add_token(&self, table: &mut TomlBuilder) {
+        let written = self.get("initial-cluster-token").unwrap_or("etcd-cluster");
+        let token = ClusterToken::similar_to(written);
+        if token.as_str() != written {
+            table.changes.push(format!(
+                "--initial-cluster-token becomes {token}; the cluster and its members keep their IDs"
+            ));
+        }
+        table.add("cluster", "token", text(token.as_str()));
     }
 
     fn add_log(&self, table: &mut TomlBuilder) {
@@ -262,6 +205,7 @@ impl Settings {
             let level = level.to_lowercase();
             let level = match level.as_str() {
                 "debug" | "info" | "warn" => level.as_str(),
+                "warning" => "warn",
                 _ => "error",
             };
             table.add_flag("log-level", text(level));
@@ -287,62 +231,98 @@ impl Settings {
             .filter(|(name, _)| is_unreserved_flag(name) && !AUTO_TLS_FLAGS.contains(&name.as_str()))
             .filter(|(name, _)| !name.starts_with(DISCOVERY_PREFIX))
             .filter(|(name, _)| *name != LOG_OUTPUTS || self.log_files().is_empty())
-            .map(|(name, value)| format!("{} = {}", text(name), text(value)))
+            .map(|(name, value)| format!("{} = {}", text(name), text(&self.flag_value(name, value))))
             .collect();
         if !flags.is_empty() {
             table.add("server", "flags", format!("{{ {} }}", flags.join(", ")));
         }
     }
 
-    fn add_listeners(&self, table: &mut TomlBuilder) {
+    /// The value for a server that has another working directory, and listens only on IP addresses.
+    fn flag_value(&self, name: &str, value: &str) -> String {
+        match name {
+            CLIENT_HTTP_URLS => urls(value).join(","),
+            _ if name.ends_with("-file") => normalize(&self.dir.join(value)).display().to_string(),
+            _ => value.to_owned(),
+        }
+    }
+
+    fn add_listeners(&self, own: &PeerMember, table: &mut TomlBuilder) -> Result<(), String> {
         let lists = [
             ("listen-client-urls", "http://localhost:2379"),
             ("listen-peer-urls", "http://localhost:2380"),
             ("listen-metrics-urls", ""),
         ];
         for (name, default) in lists {
-            let urls = self.urls(name, default);
+            let urls: Vec<String> = self.tcp_urls(name, default)?.iter().map(ToString::to_string).collect();
             table.add_flag(name, list(urls.iter().map(String::as_str)));
         }
-        if let Some(advertised) = self.get("advertise-client-urls") {
-            table.add_flag("advertise-client-urls", list(advertised.split(',')));
+        if let Some(written) = self.get("advertise-client-urls").map(urls_as_written) {
+            let peer = own.peer_urls.first().and_then(|url| url.parse().ok());
+            let advertised = without_wildcards(written.clone(), peer.as_ref());
+            if advertised != written {
+                table.changes.push(format!(
+                    "--advertise-client-urls becomes {}, because no other host can connect to a wildcard address",
+                    advertised.join(",")
+                ));
+            }
+            table.add_flag("advertise-client-urls", list(advertised.iter().map(String::as_str)));
         }
+        Ok(())
     }
 
-    fn add_limits(&self, table: &mut TomlBuilder) -> Result<(), String> {
-        let number = |name: &str| {
-            let value = self.get(name).map(str::parse::<u64>).transpose();
-            value.map_err(|_| format!("its {name} is not a number"))
-        };
-        if let Some(quota) = number("quota-backend-bytes")?.filter(|quota| *quota > 0) {
+    fn number(&self, name: &str) -> Result<Option<i128>, String> {
+        let parse = |value| values::integer(value).ok_or_else(|| format!("its --{name} is not a number"));
+        self.get(name).map(parse).transpose()
+    }
+
+    fn add_limits(&self, size: ByteSize, table: &mut TomlBuilder) -> Result<(), String> {
+        if let Some(written) = self.number("quota-backend-bytes")?.filter(|quota| *quota != 0) {
+            let quota = match u64::try_from(written) {
+                Ok(bytes) => bytes.max(QUOTA_MIN.bytes()),
+                Err(_) => size.times(2).bytes().next_power_of_two().max(LARGEST_QUOTA.bytes()),
+            };
+            if i128::from(quota) != written {
+                table.changes.push(format!(
+                    "--quota-backend-bytes={written} becomes a quota of {}; to change it later, set storage.quota",
+                    ByteSize::from_bytes(quota)
+                ));
+            }
             table.add_flag("quota-backend-bytes", text(&format!("{quota}B")));
         }
         let retention = self.get("auto-compaction-retention").unwrap_or("0");
         let mode = self.get("auto-compaction-mode").unwrap_or("periodic");
-        // A bare number means hours.
-        let compaction = match (mode, retention.parse::<u64>()) {
-            (_, Ok(0)) => "{ mode = \"off\" }".to_owned(),
-            ("revision", _) => format!("{{ mode = \"revision\", revisions = {retention} }}"),
-            (_, Ok(hours)) => format!("{{ mode = \"periodic\", retention = \"{hours}h\" }}"),
-            (_, Err(_)) => {
-                format!("{{ mode = \"periodic\", retention = {} }}", text(retention))
-            }
-        };
+        let compaction = values::compaction(mode, retention).ok_or_else(|| {
+            format!("its --auto-compaction-retention is {retention}; set it to a number, or a duration such as 30m")
+        })?;
         table.add_flag("auto-compaction-mode", compaction);
         for flag in SERVER_FLAGS {
-            if let Some(unit) = flag.unit
-                && let Some(number) = number(flag.name)?
-            {
-                let value = match unit {
-                    FlagUnit::Count => number.to_string(),
-                    FlagUnit::Bytes => text(&format!("{number}B")),
-                    FlagUnit::Milliseconds => text(&format!("{number}ms")),
-                };
-                table.add_flag(flag.name, value);
-            }
+            let Some(unit) = flag.unit else { continue };
+            let value = match (unit, self.number(flag.name)?) {
+                (_, None) => continue,
+                // Both servers take this for their default.
+                (_, Some(0)) if flag.name == "snapshot-count" => continue,
+                // TOML has no larger integers, and gRPC no larger messages.
+                (FlagUnit::Count, Some(count)) => count.min(i64::MAX.into()).to_string(),
+                (FlagUnit::Bytes, Some(bytes)) => text(&format!("{}B", bytes.min(REQUEST_MAX.bytes().into()))),
+                (FlagUnit::Milliseconds, Some(millis)) => text(&format!("{millis}ms")),
+            };
+            table.add_flag(flag.name, value);
         }
         Ok(())
     }
+}
+
+/// Replaces wildcard addresses by the host of `peer`, at which the member is known to be reachable, or by loopback.
+fn without_wildcards(urls: Vec<String>, peer: Option<&HttpUrl>) -> Vec<String> {
+    let replace = |written: String| match written.parse::<HttpUrl>() {
+        Ok(url) if url.is_wildcard() => {
+            let host = peer.unwrap_or(&url).for_local_connect();
+            host.with_port(url.port()).with_tls(url.is_https()).to_string()
+        }
+        _ => written,
+    };
+    urls.into_iter().map(replace).collect()
 }
 
 fn add_members(members: &[PeerMember], table: &mut TomlBuilder) {
@@ -366,6 +346,8 @@ fn add_members(members: &[PeerMember], table: &mut TomlBuilder) {
 struct TomlBuilder {
     text: String,
     section: &'static str,
+    /// See [`Derived::changes`].
+    changes: Vec<String>,
 }
 
 impl TomlBuilder {
@@ -399,11 +381,17 @@ fn path_text(path: &Path) -> String {
     text(&path.display().to_string())
 }
 
+/// Splits a list of URLs. A URL without a host means the wildcard address.
+fn urls_as_written(list: &str) -> Vec<String> {
+    let urls = list.split(',').map(str::trim).filter(|url| !url.is_empty());
+    urls.map(|url| url.replace("//:", "//0.0.0.0:")).collect()
+}
+
 /// Splits a list of URLs. Listeners need IP addresses, and etcd accepts only one name there: localhost. Duplicates are
 /// removed.
 fn urls(list: &str) -> Vec<String> {
     let mut urls: Vec<String> = Vec::new();
-    for url in list.split(',').map(str::trim).filter(|url| !url.is_empty()) {
+    for url in urls_as_written(list) {
         let url = url.replace("//localhost:", "//127.0.0.1:");
         if !urls.contains(&url) {
             urls.push(url);

@@ -5,11 +5,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::Settings;
+use holdfast_tests::tools::{EtcdVersion, etcd_program};
+
+use super::{Settings, effective_settings};
 use crate::client::PeerMember;
 use crate::client::test_server::rendered_env;
-use crate::config::{self, Spec};
+use crate::config::{self, ByteSize, Compaction, Spec};
 use crate::host::{EtcdProcess, server_tool_built};
+
+/// The size of the database.
+const SIZE: ByteSize = ByteSize::from_mib(1);
 
 fn lines(case: &Path, name: &str) -> Vec<String> {
     let text = std::fs::read_to_string(case.join(name)).expect(name);
@@ -65,7 +70,7 @@ fn config_for(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String
         peer_urls: vec!["http://localhost:2380".to_owned()],
         ..PeerMember::default()
     };
-    settings(&process)?.configuration(1, &[own])
+    Ok(settings(&process)?.configuration(1, &[own], SIZE)?.text)
 }
 
 fn spec_of(arguments: &[&str], environment: &[(&str, &str)]) -> Spec {
@@ -79,7 +84,7 @@ fn etcd_settings_convert_to_golden_configurations() {
     for name in ["debian", "kubeadm", "cookbook"] {
         let case = cases.join(name);
         let settings = settings(&process(&case)).expect(name);
-        let config = settings.configuration(1, &members(&case)).expect(name);
+        let config = settings.configuration(1, &members(&case), SIZE).expect(name).text;
         let golden = case.join("provision.toml");
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             std::fs::write(&golden, &config).expect("file");
@@ -133,6 +138,18 @@ fn settings_without_equivalent_are_rejected() {
             "trusted-ca-file",
         ),
         (&["--snapshot-count=many"], "snapshot-count"),
+        (
+            &["--listen-client-urls=unix://a:1"],
+            "--listen-client-urls has the Unix socket",
+        ),
+        (&["--listen-peer-urls=http://a:1"], "--listen-peer-urls has http://a:1"),
+        (&["--data-dir=/home/a"], "--data-dir = \"/home/a\" cannot be used"),
+        (
+            &["--data-dir=/srv/a", "--wal-dir=/srv/a/wal"],
+            "move the log from /srv/a/wal to /srv/a/member/wal",
+        ),
+        (&["--max-txn-ops=0"], "--max-txn-ops must be at least 1"),
+        (&["--auto-compaction-retention=-1h"], "--auto-compaction-retention"),
         (&["--no-such-flag"], "no-such-flag"),
         (&["--config-file=/missing.yml"], "/missing.yml"),
     ] {
@@ -191,7 +208,7 @@ fn plaintext_peers_can_be_combined_with_tls_clients() {
 fn etcd_config_file_overrides_flags_and_environment() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let file = dir.path().join("etcd.yml");
-    let text = "name: a\ndata-dir: /srv/a/\nheartbeat-interval: 200\nclient-transport-security:\n  cert-file: /pki/a.crt\n  key-file: /pki/a.key\n  trusted-ca-file: /pki/ca.crt\nlisten-client-urls: https://127.0.0.1:2379\nadvertise-client-urls: https://127.0.0.1:2379\nclient-cert-allowed-hostname: b\n";
+    let text = "name: a\ndata-dir: /srv/a/\nheartbeat-interval: 200\nclient-transport-security:\n  cert-file: /pki/a.crt\n  key-file: /pki/a.key\n  trusted-ca-file: /pki/ca.crt\nlisten-client-urls: https://127.0.0.1:2379\nadvertise-client-urls: https://127.0.0.1:2379\n";
     std::fs::write(&file, text).expect("file");
     let file = file.to_str().expect("a path");
     // With a configuration file etcd ignores flags and environment.
@@ -199,7 +216,6 @@ fn etcd_config_file_overrides_flags_and_environment() {
     assert_eq!(spec.data_dir.as_str(), "/srv/a");
     assert_eq!(spec.heartbeat.as_millis(), 200);
     assert!(spec.tls.client_auth);
-    assert_eq!(spec.flags["client-cert-allowed-hostname"], "b");
 }
 
 #[test]
@@ -251,4 +267,89 @@ fn every_numeric_flag_keeps_its_value_from_etcd_to_the_environment_file() {
         let adopted = spec_of(&[&format!("--{}={value}", flag.name)], &[]);
         assert_eq!(rendered(&adopted, flag.name), value, "{flag:?}");
     }
+}
+
+#[test]
+fn values_that_only_etcd_accepts_are_translated() {
+    let spec = |flags: &str| spec_of(&flags.split(' ').collect::<Vec<_>>(), &[]);
+    let advertised = spec("--listen-client-urls=http://:1 --advertise-client-urls=http://0.0.0.0:1").listen;
+    let expected = spec("--listen-client-urls=http://0.0.0.0:1 --advertise-client-urls=http://localhost:1").listen;
+    assert_eq!(advertised, expected);
+    for (flags, equivalent) in [
+        ("--snapshot-count=0", "--snapshot-count=10000"),
+        (
+            "--snapshot-count=0x10 --max-txn-ops=010",
+            "--snapshot-count=16 --max-txn-ops=8",
+        ),
+        ("--quota-backend-bytes=-1", "--quota-backend-bytes=17179869184"),
+        ("--quota-backend-bytes=1", "--quota-backend-bytes=16777216"),
+        (
+            "--initial-cluster-token=Zm9v/YmFy==",
+            "--initial-cluster-token=Zm9v-YmFy--",
+        ),
+        ("--auto-compaction-retention=0s", "--auto-compaction-retention=0"),
+        ("--log-level=warning", "--log-level=warn"),
+        ("--data-dir=/srv/a --wal-dir=/srv/a/member/wal", "--data-dir=/srv/a"),
+        ("--client-crl-file=srv/crl", "--client-crl-file=/srv/crl"),
+        (
+            "--cert-file=/unused.crt --key-file=/unused.key --peer-auto-tls",
+            "--name=default",
+        ),
+    ] {
+        assert_eq!(spec(flags), spec(equivalent), "{flags}");
+    }
+    assert_eq!(
+        spec("--max-request-bytes=104857600").request_max,
+        ByteSize::from_mib(100)
+    );
+    let ninety_minutes = Compaction::Periodic(config::TimeSpan::from_secs(5400));
+    assert_eq!(spec("--auto-compaction-retention=1.5h").compaction, ninety_minutes);
+    assert_eq!(spec("--auto-compaction-retention=1h30m").compaction, ninety_minutes);
+    let by_revision = spec("--auto-compaction-mode=revision --auto-compaction-retention=1s");
+    assert_eq!(by_revision.compaction, Compaction::Revisions(1_000_000_000));
+}
+
+#[test]
+fn settings_that_etcd_ignores_do_not_take_effect() {
+    prerequisites::require!(EtcdVersion::reference());
+    let etcd = etcd_program(EtcdVersion::reference(), "etcd");
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let effective = |name: &str, value: &str| {
+        let process = EtcdProcess {
+            arguments: Vec::new(),
+            environment: vec![(name.to_owned(), value.to_owned())],
+            folder: dir.path().to_owned(),
+        };
+        let (effective, mut dropped) = effective_settings(&server_tool_built(), &process, &etcd).expect("settings");
+        dropped.sort();
+        let settings = effective.settings.iter().map(|(name, value)| format!("{name}={value}"));
+        (settings.collect::<Vec<_>>().join(" "), dropped.join(" "))
+    };
+    let file = "\
+client-transport-security:
+  cert-file: /right.crt
+  crl-file: /crl
+peer-transport-security:
+  client-cert-auth: yes
+cert-file: /wrong.crt
+client-cert-auth: true
+peer-trusted-ca-file: /ca.crt
+data_dir: /srv
+max-wals: 1
+max-wals: 010
+---
+";
+    std::fs::write(dir.path().join("etcd.yml"), file).expect("file");
+    let (settings, dropped) = effective("ETCD_CONFIG_FILE", "etcd.yml");
+    assert_eq!(settings, "cert-file=/right.crt max-wals=8 peer-client-cert-auth=true");
+    assert_eq!(
+        dropped,
+        "cert-file client-cert-auth client-transport-security.crl-file data_dir peer-trusted-ca-file"
+    );
+    assert_eq!(
+        effective("ETCD_MAX_WALS", "1"),
+        ("max-wals=1".to_owned(), String::new())
+    );
+    let unknown = "ETCD_CLIENT_CERT_ALLOWED_CN";
+    assert_eq!(effective(unknown, "a"), (String::new(), unknown.to_owned()));
 }

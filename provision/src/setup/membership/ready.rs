@@ -126,10 +126,7 @@ mod tests {
     fn ready_listener_responds_until_dropped() {
         let [port] = free_ports();
         let url = HttpUrl::on_loopback(port);
-        let address = MemberAddress {
-            url: url.clone(),
-            tls: None,
-        };
+        let address = MemberAddress::at(url.clone(), None);
         let timeout = Duration::from_secs(5);
         let bind = || ReadyListener::bind(std::slice::from_ref(&url), &ready(), None);
         let listener = bind().expect("listens");
@@ -160,14 +157,8 @@ mod tests {
         let timeout = Duration::from_secs(5);
         assert_eq!(probe_peer(&address, timeout), ProbeResult::Ready(ready()));
         for unauthenticated in [
-            MemberAddress {
-                url: address.url.clone().with_tls(false),
-                tls: None,
-            },
-            MemberAddress {
-                url: address.url.clone(),
-                tls: Some(TlsFiles { pair: None, ..files }),
-            },
+            MemberAddress::at(address.url.clone().with_tls(false), None),
+            MemberAddress::at(address.url.clone(), Some(TlsFiles { pair: None, ..files })),
         ] {
             let result = probe_peer(&unauthenticated, timeout);
             assert!(matches!(result, ProbeResult::Unrecognized(_)), "{result:?}");

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::common::{AdoptArguments, server_tool, to_rolling_error, tool_message};
+use super::common::{AdoptArguments, major_minor, server_tool, to_rolling_error};
 use super::kubeadm::{self, ConfigUpdate};
 use super::rollback::AdoptionRecord;
-use crate::backup::commands as backup;
-use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, reach_member, runs_holdfast};
+use crate::backup::{BackupError, commands as backup};
+use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, peer_address, reach_member, runs_holdfast};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::CommandError;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
@@ -23,7 +23,7 @@ use crate::host::prepare::{WhenMissing, configuration, lock_host, prepare};
 use crate::host::{Host, HostError, file_error, sync_parent};
 use crate::output::{Output, StepStatus};
 use crate::paths;
-use crate::setup::adopt::{RunningEtcd, Supervisor};
+use crate::setup::adopt::{Dependents, RunningEtcd, Supervisor, UnitGraph, tool_message};
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 
@@ -37,7 +37,7 @@ const OLDEST_DOWNGRADE_TARGET: (u64, u64) = (3, 5);
 pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
     let unfinished = AdoptionRecord::unfinished()?;
     let is_unfinished = unfinished.is_some();
-    let Some(rollback) = unfinished.map_or_else(AdoptionRecord::completed, |it| Ok(Some(it)))? else {
+    let Some(mut rollback) = unfinished.map_or_else(AdoptionRecord::completed, |it| Ok(Some(it)))? else {
         return Err(CommandError::Usage(format!(
             "no etcd was taken over on this host ({} is missing). To run one on the data of holdfast, see \"holdfast level\", stop holdfast.service, then start etcd with the same settings on the same data directory",
             paths::ADOPTED_FILE
@@ -49,6 +49,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
         // Do not query the level after an interrupted run: the members may be unable to respond.
         None
     } else {
+        rollback.dependents = check_surroundings(&rollback.keeper)?;
         level_to_lower(&rollback, &endpoint)?
     };
     let steps = steps(&rollback, lower.as_deref());
@@ -63,13 +64,15 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     }
     if is_unfinished {
         let _host = lock_host(global)?;
-        rollback.roll_back(global)?;
+        rollback.roll_back(global, output)?;
         return finish(&rollback, &spec, output);
     }
     let limit = arguments.wait.as_duration();
     let lock = turn::wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
     backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
     let _host = lock_host(global)?;
+    // Units may have changed during the wait for the turn.
+    rollback.dependents = check_surroundings(&rollback.keeper)?;
     if let Some(level) = lower {
         set_level(&endpoint, &level)?;
     }
@@ -84,6 +87,22 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     finish(&rollback, &spec, output)
 }
 
+/// Returns the units that depend on etcd, or refuses a return that could leave units stopped.
+fn check_surroundings(etcd: &Supervisor) -> Result<Dependents, CommandError> {
+    let units = UnitGraph::read()?;
+    let (on_holdfast, dependents) = (units.requiring(paths::SERVER_UNIT), units.dependents_of(etcd));
+    let problem = (!on_holdfast.is_empty()).then(|| {
+        format!(
+            "these units depend on {}, so they would stop with it, and later start it beside etcd: {on_holdfast}. Remove that dependency, run systemctl daemon-reload, then run this again",
+            paths::SERVER_UNIT
+        )
+    });
+    match problem.or_else(|| dependents.problem()) {
+        Some(why) => Err(BackupError::Refused(format!("this host cannot return to etcd: {why}")).into()),
+        None => Ok(dependents),
+    }
+}
+
 fn steps(rollback: &AdoptionRecord, lower: Option<&str>) -> Vec<PlannedStep> {
     let lower = lower.map(|level| format!("lower the level of the cluster to {level}"));
     let before = ["wait for this host's turn, and make a backup".to_owned()];
@@ -95,9 +114,12 @@ fn steps(rollback: &AdoptionRecord, lower: Option<&str>) -> Vec<PlannedStep> {
     ];
     let record = (rollback.keeper == Supervisor::StaticPod)
         .then(|| "restore the local etcd in kubeadm's configuration, if this is the last host".to_owned());
+    let dependents = &rollback.dependents;
+    let keep = (!dependents.is_empty()).then(|| format!("keep the units that depend on etcd running: {dependents}"));
     before
         .into_iter()
         .chain(lower)
+        .chain(keep)
         .chain(after)
         .chain(record)
         .map(|step| (PHASE, step))
@@ -131,13 +153,6 @@ fn set_level(endpoint: &MemberAddress, level: &str) -> Result<(), CommandError> 
     })
 }
 
-/// Major and minor number of a version.
-fn major_minor(version: &str) -> Option<(u64, u64)> {
-    let mut parts = version.split('.');
-    let mut next = || parts.next()?.parse().ok();
-    Some((next()?, next()?))
-}
-
 fn finish(rollback: &AdoptionRecord, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let status = MemberClient::connect(&MemberAddress::local(spec))?.status()?;
     // Move the configuration aside, so that no later command starts holdfast next to etcd.
@@ -147,6 +162,7 @@ fn finish(rollback: &AdoptionRecord, spec: &Spec, output: &Output) -> Result<Exi
     if rollback.keeper == Supervisor::StaticPod {
         restore_kubeadm_record(spec, output);
     }
+    rollback.require_dependents("etcd runs again", output)?;
     let member = format!("{:x}", status.member_id);
     output.result(json!({ "changed": true, "member_id": member, "version": status.version }));
     output.line(&format!(
@@ -191,8 +207,13 @@ fn holdfast_member(spec: &Spec) -> Result<Option<String>, String> {
     let members = MemberClient::connect(&MemberAddress::local(spec)).and_then(|mut client| client.members());
     let mut unreachable = None;
     for member in members.map_err(|error| error.to_string())? {
-        let reached = reach_member(spec, &member, MEMBER_TIMEOUT).ok();
-        match reached.and_then(|it| runs_holdfast(&it.address)) {
+        // The peer URL serves HTTP also if the client URLs do not.
+        let peer = member.peer_urls.first().and_then(|url| url.parse().ok());
+        let at_client_url = || runs_holdfast(&reach_member(spec, &member, MEMBER_TIMEOUT).ok()?.address);
+        let runs = peer
+            .and_then(|url| runs_holdfast(&peer_address(spec, url)))
+            .or_else(at_client_url);
+        match runs {
             Some(true) => return Ok(Some(member.name)),
             Some(false) => {}
             None => unreachable = Some(format!("member {} does not respond", member.name)),
@@ -215,14 +236,16 @@ struct ReturnToEtcd<'a> {
 impl ReturnToEtcd<'_> {
     fn start_etcd(&self) -> Result<(), CommandError> {
         self.rollback.write()?;
-        self.rollback.roll_back(self.global)
+        self.rollback.roll_back(self.global, self.output)
     }
 
     /// Stops etcd, and starts holdfast on the data again.
     fn restart_holdfast(&self) -> Result<(), CommandError> {
         self.rollback.write()?;
         let running = RunningEtcd::all()?.pop().map(|etcd| etcd.pid);
-        self.rollback.keeper.stop_and_disable(running)?;
+        self.rollback
+            .keeper
+            .stop_and_disable(running, &self.rollback.dependents)?;
         let mut prepared = prepare(self.global, WhenMissing::Refuse)?;
         let ids = prepared
             .host
@@ -233,6 +256,7 @@ impl ReturnToEtcd<'_> {
         }
         let plan = planning::make(&prepared, Goal::Serving, false);
         planning::execute_plan(&mut prepared, &plan, self.output)?;
+        self.rollback.start_dependents(self.output);
         Ok(AdoptionRecord::mark_finished()?)
     }
 }

@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use provision_base::subprocess::SubprocessError;
 
 use crate::cluster::rolling::RollingError;
 use crate::command::CommandError;
 use crate::config::TimeSpan;
-use crate::host::{HostError, ServerTool, ToolError};
+use crate::host::{HostError, ServerTool};
 use crate::paths;
 
 #[derive(Debug, Args)]
@@ -48,12 +47,11 @@ pub(super) fn server_tool() -> ServerTool {
     ServerTool::new(&program.unwrap_or(installed))
 }
 
-/// The message of the server's tool, without the command line.
-pub(super) fn tool_message(error: ToolError) -> String {
-    match error {
-        ToolError::Child(SubprocessError::Failed { message, .. }) => message,
-        error => error.to_string(),
-    }
+/// Major and minor number of a version.
+pub(super) fn major_minor(version: &str) -> Option<(u64, u64)> {
+    let mut parts = version.split('.');
+    let mut next = || parts.next()?.parse().ok();
+    Some((next()?, next()?))
 }
 
 /// Converts the error for the rolling operation.

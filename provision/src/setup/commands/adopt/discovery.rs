@@ -1,20 +1,18 @@
-//! Finds the etcd that runs on this host, and derives a configuration from it.
+//! Finds the etcd that runs on this host, derives a configuration from it, and checks that a takeover can succeed.
 
-use std::time::Duration;
-
-use super::common::{server_tool, tool_message};
-use crate::client::{MemberAddress, MemberClient};
+use super::common::{major_minor, server_tool};
+use super::login::{self, JSON_CLIENT_WARNING, Login};
+use crate::backup::BackupError;
+use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::CommandError;
-use crate::config::{self, Spec};
-use crate::setup::adopt::{FileToCopy, RunningEtcd, Settings};
-
-/// Timeout for the server binary to evaluate etcd's settings. It only reads flags and a file, which takes almost no
-/// time.
-const SETTINGS_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::config::{CLIENT_HTTP_URLS, Spec};
+use crate::setup::adopt::{Dependents, Derived, FileToCopy, RunningEtcd, Settings, effective_settings};
+use crate::setup::server_check;
 
 /// The etcd to take over, and the configuration derived from it.
 pub(super) struct DiscoveredEtcd {
     pub(super) etcd: RunningEtcd,
+    pub(super) dependents: Dependents,
     pub(super) version: String,
     pub(super) endpoint: MemberAddress,
     pub(super) text: String,
@@ -24,56 +22,126 @@ pub(super) struct DiscoveredEtcd {
     pub(super) ignored: Vec<String>,
     /// The files that etcd logs to.
     pub(super) log_files: Vec<String>,
+    /// What will be different for the operator or for clients.
+    pub(super) warnings: Vec<String>,
+}
+
+fn refusal(why: &str) -> String {
+    format!("this etcd cannot be taken over: {why}")
 }
 
 pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
-    let usage = CommandError::Usage;
-    let refused = |why: String| usage(format!("this etcd cannot be taken over: {why}"));
-    let mut all = RunningEtcd::all()?;
-    let etcd =
-        match (all.pop(), all.len()) {
-            (Some(etcd), 0) => etcd,
-            (None, _) => return Err(usage(
-                "no etcd runs on this host; start it first, as its flags and members are read from the running process"
-                    .to_owned(),
-            )),
-            (Some(_), more) => {
-                return Err(usage(format!(
-                    "{} etcd processes run on this host; stop all but the one to take over",
-                    more + 1
-                )));
-            }
-        };
-    let effective = server_tool()
-        .settings(&etcd.process, SETTINGS_TIMEOUT)
-        .map_err(|error| refused(tool_message(error)))?;
+    let refused = |why: String| CommandError::Usage(refusal(&why));
+    let etcd = only_etcd()?;
+    let dependents = check_surroundings(&etcd)?;
+    let server = server_tool();
+    let (effective, unread) = effective_settings(&server, &etcd.process, &etcd.program()).map_err(refused)?;
     let ignored = effective.ignored.clone();
     let settings = Settings::new(effective, &etcd.process.folder);
-    let endpoint = MemberAddress {
-        url: settings.local_client_url().map_err(refused)?,
-        tls: settings.tls().map_err(refused)?,
-    };
-    let mut client = MemberClient::connect(&endpoint)?;
-    let status = client.status()?;
-    let text = settings
-        .configuration(status.member_id, &client.members()?)
+    let urls = settings.local_client_urls().map_err(refused)?;
+    let mut login = login::log_in(&urls, &settings.logins().map_err(refused)?)?;
+    let Derived { text, spec, changes } = settings
+        .configuration(login.status.member_id, &login.members, login.status.size)
         .map_err(refused)?;
-    // The configuration text is generated, so the errors omit line numbers, which would mean nothing to the operator.
-    let spec = config::parse(&text, None).map_err(|errors| {
-        let errors = errors.into_iter().map(|error| format!("\n  {}", error.message));
-        refused(format!(
-            "holdfast rejects the configuration derived from its settings:{}",
-            errors.collect::<String>()
-        ))
-    })?;
+
+    if let Some(why) = server_check::rejection(&spec, server.program())? {
+        return Err(refused(format!("holdfast would not start with its settings: {why}")));
+    }
+    if let Some(why) = settings.peer_problem().filter(|_| login.members.len() > 1) {
+        return Err(refused(why));
+    }
+    let endpoint = MemberAddress::with_files(&spec, spec.local_client(), login.tls.as_ref());
+    check_reachable(&spec, &endpoint, login.status.member_id).map_err(refused)?;
+
+    let mut warnings = changes;
+    if !unread.is_empty() {
+        warnings.push(format!(
+            "this etcd ignores these settings, so they are not carried over: {}",
+            unread.join(", ")
+        ));
+    }
+    if may_break_json_clients(&mut login) {
+        warnings.push(format!("authentication is enabled, and {JSON_CLIENT_WARNING}"));
+    }
     Ok(DiscoveredEtcd {
         spec,
         ignored,
         log_files: settings.log_files(),
-        certificates: settings.files_to_copy().map_err(refused)?,
+        certificates: login.tls.iter().flat_map(|tls| settings.files_to_copy(tls)).collect(),
         etcd,
-        version: status.version,
+        dependents,
+        version: login.status.version,
         endpoint,
         text,
+        warnings,
     })
+}
+
+fn only_etcd() -> Result<RunningEtcd, CommandError> {
+    let mut all = RunningEtcd::all()?;
+    match (all.pop(), all.len()) {
+        (Some(etcd), 0) => Ok(etcd),
+        (None, _) => Err(CommandError::Usage(
+            "no etcd runs on this host; start it first, as its flags and members are read from the running process"
+                .to_owned(),
+        )),
+        (Some(_), more) => Err(CommandError::Usage(format!(
+            "{} etcd processes run on this host; stop all but the one to take over",
+            more + 1
+        ))),
+    }
+}
+
+/// Returns the units that depend on etcd, or refuses a takeover that could leave other programs stopped.
+pub(super) fn check_surroundings(etcd: &RunningEtcd) -> Result<Dependents, CommandError> {
+    let dependents = Dependents::of(&etcd.supervisor)?;
+    match etcd.unit_problem()?.or_else(|| dependents.problem()) {
+        Some(why) => Err(BackupError::Refused(refusal(&why)).into()),
+        None => Ok(dependents),
+    }
+}
+
+/// Makes the requests to etcd with which provision will check holdfast, at the same addresses and with the same
+/// certificates.
+fn check_reachable(spec: &Spec, endpoint: &MemberAddress, member: u64) -> Result<(), String> {
+    let failed = |address: &MemberAddress, why: String, flag: &str| {
+        format!(
+            "provision could not check the new member at {address} with {}: {why}. Put a URL first in --{flag} that this host can reach and, with TLS, that --cert-file is valid for",
+            login::describe(address.tls.as_ref())
+        )
+    };
+    let is_advertised = endpoint.url != spec.listen.client[0].for_local_connect();
+    let flag = if is_advertised {
+        "advertise-client-urls"
+    } else {
+        "listen-client-urls"
+    };
+    match MemberClient::status_at(endpoint) {
+        Ok(status) if status.member_id == member => {}
+        Ok(_) => return Err(failed(endpoint, "another member responds".to_owned(), flag)),
+        Err(error) => return Err(failed(endpoint, error.to_string(), flag)),
+    }
+    let has_http_listeners = spec.flags.contains_key(CLIENT_HTTP_URLS);
+    let flag = if has_http_listeners { CLIENT_HTTP_URLS } else { flag };
+    let http = endpoint.http.as_deref().unwrap_or(endpoint);
+    health(endpoint)
+        .map(drop)
+        .map_err(|error| failed(http, error.to_string(), flag))
+}
+
+fn may_break_json_clients(login: &mut Login) -> bool {
+    major_minor(&login.status.version) < Some((3, 6)) && login.client.has_authentication() != Some(false)
+}
+
+impl DiscoveredEtcd {
+    /// What happens to the units that depend on etcd, if there are any.
+    pub(super) fn dependents_step(&self) -> Option<String> {
+        let unit = &self.etcd.supervisor;
+        (!self.dependents.is_empty()).then(|| {
+            format!(
+                "keep {unit} active as an empty unit, so that the units that depend on it keep running and can start: {}",
+                self.dependents
+            )
+        })
+    }
 }

@@ -7,6 +7,7 @@ mod back;
 mod common;
 mod discovery;
 mod kubeadm;
+mod login;
 mod rollback;
 mod takeover;
 
@@ -27,12 +28,17 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     }
 }
 
-/// The configuration that a takeover would write; `None` if no etcd runs on this host.
-pub(crate) fn derived_config() -> Result<Option<String>, CommandError> {
+/// The configuration that a takeover would write, and notes for the operator; `None` if no etcd runs on this host.
+pub(crate) fn preview() -> Result<Option<(String, Vec<String>)>, CommandError> {
     if RunningEtcd::all()?.is_empty() {
         return Ok(None);
     }
-    Ok(Some(discovery::discover()?.text))
+    let discovered = discovery::discover()?;
+    let dependents = discovered
+        .dependents_step()
+        .map(|step| format!("the adoption will {step}"));
+    let notes = dependents.into_iter().chain(discovered.warnings).collect();
+    Ok(Some((discovered.text, notes)))
 }
 
 /// Whether a takeover was interrupted.

@@ -4,13 +4,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::client::{MemberAddress, health};
 use crate::command::CommandError;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::host::{Host, HostError, Ownership, SavedOwnership, UnitAction, file_error, replace_file, sync_parent};
-use crate::setup::adopt::Supervisor;
+use crate::output::{Output, StepStatus};
+use crate::setup::adopt::{Dependents, Supervisor};
 use crate::{clock, paths};
 
 /// Timeout for etcd to start. Like holdfast, etcd needs minutes to read a large log.
@@ -25,6 +27,9 @@ pub(crate) struct AdoptionRecord {
     pub(crate) version: Option<String>,
     /// The data directories, with their previous owners.
     pub(crate) folders: Vec<SavedOwnership>,
+    /// The units that depend on etcd, as they were before the takeover or the return to etcd began.
+    #[serde(default)]
+    pub(crate) dependents: Dependents,
 }
 
 impl AdoptionRecord {
@@ -70,8 +75,38 @@ impl AdoptionRecord {
         sync_parent(Path::new(paths::ADOPTION_FILE))
     }
 
-    /// Returns the data to etcd, and waits until etcd is healthy.
-    pub(crate) fn roll_back(&self, global: &GlobalArguments) -> Result<(), CommandError> {
+    /// Starts the dependent units that have stopped: an application may exit when its member is away, and systemd stops
+    /// some of them when etcd fails. A unit that does not start is no reason to stop a healthy member again.
+    pub(crate) fn start_dependents(&self, output: &Output) {
+        let attempted = self.dependents.start_stopped();
+        if attempted.is_empty() {
+            return;
+        }
+        let stopped = self.dependents.stopped();
+        for unit in attempted {
+            let status = if stopped.contains(&unit) {
+                StepStatus::Failed
+            } else {
+                StepStatus::Changed
+            };
+            output.log(status, "adopt", &format!("start {unit} again"), json!({ "unit": unit }));
+        }
+    }
+
+    /// Fails unless all dependent units that ran before run now. `done` says what has succeeded.
+    pub(crate) fn require_dependents(&self, done: &str, output: &Output) -> Result<(), HostError> {
+        self.start_dependents(output);
+        let stopped = self.dependents.stopped().join(" ");
+        if stopped.is_empty() {
+            return Ok(());
+        }
+        Err(HostError::NotServing(format!(
+            "{done}, but units that depend on it have stopped and do not start; see: systemctl status {stopped}"
+        )))
+    }
+
+    /// Returns the data to etcd, waits until etcd is healthy, and starts the dependent units that have stopped.
+    pub(crate) fn roll_back(&self, global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
         let mut prepared = prepare(global, WhenMissing::Refuse)?;
         for unit in &prepared.desired.units {
             let facts = prepared.facts.unit(unit.name);
@@ -100,6 +135,7 @@ impl AdoptionRecord {
             let text = format!("etcd does not become healthy ({})", self.keeper);
             return Err(HostError::NotServing(text).into());
         }
+        self.start_dependents(output);
         Ok(AdoptionRecord::remove_records()?)
     }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::common::{AdoptArguments, to_rolling_error};
-use super::discovery::{DiscoveredEtcd, discover};
+use super::discovery::{DiscoveredEtcd, check_surroundings, discover};
 use super::kubeadm::{self, ConfigUpdate};
+use super::login;
 use super::rollback::{AdoptionRecord, write_private_file};
 use crate::backup::{BackupError, commands};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, health};
@@ -76,18 +77,20 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
         keeper: discovered.etcd.supervisor.clone(),
         version: Some(discovered.version.clone()),
         folders: dirs.collect::<Result<_, _>>()?,
+        // Units may have changed during the wait for the turn.
+        dependents: check_surroundings(&discovered.etcd)?,
     };
     let mut takeover = Takeover {
         global,
         discovered: &discovered,
-        rollback,
+        rollback: &rollback,
         overwrite_drift: arguments.overwrite_drift,
         output,
     };
     let mut cluster = LiveCluster::new(spec, endpoint, &lock, output, &mut takeover);
     let pause = arguments.pause.unwrap_or(prepared.configuration.spec.rolling_pause);
     rolling::restart_or_roll_back(&mut cluster, pause.as_duration())?;
-    finish(global, output)
+    finish(global, &rollback, output)
 }
 
 /// Refuses the takeover if a configuration management tool controls etcd. The tool would chown the data back to etcd's
@@ -119,24 +122,30 @@ fn own_member(global: &GlobalArguments) -> Option<MemberStatus> {
 }
 
 /// Records that this host's member now runs holdfast.
-fn finish(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) -> Result<Exit, CommandError> {
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
     let spec = prepared.configuration.spec.clone();
     let mut client = MemberClient::connect(&MemberAddress::local(&spec))?;
     let status = client.status()?;
     wait_for_members::record_member(&mut prepared, &status, output)?;
     commands::fix_ownership(&spec)?;
-    if let Some(AdoptionRecord {
-        keeper: Supervisor::StaticPod,
-        ..
-    }) = AdoptionRecord::unfinished()?
-    {
+    if record.keeper == Supervisor::StaticPod {
         let endpoints = client.members()?.into_iter().flat_map(|member| member.client_urls);
         // kubeadm accepts only https endpoints.
         let endpoints: Vec<String> = endpoints.filter(|url| url.starts_with("https://")).collect();
         update_kubeadm(&endpoints, output);
     }
+    // The record keeps the list of the dependent units for a run that is interrupted before they have started.
+    let dependents = record.require_dependents("holdfast has replaced etcd", output);
     AdoptionRecord::mark_finished()?;
+    dependents?;
+    if !record.dependents.is_empty() {
+        let text = format!(
+            "{} stays active as an empty unit. Stopping it, as the removal of etcd's package does, also stops the units that require it",
+            record.keeper
+        );
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
     output.result(json!({ "changed": true, "member_id": format!("{:x}", status.member_id) }));
     output.line(&format!(
         "Member {:x} of cluster {:x} runs holdfast on the data in {}. Keep that directory when you remove etcd's package: purging the package would delete it. Next: provision status",
@@ -182,10 +191,12 @@ fn resume(global: &GlobalArguments, rollback: &AdoptionRecord, output: &Output) 
     });
     if served == Some(true) {
         start_remaining_units(global, output)?;
-        return finish(global, output).map(Some);
+        return finish(global, rollback, output).map(Some);
     }
     output.progress("holdfast is not healthy: etcd gets its data back first");
-    rollback.roll_back(global)?;
+    rollback.roll_back(global, output)?;
+    // The next attempt would take these units for ones that the operator has stopped.
+    rollback.require_dependents("etcd runs again", output)?;
     Ok(None)
 }
 
@@ -219,6 +230,12 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
             spec.tls.dir
         ));
     }
+    if discovered.endpoint.tls.is_some() {
+        steps.push(format!(
+            "log in with {}",
+            login::describe(discovered.endpoint.tls.as_ref())
+        ));
+    }
     if !discovered.ignored.is_empty() {
         steps.push(format!(
             "drop settings that have no effect in holdfast: {}",
@@ -233,7 +250,10 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
     steps.extend(conflicts.map(|conflict| format!("stop here: {conflict}")));
     steps.extend([
         "wait for this host's turn, and make a backup".to_owned(),
-        format!("stop and disable {}", etcd.supervisor),
+        match discovered.dependents_step() {
+            Some(step) => format!("stop etcd, and {step}"),
+            None => format!("stop and disable {}", etcd.supervisor),
+        },
         format!("start holdfast.service on the data in {}", spec.data_dir),
         match etcd.supervisor {
             Supervisor::StaticPod => "record an external etcd in kubeadm's configuration".to_owned(),
@@ -246,6 +266,9 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
     ]);
     for step in steps.iter().filter(|step| !step.is_empty()) {
         output.log(StepStatus::Pending, PHASE, step, json!({}));
+    }
+    for warning in &discovered.warnings {
+        output.log(StepStatus::Warning, PHASE, warning, json!({}));
     }
     output.event(json!({ "configuration": discovered.text }));
 }
@@ -272,7 +295,7 @@ fn write_configuration(discovered: &DiscoveredEtcd) -> Result<(), CommandError> 
 struct Takeover<'a> {
     global: &'a GlobalArguments,
     discovered: &'a DiscoveredEtcd,
-    rollback: AdoptionRecord,
+    rollback: &'a AdoptionRecord,
     overwrite_drift: bool,
     output: &'a Output,
 }
@@ -287,7 +310,8 @@ impl Takeover<'_> {
 
     fn take_over(&self) -> Result<(), CommandError> {
         self.rollback.write()?;
-        self.discovered.etcd.stop_and_disable()?;
+        let RunningEtcd { supervisor, pid, .. } = &self.discovered.etcd;
+        supervisor.stop_and_disable(Some(*pid), &self.rollback.dependents)?;
         let prepared = self.apply(Goal::Configured)?;
         let ids = prepared
             .host
@@ -307,6 +331,7 @@ impl Takeover<'_> {
             replace_file(&path, &content, ownership)?;
         }
         self.apply(Goal::Serving)?;
+        self.rollback.start_dependents(self.output);
         Ok(())
     }
 }
@@ -318,7 +343,7 @@ impl LocalOperation for Takeover<'_> {
 
     fn roll_back(&mut self) -> Result<(), RollingError> {
         self.rollback
-            .roll_back(self.global)
+            .roll_back(self.global, self.output)
             .map_err(|error| to_rolling_error(&error))
     }
 }
