@@ -122,7 +122,7 @@ async fn patroni_with_use_proxies_keeps_its_lock_through_a_migration_and_a_resta
     let patroni = Patroni::start(&member, true);
     patroni.wait_for(RENEWED).await;
 
-    // Each restart invalidates Patroni's token. It logs in again only if it can read the error.
+    // Each restart invalidates Patroni's token.
     replace_with_holdfast(&mut member).await;
     for _ in 0..2 {
         patroni.wait_for(RENEWED).await;

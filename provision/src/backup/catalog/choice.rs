@@ -1,6 +1,6 @@
 //! Decides whether a restore has only one possible answer. Does no I/O.
 //!
-//! "Which backup is restored" in `docs/guides/backups.md` has these rules for operators.
+//! "Which backup is restored" in `docs/concepts/incarnations.md` has these rules for operators.
 
 use super::{Incarnation, Lineage};
 use crate::backup::BackupMeta;
