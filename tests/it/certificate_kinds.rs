@@ -127,6 +127,52 @@ async fn all_server_key_types_are_supported() {
     }
 }
 
+/// [SE-3]: a key under the label of another encoding, damaged blocks beside intact ones, and a CA under another label.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pem_files_are_read_like_etcd() {
+    require!(EtcdVersion::reference(), "curl", "openssl");
+    let certificates = Certificates::new();
+    certificates.create_ca("damaged");
+    certificates.issue("server", "ca", "server");
+    certificates.issue("stranger", "damaged", "stranger");
+    certificates.openssl("ec -in server.key -out sec1.key");
+    let read = |name: &str| fs::read_to_string(certificates.path(name)).expect("a file");
+    let write = |flag: &str, parts: &[&str]| {
+        fs::write(certificates.path(flag), parts.concat()).expect("written");
+        format!("--{flag}={}", certificates.path(flag))
+    };
+    let damaged = read("damaged.crt");
+    let (truncated, garbled) = (&damaged[..200], damaged.replacen("\nM", "\n!", 1));
+    let authority = read("ca.crt").replace("CERTIFICATE", "X509 CERTIFICATE");
+    let flags = [
+        write(
+            "cert-file",
+            &["text\n", &read("server.crt").replace('\n', " \r\n"), truncated],
+        ),
+        write(
+            "key-file",
+            &[&garbled, &read("sec1.key").replace("EC PRIVATE", "RSA PRIVATE")],
+        ),
+        write("trusted-ca-file", &[&garbled, &authority, truncated]),
+    ];
+    for product in both_products() {
+        let secure = TlsMember::start(product, &flags.each_ref().map(String::as_str));
+        let client = |name| certificates.curl_tls_args("ca", Some(name));
+        secure.request_with_retry(&client("server"), "/version").await;
+        assert!(secure.request(&client("stranger"), "/version").is_none(), "{product:?}");
+        if product == Product::Holdfast {
+            secure.member.wait_for_log_line("damaged or truncated blocks", 0).await;
+            // A file that is still being written does not replace the loaded one, and a complete one does.
+            write("trusted-ca-file", &[&garbled, &garbled, &damaged, truncated]);
+            assert!(secure.request(&client("server"), "/version").is_some());
+            write("trusted-ca-file", &[&garbled, &damaged, truncated]);
+            assert!(secure.request(&client("server"), "/version").is_none());
+            assert!(secure.request(&client("stranger"), "/version").is_some());
+            write("trusted-ca-file", &[&garbled, &authority, truncated]);
+        }
+    }
+}
+
 /// If a data directory holds the certificate that etcd generated and its P-521 key, the server keeps using both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_auto_tls_certificate_is_reused() {

@@ -4,6 +4,7 @@ mod access_control;
 mod audit;
 mod auth;
 mod bad_input;
+mod certificate_chains;
 mod certificate_kinds;
 mod change_times;
 mod chaos;

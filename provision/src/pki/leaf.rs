@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use certificates::{CertUsage, CertVerifier, TrustStore};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey;
@@ -181,7 +181,7 @@ pub(crate) fn verify_key_pair(certificate: &str, key: &str) -> Result<(), String
     if chain.is_empty() {
         return Err("it contains no certificate".to_owned());
     }
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| format!("its key: {error}"))?;
+    let key = certificates::parse_private_key(key.as_bytes()).ok_or("its key: no unencrypted private key in PEM")?;
     certificates::certified_key(chain, key)
         .map(|_| ())
         .map_err(|error| format!("certificate and key cannot be used together: {error}"))

@@ -3,9 +3,10 @@
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair,
 };
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
 use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject;
 
 /// DER-encoded object identifiers for the elliptic curve key type and for the two supported curves.
 const EC_KEY: &[u8] = &[0x06, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
@@ -23,11 +24,11 @@ pub(super) struct JwtKeyPair {
 
 /// Reads a private key.
 pub(super) fn parse_private_key(algorithm: Algorithm, pem: &[u8]) -> Result<JwtKeyPair, String> {
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|error| error.to_string())?;
+    let key = certificates::parse_private_key(pem).ok_or("no unencrypted private key in PEM")?;
     match algorithm {
         Algorithm::ES256 | Algorithm::ES384 => ecdsa_pair(algorithm, &key),
         Algorithm::EdDSA => ed25519_pair(&key),
-        _ => rsa_pair(&key, pem),
+        _ => rsa_pair(&key),
     }
 }
 
@@ -41,15 +42,18 @@ pub(super) fn parse_public_key(algorithm: Algorithm, pem: &[u8]) -> Result<Decod
     key.map_err(|error| error.to_string())
 }
 
-fn rsa_pair(key: &PrivateKeyDer<'_>, pem: &[u8]) -> Result<JwtKeyPair, String> {
-    let pair = match key {
-        PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()),
-        PrivateKeyDer::Pkcs8(key) => RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()),
+fn rsa_pair(key: &PrivateKeyDer<'_>) -> Result<JwtKeyPair, String> {
+    let (label, pair) = match key {
+        PrivateKeyDer::Pkcs1(key) => ("RSA PRIVATE KEY", RsaKeyPair::from_der(key.secret_pkcs1_der())),
+        PrivateKeyDer::Pkcs8(key) => ("PRIVATE KEY", RsaKeyPair::from_pkcs8(key.secret_pkcs8_der())),
         _ => return Err("not an RSA key".to_owned()),
     };
     let pair = pair.map_err(|error| error.to_string())?;
+    // The token library reads PKCS #8 only from PEM, and needs the label that matches the encoding.
+    let body = STANDARD.encode(key.secret_der());
+    let pem = format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
     Ok(JwtKeyPair {
-        signing_key: EncodingKey::from_rsa_pem(pem).map_err(|error| error.to_string())?,
+        signing_key: EncodingKey::from_rsa_pem(pem.as_bytes()).map_err(|error| error.to_string())?,
         verifying_key: DecodingKey::from_rsa_der(pair.public_key().as_ref()),
     })
 }
@@ -105,4 +109,24 @@ fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     all.extend_from_slice(length);
     all.extend_from_slice(content);
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_key_is_read_under_the_label_of_another_encoding() {
+        for (algorithm, kind, label) in [
+            (Algorithm::ES256, &rcgen::PKCS_ECDSA_P256_SHA256, "EC PRIVATE KEY"),
+            (Algorithm::EdDSA, &rcgen::PKCS_ED25519, "ED25519 PRIVATE KEY"),
+            (Algorithm::RS256, &rcgen::PKCS_RSA_SHA256, "RSA PRIVATE KEY"),
+        ] {
+            let pkcs8 = rcgen::KeyPair::generate_for(kind).expect("a key").serialize_pem();
+            let pair = parse_private_key(algorithm, pkcs8.replace("PRIVATE KEY", label).as_bytes()).expect(label);
+            let signature = jsonwebtoken::crypto::sign(b"token", &pair.signing_key, algorithm).expect(label);
+            let is_valid = jsonwebtoken::crypto::verify(&signature, b"token", &pair.verifying_key, algorithm);
+            assert!(is_valid.expect(label));
+        }
+    }
 }

@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use certificates::{CertVerifier, FileError, LeafCertificate, TrustStore};
+use certificates::{CertVerifier, FileError, LeafCertificate, RevokedSerials, TrustStore};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ServerConfig, ServerConnection, SupportedCipherSuite};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -35,6 +34,9 @@ pub(crate) enum TlsError {
     /// A file is missing or invalid.
     #[error(transparent)]
     File(#[from] FileError),
+    /// A changed file has more damaged blocks than before.
+    #[error("a PEM block is damaged or truncated; repair it or remove it")]
+    NewDamage,
     /// The settings are inconsistent or not supported by the system.
     #[error("{0}")]
     Settings(String),
@@ -53,6 +55,8 @@ pub(crate) struct Tls {
 struct LoadedConfig {
     config: Arc<ServerConfig>,
     stamps: Vec<FileStamp>,
+    /// The number of PEM blocks that were skipped.
+    damaged_blocks: usize,
 }
 
 /// The modification time, size and inode of a file, used to detect changes. The inode is included because a symlink may
@@ -63,12 +67,17 @@ impl Tls {
     /// Loads all TLS files that `settings` names.
     pub(crate) fn new(settings: TlsSettings) -> Result<Tls, TlsError> {
         let stamps = settings.stamps();
+        let damaged_blocks = settings.report_damaged_blocks();
         let (config, verifier) = settings.load()?;
         Ok(Tls {
             settings,
             is_peer_listener: false,
             verify_remote_address: false,
-            current: Mutex::new(LoadedConfig { config, stamps }),
+            current: Mutex::new(LoadedConfig {
+                config,
+                stamps,
+                damaged_blocks,
+            }),
             verifier: watch::Sender::new(verifier),
             client_certificates: None,
         })
@@ -110,10 +119,19 @@ impl Tls {
         if stamps != current.stamps {
             // Store the new stamps even if the reload fails, so that it is retried only after a file changes again.
             current.stamps = stamps;
-            match self.settings.load() {
+            // New damage usually means that a file is still being written. Loading a part of the CAs would close the
+            // connections of the other CAs' clients.
+            let damaged_blocks = self.settings.report_damaged_blocks();
+            let loaded = if damaged_blocks > current.damaged_blocks {
+                Err(TlsError::NewDamage)
+            } else {
+                self.settings.load()
+            };
+            match loaded {
                 Ok((config, verifier)) => {
                     self.verifier.send_replace(verifier);
                     current.config = config;
+                    current.damaged_blocks = damaged_blocks;
                     tracing::info!(
                         certificate = %self.settings.certificate.display(),
                         "reloaded the TLS files"
@@ -235,6 +253,18 @@ impl TlsSettings {
         files.into_iter().flatten().map(stamp).collect()
     }
 
+    /// Logs the files with certificates in which damaged blocks are skipped, and returns the number of those blocks.
+    fn report_damaged_blocks(&self) -> usize {
+        let report = |path: &PathBuf| {
+            let blocks = certificates::count_damaged_blocks(path);
+            if blocks > 0 {
+                tracing::warn!(path = %path.display(), blocks, "a PEM file has damaged or truncated blocks");
+            }
+            blocks
+        };
+        self.ca_file.iter().chain([&self.certificate]).map(report).sum()
+    }
+
     fn load(&self) -> Result<(Arc<ServerConfig>, Option<Arc<CertVerifier>>), TlsError> {
         // 1. The server's certificate.
         let pair = certificates::load_key_pair(&self.certificate, &self.key)?;
@@ -278,11 +308,9 @@ impl TlsSettings {
     }
 
     fn verifier(&self) -> Result<CertVerifier, TlsError> {
-        let verifier = CertVerifier::new(load_trusted_cas(self.ca_file.as_deref())?).with_crls(&self.load_crls()?);
-        verifier.map_err(|error| {
-            let path = self.crl_file.as_deref().unwrap_or(Path::new(""));
-            FileError::content(path, format!("not a revocation list: {error}")).into()
-        })
+        let verifier = CertVerifier::new(load_trusted_cas(self.ca_file.as_deref())?);
+        let revoked = self.crl_file.as_deref().map(RevokedSerials::from_file).transpose()?;
+        Ok(verifier.with_revoked(revoked.unwrap_or_default()))
     }
 
     fn suites(&self) -> Result<Vec<SupportedCipherSuite>, TlsError> {
@@ -302,22 +330,6 @@ impl TlsSettings {
             ));
         }
         Ok(chosen)
-    }
-
-    fn load_crls(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-        let Some(path) = &self.crl_file else {
-            return Ok(Vec::new());
-        };
-        let bytes = std::fs::read(path).map_err(|source| FileError::Read {
-            path: path.to_owned(),
-            source,
-        })?;
-        let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
-        match lists {
-            Ok(lists) if !lists.is_empty() => Ok(lists),
-            Ok(_) => Ok(vec![CertificateRevocationListDer::from(bytes)]),
-            Err(error) => Err(FileError::content(path, format!("not a revocation list: {error}")).into()),
-        }
     }
 }
 

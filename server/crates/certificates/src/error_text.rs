@@ -12,6 +12,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use webpki::InvalidNameContext;
 
+use crate::properties::INVALID_POLICIES;
 use crate::read_certificates;
 
 /// Converts the error for rustls, which sends the matching alert.
@@ -102,6 +103,17 @@ fn describe_webpki_error(error: &(dyn Error + 'static)) -> String {
         }
         Some(webpki::Error::PathLenConstraintViolated) => {
             "too many intermediates for path length constraint".to_owned()
+        }
+        Some(webpki::Error::NameConstraintViolation) => {
+            "a root or intermediate certificate is not authorized to sign for this name: an alternative name violates \
+             the name constraints of a CA"
+                .to_owned()
+        }
+        Some(webpki::Error::InvalidSerialNumber) => "negative serial number".to_owned(),
+        Some(policies) if *policies == INVALID_POLICIES => {
+            "invalid policies: if a certificate requires an explicit policy, all certificates below the root must list \
+             the same one, without a mapping"
+                .to_owned()
         }
         Some(webpki::Error::UnsupportedCriticalExtension) => "unhandled critical extension".to_owned(),
         _ => error.to_string(),

@@ -3,8 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::pem::{Block, Pem};
+
+const CERTIFICATE: &str = "CERTIFICATE";
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -43,27 +46,50 @@ impl FileError {
     }
 }
 
-/// Reads the certificates in a file. Fails if the file has none.
+/// Reads the certificates in a file, and skips damaged blocks. Fails if the file has no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    read_blocks(path, |block| block.label == CERTIFICATE)
+}
+
+/// Like [`read_certificates`], for a file of CAs, in which etcd accepts a certificate under any label.
+pub(crate) fn read_authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    read_blocks(path, |block| {
+        block.label == CERTIFICATE || x509_parser::parse_x509_certificate(&block.der).is_ok()
+    })
+}
+
+fn read_blocks(path: &Path, is_certificate: fn(&Block) -> bool) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let bytes = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    match found {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        _ => Err(invalid_pem(path, &bytes, PemKind::Certificate)),
+    let blocks = Pem::parse(&bytes).blocks.into_iter().filter(is_certificate);
+    let certificates: Vec<_> = blocks.map(|block| CertificateDer::from(block.der)).collect();
+    if certificates.is_empty() {
+        return Err(invalid_pem(path, &bytes, PemKind::Certificate));
     }
+    Ok(certificates)
+}
+
+/// The number of PEM blocks in a file that are skipped because they are damaged; 0 if the file cannot be read.
+#[must_use]
+pub fn count_damaged_blocks(path: &Path) -> usize {
+    read(path).map_or(0, |bytes| Pem::parse(&bytes).damaged)
 }
 
 /// The first private key in a file.
 pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     let bytes = read(path)?;
-    let is_encrypted = String::from_utf8_lossy(&bytes).contains(ENCRYPTED_HEADER);
-    match PrivateKeyDer::from_pem_slice(&bytes) {
-        Ok(key) if !is_encrypted => Ok(key),
-        _ => Err(invalid_pem(path, &bytes, PemKind::Key)),
-    }
+    parse_private_key(&bytes).ok_or_else(|| invalid_pem(path, &bytes, PemKind::Key))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+/// The first private key in `pem`. As in Go, the content decides between PKCS #1, PKCS #8 and SEC 1, whatever the label
+/// says.
+#[must_use]
+pub fn parse_private_key(pem: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    let mut blocks = Pem::parse(pem).blocks.into_iter();
+    let key = blocks.find(|block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY"))?;
+    PrivateKeyDer::try_from(key.der).ok()
+}
+
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     std::fs::read(path).map_err(|source| FileError::Read {
         path: path.to_owned(),
         source,
@@ -115,7 +141,7 @@ fn explain_invalid_pem(path: &Path, bytes: &[u8], expected: PemKind) -> String {
         );
     }
     let fits = |kind: &&&str| match expected {
-        PemKind::Certificate => **kind == "CERTIFICATE",
+        PemKind::Certificate => **kind == CERTIFICATE,
         PemKind::Key => kind.ends_with("PRIVATE KEY"),
     };
     match labels.iter().find(fits) {

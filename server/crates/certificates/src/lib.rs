@@ -2,10 +2,17 @@
 //! peers' certificates. The server uses this crate for client and peer connections, and the provisioner for its
 //! connections to client and peer URLs.
 
+mod der;
 mod error_text;
+mod fields;
 mod files;
 mod key_pair;
 mod leaf;
+mod names;
+mod pem;
+mod properties;
+mod revocation;
+mod rewrite;
 mod trust_store;
 mod verifier;
 
@@ -16,9 +23,10 @@ use rustls::ClientConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 pub use error_text::{describe_expiry, describe_handshake_error};
-pub use files::{FileError, read_certificates, read_private_key};
+pub use files::{FileError, count_damaged_blocks, parse_private_key, read_certificates, read_private_key};
 pub use key_pair::{KeyPairError, certified_key, load_key_pair};
 pub use leaf::{LeafCertificate, NotACertificate};
+pub use revocation::RevokedSerials;
 pub use trust_store::TrustStore;
 pub use verifier::{CertUsage, CertVerifier};
 

@@ -7,7 +7,10 @@ use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::anchor_from_trusted_cert;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
-use crate::files::{FileError, read_certificates};
+use crate::fields::Fields;
+use crate::files::{FileError, read_authorities};
+use crate::properties::Properties;
+use crate::rewrite::Rewritten;
 use crate::verifier::CertUsage;
 
 /// The trusted certificates: CAs, and leaf certificates that are trusted directly.
@@ -26,18 +29,20 @@ pub(crate) struct AnchorInfo {
     certificate: CertificateDer<'static>,
     not_before: UnixTime,
     not_after: UnixTime,
-    can_sign: bool,
+    is_authority: bool,
     /// Maximum number of intermediate CAs between this certificate and a leaf.
     max_path_len: Option<u32>,
     for_clients: bool,
     for_servers: bool,
+    /// An error rejects the chains of this CA, but not the other CAs of its file.
+    pub(crate) properties: Result<Properties, webpki::Error>,
 }
 
 impl TrustStore {
     /// Reads the certificates in a PEM file.
     pub fn from_file(path: &Path) -> Result<TrustStore, FileError> {
         let mut store = TrustStore::default();
-        for certificate in read_certificates(path)? {
+        for certificate in read_authorities(path)? {
             let added = store.add(&certificate);
             added.map_err(|why| FileError::content(path, why))?;
         }
@@ -68,8 +73,10 @@ impl TrustStore {
     /// # Errors
     /// If `certificate` is not a valid certificate.
     pub fn add(&mut self, certificate: &CertificateDer<'_>) -> Result<(), String> {
-        let info = AnchorInfo::parse(certificate)?;
-        let anchor = anchor_from_trusted_cert(certificate).map_err(|error| format!("not a CA certificate: {error}"))?;
+        let fields = Fields::parse(certificate).map_err(|error| format!("not a certificate: {error}"))?;
+        let info = AnchorInfo::parse(certificate, &fields)?;
+        let rewritten = Rewritten::issuer(&fields).certificate;
+        let anchor = anchor_from_trusted_cert(&rewritten).map_err(|error| format!("not a CA certificate: {error}"))?;
         self.anchors.push(anchor.to_owned());
         self.infos.push(info);
         Ok(())
@@ -89,13 +96,12 @@ impl TrustStore {
 }
 
 impl AnchorInfo {
-    fn parse(certificate: &CertificateDer<'_>) -> Result<AnchorInfo, String> {
+    fn parse(certificate: &CertificateDer<'_>, fields: &Fields<'_>) -> Result<AnchorInfo, String> {
         let (_, parsed) =
             X509Certificate::from_der(certificate).map_err(|error| format!("not a certificate: {error}"))?;
         let wrong = |error| format!("invalid extension: {error}");
         let constraints = parsed.basic_constraints().map_err(wrong)?;
         let constraints = constraints.map(|constraints| constraints.value);
-        let key_usage = parsed.key_usage().map_err(wrong)?;
         let usage = parsed.extended_key_usage().map_err(wrong)?;
         let time = |seconds: i64| {
             let seconds = u64::try_from(seconds).unwrap_or(0);
@@ -110,7 +116,7 @@ impl AnchorInfo {
             certificate: certificate.clone().into_owned(),
             not_before: time(parsed.validity().not_before.timestamp()),
             not_after: time(parsed.validity().not_after.timestamp()),
-            can_sign: is_authority && key_usage.is_none_or(|usage| usage.value.key_cert_sign()),
+            is_authority,
             max_path_len: constraints.and_then(|constraints| constraints.path_len_constraint),
             for_clients: usage
                 .as_ref()
@@ -118,6 +124,7 @@ impl AnchorInfo {
             for_servers: usage
                 .as_ref()
                 .is_none_or(|usage| usage.value.any || usage.value.server_auth),
+            properties: Properties::parse(fields),
         })
     }
 
@@ -143,7 +150,7 @@ impl AnchorInfo {
     /// Checks that the certificate may sign other certificates, with `intermediates` intermediate CAs below it. Go
     /// makes this check, whereas webpki accepts every trusted certificate as a CA.
     pub(crate) fn check_signer(&self, intermediates: usize) -> Result<(), webpki::Error> {
-        if !self.can_sign {
+        if !self.is_authority {
             return Err(webpki::Error::UnknownIssuer);
         }
         let max = self.max_path_len.map_or(usize::MAX, |max| max as usize);

@@ -1,11 +1,13 @@
 //! Verifies the certificates of clients and servers by Go's rules, so that connections that etcd accepts or rejects are
 //! treated the same.
 //!
-//! webpki verifies chains, times, names, usages and signatures. This crate contains all differences to Go:
-//! - a leaf may have version 1 or `CA:TRUE` ([`LeafCertificate`]);
+//! webpki builds the chain, and verifies signatures, times, host names, usages and basic constraints. This crate
+//! contains all differences to Go:
+//! - webpki gets rewritten certificates (`rewrite.rs`), and `properties.rs` checks what the rewriting has removed;
 //! - a leaf that is itself trusted needs no issuer;
 //! - the extended key usage may be "any";
-//! - a trusted CA must be valid now and be marked as a CA (`trust_store.rs`), which webpki does not check.
+//! - a trusted CA must be valid now and be marked as a CA (`trust_store.rs`), which webpki does not check;
+//! - revocation goes by serial numbers alone (`revocation.rs`).
 
 use aws_lc_rs::signature::{
     RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY as SHORT_SHA256,
@@ -14,19 +16,21 @@ use aws_lc_rs::signature::{
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, CertificateRevocationListDer, InvalidSignature, ServerName,
-    SignatureVerificationAlgorithm, UnixTime, alg_id,
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, ServerName, SignatureVerificationAlgorithm, UnixTime, alg_id,
 };
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use webpki::{
-    CertRevocationList, EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage, OwnedCertRevocationList,
-    RequiredEkuNotFoundContext, RevocationOptionsBuilder, UnknownStatusPolicy, VerifiedPath,
+    EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext, VerifiedPath,
 };
 
 use crate::error_text::to_rustls_error;
+use crate::fields::Fields;
 use crate::leaf::LeafCertificate;
+use crate::properties::{Properties, check_chain};
 use crate::provider;
+use crate::revocation::RevokedSerials;
+use crate::rewrite::Rewritten;
 use crate::trust_store::TrustStore;
 
 /// The object identifier of the extended key usage "any".
@@ -37,7 +41,7 @@ const ANY_EKU: [usize; 5] = [2, 5, 29, 37, 0];
 pub struct CertVerifier {
     trust_store: TrustStore,
     root_hints: Vec<DistinguishedName>,
-    crls: Vec<CertRevocationList<'static>>,
+    revoked: RevokedSerials,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -60,24 +64,15 @@ impl CertVerifier {
                 .map(|anchor| DistinguishedName::in_sequence(anchor.subject.as_ref()))
                 .collect(),
             trust_store,
-            crls: Vec::new(),
+            revoked: RevokedSerials::default(),
             algorithms: provider().signature_verification_algorithms,
         }
     }
 
-    /// Makes the verifier reject the certificates in these revocation lists.
-    ///
-    /// # Errors
-    /// If one of the lists is invalid.
-    pub fn with_crls(self, lists: &[CertificateRevocationListDer<'_>]) -> Result<CertVerifier, webpki::Error> {
-        let lists = lists.iter().map(|list| {
-            let list = OwnedCertRevocationList::from_der(list)?;
-            Ok(CertRevocationList::from(list))
-        });
-        Ok(CertVerifier {
-            crls: lists.collect::<Result<_, webpki::Error>>()?,
-            ..self
-        })
+    /// Makes the verifier reject the certificates with these serial numbers.
+    #[must_use]
+    pub fn with_revoked(self, revoked: RevokedSerials) -> CertVerifier {
+        CertVerifier { revoked, ..self }
     }
 
     /// Verifies a certificate with its `intermediates` for `usage` and `time`, and for `name` if it is set.
@@ -89,64 +84,76 @@ impl CertVerifier {
         name: Option<&ServerName<'_>>,
         time: UnixTime,
     ) -> Result<(), webpki::Error> {
-        let leaf = LeafCertificate::parse(end_entity).map_err(|_| webpki::Error::BadDer)?;
-        let certificate = EndEntityCert::try_from(leaf.certificate())?;
+        let leaf = self.parse_presented(end_entity, Rewritten::leaf)?;
+        let issuers = intermediates
+            .iter()
+            .map(|it| self.parse_presented(it, Rewritten::issuer));
+        let issuers = issuers.collect::<Result<Vec<_>, _>>()?;
+        let certificate = EndEntityCert::try_from(&leaf.rewritten.certificate)?;
+        leaf.properties.check_critical_extensions()?;
         if let Some(name) = name {
             certificate.verify_is_valid_for_subject_name(name)?;
         }
-        self.check_revocation(&certificate)?;
         if let Some(info) = self.trust_store.find(end_entity) {
             return info.check(usage, time);
         }
+
+        let presented: Vec<&Rewritten> = issuers.iter().chain([&leaf]).map(|it| &it.rewritten).collect();
         let algorithms: Vec<OriginalBytesVerifier<'_>> = self
             .algorithms
             .all
             .iter()
             .map(|algorithm| OriginalBytesVerifier {
                 algorithm: *algorithm,
-                leaf: &leaf,
+                presented: &presented,
             })
             .collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = algorithms
             .iter()
             .map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm)
             .collect();
-        let lists: Vec<&CertRevocationList<'_>> = self.crls.iter().collect();
-        let revocation = RevocationOptionsBuilder::new(&lists).ok().map(|options| {
-            let options = options.with_status_policy(UnknownStatusPolicy::Allow);
-            options.build()
-        });
-        let check_anchor = |path: &VerifiedPath<'_>| {
-            let info = self
-                .trust_store
-                .anchor_info(path.anchor())
-                .ok_or(webpki::Error::UnknownIssuer)?;
-            info.check_signer(path.intermediate_certificates().count())?;
-            info.check(usage, time)
+        // webpki calls this for each chain with valid signatures, until one passes.
+        let check_path = |path: &VerifiedPath<'_>| {
+            let root = self.trust_store.anchor_info(path.anchor());
+            let root = root.ok_or(webpki::Error::UnknownIssuer)?;
+            root.check_signer(path.intermediate_certificates().count())?;
+            root.check(usage, time)?;
+            let mut chain = vec![&leaf.properties];
+            for used in path.intermediate_certificates() {
+                let issuer = issuers.iter().find(|it| it.rewritten.certificate[..] == used.der()[..]);
+                chain.push(&issuer.ok_or(webpki::Error::UnknownIssuer)?.properties);
+            }
+            chain.push(root.properties.as_ref().map_err(Clone::clone)?);
+            check_chain(&chain)
         };
+        let candidates: Vec<_> = issuers.iter().map(|it| it.rewritten.certificate.clone()).collect();
         let anchors = &self.trust_store.anchors;
         certificate
-            .verify_for_usage(
-                &algorithms,
-                anchors,
-                intermediates,
-                time,
-                usage,
-                revocation,
-                Some(&check_anchor),
-            )
+            .verify_for_usage(&algorithms, anchors, &candidates, time, usage, None, Some(&check_path))
             .map(|_| ())
     }
 
-    /// As in etcd, a serial number counts whichever CA has issued the list.
-    fn check_revocation(&self, certificate: &EndEntityCert<'_>) -> Result<(), webpki::Error> {
-        for list in &self.crls {
-            if list.find_serial(certificate.serial())?.is_some() {
-                return Err(webpki::Error::CertRevoked);
-            }
+    /// As in etcd, a malformed or revoked certificate is an error even if the chain does not need it.
+    fn parse_presented(
+        &self,
+        certificate: &[u8],
+        rewrite: fn(&Fields<'_>) -> Rewritten,
+    ) -> Result<Presented, webpki::Error> {
+        let fields = Fields::parse(certificate)?;
+        if self.revoked.contains(fields.serial) {
+            return Err(webpki::Error::CertRevoked);
         }
-        Ok(())
+        Ok(Presented {
+            rewritten: rewrite(&fields),
+            properties: Properties::parse(&fields)?,
+        })
     }
+}
+
+/// A certificate that the peer has sent.
+struct Presented {
+    rewritten: Rewritten,
+    properties: Properties,
 }
 
 fn parse_leaf(end_entity: &CertificateDer<'_>) -> Result<LeafCertificate, rustls::Error> {
@@ -261,11 +268,11 @@ impl ExtendedKeyUsageValidator for CertUsage {
     }
 }
 
-/// Verifies the leaf's signature over the original bytes instead of the rewritten ones that webpki parsed.
+/// Verifies a certificate's signature over the original bytes instead of the rewritten ones that webpki parsed.
 #[derive(Debug)]
 struct OriginalBytesVerifier<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    leaf: &'a LeafCertificate,
+    presented: &'a [&'a Rewritten],
 }
 
 impl OriginalBytesVerifier<'_> {
@@ -280,7 +287,8 @@ impl OriginalBytesVerifier<'_> {
 
 impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        let message = self.leaf.as_signed(message);
+        let original = self.presented.iter().find_map(|it| it.original_of(message));
+        let message = original.ok_or(InvalidSignature)?;
         let verified = self.algorithm.verify_signature(public_key, message, signature);
         verified.or_else(|error| {
             let short = self.with_short_keys().ok_or(error)?;

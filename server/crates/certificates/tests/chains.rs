@@ -1,11 +1,13 @@
 //! Valid and invalid certificate chains with their errors. `tests/it/certificate_kinds.rs` tests the same kinds with a
-//! real etcd.
+//! real etcd, and `tests/it/certificate_chains.rs` name constraints and policies.
 
 use std::io;
 use std::time::Duration;
 
+use base64::Engine;
 use certificates::{
-    CertUsage, CertVerifier, KeyPairError, TrustStore, certified_key, describe_handshake_error, read_private_key,
+    CertUsage, CertVerifier, KeyPairError, RevokedSerials, TrustStore, certified_key, describe_handshake_error,
+    read_private_key,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer, KeyPair, SigningKey,
@@ -195,6 +197,25 @@ fn chains_rejected_by_go_fail_with_its_messages() {
     check(&trusted, &[&for_servers], "incompatible key usage");
     check(&[&for_servers], &[&for_servers], "incompatible key usage");
 
+    let mut negative = root.leaf(|it| it.serial_number = Some(0x7f7f_u64.into())).to_vec();
+    let serial = negative.windows(4).position(|bytes| bytes == [2, 2, 0x7f, 0x7f]);
+    negative[serial.expect("the serial number") + 2] = 0x80;
+    check(&trusted, &[&negative.into()], "negative serial number");
+    let mut limited = ca_params("limited");
+    limited.name_constraints = Some(rcgen::NameConstraints {
+        permitted_subtrees: Vec::new(),
+        excluded_subtrees: vec![rcgen::GeneralSubtree::IpAddress(rcgen::CidrSubnet::from_v4_prefix(
+            [127, 0, 0, 0],
+            8,
+        ))],
+    });
+    let limited = TestCa::root(limited);
+    check(
+        &[&limited.certificate],
+        &[&limited.leaf(|_| {})],
+        "not authorized to sign for this name",
+    );
+
     let unknown = "certificate signed by unknown authority";
     let foreign = TestCa::root(ca_params("foreign"));
     check(&trusted, &[&foreign.leaf(|_| {})], unknown);
@@ -278,6 +299,70 @@ fn key_matches_only_its_own_certificate() {
     assert_eq!(fits(&other), Err(KeyPairError::Mismatch));
 }
 
+fn pem(label: &str, der: &[u8]) -> String {
+    let body = base64::engine::general_purpose::STANDARD.encode(der);
+    format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n")
+}
+
+#[test]
+fn key_encoding_follows_from_the_content() {
+    let key = new_key();
+    let certificate = params("leaf").self_signed(&key).expect("signed");
+    let pkcs8 = key.serialize_der();
+    // The third field of PKCS #8 wraps the key in SEC 1.
+    let sec1 = split(elements(&pkcs8)[2]).0;
+    for der in [&pkcs8[..], sec1] {
+        for label in [
+            "PRIVATE KEY",
+            "RSA PRIVATE KEY",
+            "EC PRIVATE KEY",
+            "ED25519 PRIVATE KEY",
+        ] {
+            let file = pem("EC PARAMETERS", &[5, 0]) + &pem(label, der);
+            let key = certificates::parse_private_key(file.as_bytes()).expect(label);
+            certified_key(vec![certificate.der().clone()], key).expect(label);
+        }
+    }
+}
+
+#[test]
+fn revocation_list_of_version_1_is_applied_and_a_damaged_one_is_refused() {
+    let root = TestCa::root(ca_params("root"));
+    let [revoked, valid] = [0x80_u64, 0x81].map(|serial| root.leaf(|it| it.serial_number = Some(serial.into())));
+    let (empty, time) = (element(0x30, &[]), element(0x17, &[b"200101000000Z"]));
+    let list = |entry: &[u8]| {
+        let signed = element(0x30, &[&empty, &empty, &time, &element(0x30, &[entry])]);
+        element(0x30, &[&signed, &empty, &[3, 1, 0]])
+    };
+    let der = list(&element(0x30, &[&[2, 2, 0, 0x80], &time]));
+    let bundle = pem("X509 CRL", &list(&[])) + &pem("X509 CRL", &der);
+    let dir = tempfile::tempdir().expect("a directory");
+    let load = |content: &[u8]| {
+        let path = dir.path().join("list");
+        std::fs::write(&path, content).expect("written");
+        RevokedSerials::from_file(&path)
+    };
+    for content in [&der[..], bundle.as_bytes()] {
+        let mut authorities = TrustStore::default();
+        authorities.add(&root.certificate).expect("a CA");
+        let verifier = CertVerifier::new(authorities).with_revoked(load(content).expect("a list"));
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW.unsigned_abs()));
+        let results = [&revoked, &valid].map(|leaf| verifier.verify(leaf, &[], CertUsage::Client, None, now));
+        assert_eq!(results, [Err(webpki::Error::CertRevoked), Ok(())]);
+    }
+    let (truncated, bad_entry) = (&bundle.as_bytes()[..bundle.len() - 30], list(&time));
+    for content in [
+        truncated,
+        &der[..der.len() - 1],
+        &bad_entry[..],
+        &root.certificate[..],
+        &[],
+    ] {
+        let error = load(content).expect_err("not a list").to_string();
+        assert!(error.contains("not a revocation list"), "{error}");
+    }
+}
+
 #[test]
 fn invalid_pem_error_explains_the_fix() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -287,7 +372,7 @@ fn invalid_pem_error_explains_the_fix() {
     let cut = &pem[..pem.len() - 30];
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n\
                -----END RSA PRIVATE KEY-----\n";
-    let new = pem.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+    let new = self::pem("ENCRYPTED PRIVATE KEY", &element(0x30, &[&[0x30, 0], &[4, 0]]));
     for (content, expected) in [
         (&*pem, ACCEPTED),
         (cut, "truncated: the END line is missing"),
