@@ -13,7 +13,7 @@ use prerequisites::require;
 
 const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 /// On a loaded machine, a server may take this long to start.
-const START_MAX: Duration = Duration::from_secs(60);
+pub(crate) const START_MAX: Duration = Duration::from_secs(60);
 
 /// The settings that a server reports for a file.
 #[derive(Debug, PartialEq)]

@@ -60,6 +60,7 @@ mod replay;
 mod runbook_commands;
 mod scrub;
 mod service;
+mod setting_spellings;
 mod single_voter;
 mod slow_disks;
 mod space_reclaim;

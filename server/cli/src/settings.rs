@@ -55,6 +55,9 @@ fn check(flags: &[OsString], environment: &[(OsString, OsString)]) -> Result<(),
     let Invocation::Serve(config) = Config::from_process(flags, environment)? else {
         return Ok(());
     };
+    if let Some(error) = config.bootstrap_error() {
+        return Err(error.clone().into());
+    }
     for notice in &config.notes {
         if let Notice::VariableUnknown { name, meant } = notice {
             let hint = meant

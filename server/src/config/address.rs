@@ -110,7 +110,9 @@ impl Address {
         let text = text.trim();
         let owned = || text.to_owned();
         let (scheme, rest) = text.split_once(':').ok_or_else(|| AddressError::Scheme(owned()))?;
-        let target = match (scheme, rest.strip_prefix("//")) {
+        // etcd derives the ids of members from their URLs with the scheme in lower case.
+        let scheme = scheme.to_ascii_lowercase();
+        let target = match (scheme.as_str(), rest.strip_prefix("//")) {
             ("http" | "https", Some(rest)) => {
                 if rest.contains('/') {
                     return Err(AddressError::Path(owned()));
@@ -132,8 +134,8 @@ impl Address {
             _ => return Err(AddressError::Scheme(owned())),
         };
         Ok(Address {
-            text: owned(),
-            is_secure: ["https", "unixs"].contains(&scheme),
+            text: format!("{scheme}:{rest}"),
+            is_secure: ["https", "unixs"].contains(&scheme.as_str()),
             target,
         })
     }
@@ -143,7 +145,7 @@ impl Address {
         Address::parse(text)
     }
 
-    /// The URL as the operator wrote it, without surrounding white space.
+    /// The URL as the operator wrote it, without surrounding white space and with the scheme in lower case.
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -184,11 +186,14 @@ impl Address {
     }
 }
 
-/// Splits `host:port`, `[address]:port` and `[v6%25zone]:port` (RFC 6874). Rejects characters that are invalid in a
-/// host name, such as the delimiters of a user name or a query.
+/// Splits `host:port`, `[address]:port` and `[v6%25zone]:port` (RFC 6874). Rejects characters that are invalid in
+/// the host of a URL, such as the delimiters of a user name or a query.
 fn split_host_port(text: &str) -> Option<(String, u16)> {
     let (host, port) = text.rsplit_once(':')?;
-    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    let is_name = |name: &str| {
+        name.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._~!$&'()*+".contains(c))
+    };
     let (host, is_valid) = match host.strip_prefix('[') {
         None => (host, is_name(host)),
         Some(bracketed) => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::error::ConfigError;
 use super::flags;
+use super::initial_cluster::lists_members;
 use super::listen_tls::key_pair;
 use super::raw::RawSettings;
 
@@ -55,25 +56,37 @@ impl fmt::Debug for DiscoveryUser {
     }
 }
 
+/// Checks that the settings select one way to find the initial members. etcd demands this even of a member with data.
+pub(super) fn check_bootstrap_flags(settings: &RawSettings) -> Result<(), ConfigError> {
+    let (token, endpoints, domain) = (flags::DISCOVERY_TOKEN, flags::DISCOVERY_ENDPOINTS, flags::DISCOVERY_SRV);
+    let (is_listed, has_domain) = (lists_members(settings), domain.get(settings).is_some());
+    let incomplete = "both --discovery-token and --discovery-endpoints must be set";
+    match (token.get(settings), endpoints.get(settings)) {
+        (None, None) if is_listed && has_domain => {
+            let reason = "multiple discovery or bootstrap flags are set. Choose one of \
+                          \"initial-cluster\" or \"discovery-srv\"";
+            Err(domain.invalid(settings, reason))
+        }
+        (None, None) => Ok(()),
+        (Some(_), None) => Err(token.invalid(settings, incomplete)),
+        (None, Some(_)) => Err(endpoints.invalid(settings, incomplete)),
+        (Some(_), Some(urls)) if urls.text.split(',').any(|part| part.trim().is_empty()) => {
+            let reason = "--discovery-endpoints must not contain empty endpoints";
+            Err(endpoints.invalid(settings, reason))
+        }
+        (Some(_), Some(_)) if is_listed || has_domain => {
+            let reason = "multiple discovery or bootstrap flags are set. Choose one of \
+                          \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"";
+            Err(endpoints.invalid(settings, reason))
+        }
+        (Some(_), Some(_)) => Ok(()),
+    }
+}
+
 pub(super) fn discovery(settings: &RawSettings) -> Result<Option<Discovery>, ConfigError> {
     let (token, endpoints) = (flags::DISCOVERY_TOKEN, flags::DISCOVERY_ENDPOINTS);
-    let reason = "both --discovery-token and --discovery-endpoints must be set";
-    match (token.get(settings), endpoints.get(settings)) {
-        (None, None) => return Ok(None),
-        (Some(_), None) => return Err(token.invalid(settings, reason)),
-        (None, Some(_)) => return Err(endpoints.invalid(settings, reason)),
-        (Some(_), Some(_)) => {}
-    }
-    let mut urls = endpoints.text(settings).split(',');
-    if urls.any(|part| part.trim().is_empty()) {
-        let reason = "--discovery-endpoints must not contain empty endpoints";
-        return Err(endpoints.invalid(settings, reason));
-    }
-    let is_listed = flags::INITIAL_CLUSTER.get(settings).is_some();
-    if is_listed || flags::DISCOVERY_SRV.get(settings).is_some() {
-        let reason = "multiple discovery or bootstrap flags are set. Choose one of \
-                      \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"";
-        return Err(endpoints.invalid(settings, reason));
+    if token.get(settings).is_none() {
+        return Ok(None);
     }
     let word = token.text(settings);
     if word.contains('/') || word.chars().any(char::is_control) {

@@ -46,6 +46,8 @@ impl EffectiveSettings {
         let ignored = raw.notes.iter().filter_map(|note| match note {
             Notice::FlagIgnored { name } | Notice::VariableUnknown { name, .. } => Some(name.clone()),
             Notice::KeyIgnored { key, .. } => Some(key.clone()),
+            // Before validation, only v2 discovery causes this notice.
+            Notice::InvalidForBootstrap(_) => Some("discovery".to_owned()),
             _ => None,
         });
         Ok(EffectiveSettings {

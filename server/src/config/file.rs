@@ -13,7 +13,7 @@ use super::error::{ConfigError, Source};
 use super::flag::{FlagSpec, ValueKind};
 use super::flags::{self, FLAGS};
 use super::notice::Notice;
-use super::raw::{NO_PROXY, RawSetting, current_name, parse_bool};
+use super::raw::{NO_PROXY, RawSetting, RawSettings, current_name, parse_bool};
 use super::unsupported::{self, UnsupportedKind};
 
 /// Maximum size of a configuration file. A larger file must be a mistake, and reading it would only waste memory.
@@ -22,9 +22,6 @@ pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of YAML nodes (keys, values, lists and mappings) in a file, which is far more than there are
 /// settings. The limit is needed because even a short node takes hundreds of bytes during parsing.
 const FILE_NODES_MAX: usize = 10_000;
-
-/// The settings of a file.
-pub(super) type FileSettings = Vec<(&'static FlagSpec, RawSetting)>;
 
 /// etcd's sections for TLS settings, with the prefix of the flags that they stand for.
 const SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
@@ -39,8 +36,11 @@ const SOCKET_OPTIONS: &str = "socket-options";
 /// be reported as typos.
 const OBSOLETE_KEYS: [&str; 2] = ["ca-file", "peer-ca-file"];
 
-/// Parses `text`, the content of the file `path`. Returns the file's settings, and notices for the operator.
-pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice>), ConfigError> {
+/// The sections of the help whose keys must not be misspelled.
+const STRICT_TOPICS: [&str; 3] = ["This member", "Cluster", "Authentication and TLS"];
+
+/// Parses `text`, the content of the file `path`.
+pub(super) fn parse(path: &Path, text: &str) -> Result<RawSettings, ConfigError> {
     let parse_error = |error: serde_saphyr::Error| {
         if let serde_saphyr::Error::Budget { .. } = error.without_snippet() {
             return ConfigError::new(format!(
@@ -61,7 +61,16 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice
         // etcd reads YAML 1.1, in which a number with a leading zero is octal.
         legacy_octal_numbers: true,
     };
-    let Entries(entries) = serde_saphyr::from_str_with_options(text, options).map_err(parse_error)?;
+    let documents: Vec<Entries> = serde_saphyr::from_multiple_with_options(text, options).map_err(parse_error)?;
+    let mut documents = documents.into_iter().map(|Entries(entries)| entries);
+    let entries = documents.next().unwrap_or_default();
+    if let Some((key, value)) = documents.flatten().next() {
+        return Err(ConfigError::new(format!(
+            "{}:{}: {key} is in a second YAML document, which etcd ignores; remove that document, or the --- before it",
+            path.display(),
+            value.referenced.line(),
+        )));
+    }
     let mut reader = SettingsCollector::default();
     let entries = entries.into_iter().map(|(key, value)| {
         let source = Source::File {
@@ -94,7 +103,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice
             (value, _) => reader.add(&key, &key.to_ascii_lowercase(), &value, source)?,
         }
     }
-    Ok((reader.settings, reader.notes))
+    Ok(reader.settings)
 }
 
 /// The flags that the keys of [`DISCOVERY`] stand for.
@@ -125,8 +134,7 @@ fn section_flag_name(prefix: &str, key: &str) -> String {
 /// Collects the settings of a file.
 #[derive(Default)]
 struct SettingsCollector {
-    settings: FileSettings,
-    notes: Vec<Notice>,
+    settings: RawSettings,
     /// The key of each setting as it is spelled in the file.
     keys: BTreeMap<&'static str, String>,
 }
@@ -156,7 +164,7 @@ impl SettingsCollector {
     }
 
     fn record_duplicate(&mut self, key: &str, source: Source) {
-        self.notes.push(Notice::KeyRepeated {
+        self.settings.notes.push(Notice::KeyRepeated {
             key: key.to_owned(),
             source,
         });
@@ -166,13 +174,13 @@ impl SettingsCollector {
     fn add(&mut self, raw_key: &str, name: &str, value: &Value, source: Source) -> Result<(), ConfigError> {
         if let Some(gate) = unsupported::gate(name) {
             let on = parse_bool(&source, name, &value.to_string())?;
-            self.add_gate(gate, on, source);
+            self.settings.add_old_gate(gate, on, source);
             return Ok(());
         }
-        let name = current_name(name, raw_key, &mut self.notes);
+        let name = current_name(name, raw_key, &mut self.settings.notes);
         let Some(flag) = flags::find(name).filter(|flag| settable(flag)) else {
             let note = unsupported_key(raw_key, name, value, source)?;
-            self.notes.extend(note);
+            self.settings.notes.extend(note);
             return Ok(());
         };
         if let Some(text) = value.text_for(flag, &source)? {
@@ -184,10 +192,9 @@ impl SettingsCollector {
     /// Stores a setting. If several keys differ only in letter case, the last in byte order wins, because etcd reads
     /// keys in that order.
     fn set(&mut self, raw_key: &str, flag: &'static FlagSpec, setting: RawSetting) {
-        let before = self.settings.iter_mut().find(|(other, _)| other.name == flag.name);
-        let Some((_, before)) = before else {
+        let Some(before) = self.settings.by_name.get_mut(flag.name) else {
             self.keys.insert(flag.name, raw_key.to_owned());
-            self.settings.push((flag, setting));
+            self.settings.by_name.insert(flag.name, setting);
             return;
         };
         let takes_precedence = self.keys.get(flag.name).is_none_or(|key| raw_key >= key.as_str());
@@ -198,16 +205,6 @@ impl SettingsCollector {
             setting
         };
         self.record_duplicate(flag.name, other.source);
-    }
-
-    fn add_gate(&mut self, gate: &str, on: bool, source: Source) {
-        let flag = flags::find(flags::FEATURE_GATES.name).expect("it is in the table");
-        let gate = format!("{gate}={on}");
-        let mut settings = self.settings.iter_mut();
-        match settings.find(|(other, _)| other.name == flag.name) {
-            Some((_, setting)) => setting.text = format!("{},{gate}", setting.text),
-            None => self.settings.push((flag, RawSetting { text: gate, source })),
-        }
     }
 }
 
@@ -226,7 +223,7 @@ fn unsupported_key(raw_key: &str, name: &str, value: &Value, source: Source) -> 
         return reject("expected a mapping of settings");
     }
     match (unsupported::classify(name), nearest(name)) {
-        (UnsupportedKind::Rejected, _) => reject(unsupported::REJECTED_ADVICE),
+        (UnsupportedKind::Rejected, _) => Ok(Some(unsupported::rejected(&source, raw_key, &text))),
         _ if unsupported::enables_proxy(name, &text) => reject(NO_PROXY),
         (UnsupportedKind::Unknown, Some(near)) if !OBSOLETE_KEYS.contains(&name) => reject(&format!(
             "unknown setting; did you mean {near}? Remove it if it is not meant for this \
@@ -239,14 +236,15 @@ fn unsupported_key(raw_key: &str, name: &str, value: &Value, source: Source) -> 
     }
 }
 
-/// Returns the known key of which `name` is probably a misspelling. Typos must be detected, because ignoring one could
-/// start a member with the wrong data or without its certificates.
+/// Returns the known key of which `name` is probably a misspelling, if ignoring that key could start a member with the
+/// wrong data, in the wrong cluster or without its certificates.
 fn nearest(name: &str) -> Option<&'static str> {
     let keys = FLAGS.iter().filter(|flag| settable(flag)).map(|flag| flag.name);
-    unsupported::nearest_of(
-        name,
-        keys.chain(SECTIONS.map(|(section, _)| section)).chain([DISCOVERY]),
-    )
+    let sections = SECTIONS.map(|(section, _)| section);
+    let key = unsupported::nearest_of(name, keys.chain(sections).chain([DISCOVERY]))?;
+    flags::find(key)
+        .is_none_or(|flag| STRICT_TOPICS.contains(&flag.topic))
+        .then_some(key)
 }
 
 /// The pairs of a mapping in file order. Each value carries its line number.

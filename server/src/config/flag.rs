@@ -5,10 +5,9 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::duration;
 use super::error::{ConfigError, Source};
-use super::notice::Notice;
 use super::raw::{self, RawSetting, RawSettings};
+use super::{duration, stray_characters};
 
 /// The metadata of a flag, for the help text and the configuration file.
 pub(super) struct FlagSpec {
@@ -123,8 +122,9 @@ impl<V> Flag<V> {
 
     /// Builds the error for an invalid value of this flag.
     pub(super) fn invalid(&self, settings: &RawSettings, reason: impl Display) -> ConfigError {
-        let source = self.source(settings);
-        ConfigError::invalid_value(source, self.name, self.text(settings), reason)
+        let (source, text) = (self.source(settings), self.text(settings));
+        let hint = stray_characters::describe(self.name, text).map_or_else(String::new, |hint| format!("; {hint}"));
+        ConfigError::invalid_value(source, self.name, text, format!("{reason}{hint}"))
     }
 
     fn duration(&self, settings: &RawSettings) -> Result<Duration, ConfigError> {
@@ -164,27 +164,14 @@ impl Flag<List> {
 
 impl Flag<Boolean> {
     pub(super) fn read(&self, settings: &RawSettings) -> Result<bool, ConfigError> {
-        raw::parse_bool(self.source(settings), self.name, self.text(settings))
+        let parsed = raw::parse_bool(self.source(settings), self.name, self.text(settings));
+        parsed.map_err(|_| self.invalid(settings, raw::EXPECTED_BOOLEAN))
     }
 }
 
 impl Flag<Number> {
     pub(super) fn read(&self, settings: &RawSettings) -> Result<u64, ConfigError> {
         self.number(settings, self.value.min, self.value.max)
-    }
-
-    /// Reads a flag whose maximum etcd does not enforce. A larger value is clamped to the maximum, with a notice.
-    pub(super) fn read_clamped(&self, settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<u64, ConfigError> {
-        let (text, max) = (self.text(settings), self.value.max);
-        if parse_number(text).is_none_or(|number| number <= max.into()) {
-            return self.read(settings);
-        }
-        notes.push(Notice::Adjusted {
-            name: self.name,
-            typed: text.to_owned(),
-            used: max.to_string(),
-        });
-        Ok(max)
     }
 
     /// Reads a flag whose maximum fits into a `u32`.

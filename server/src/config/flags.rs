@@ -123,7 +123,7 @@ flags! {
             "maximum size of a client request";
         ANSWER_MEMORY_BYTES: Number(0, RESPONSE_MEMORY_BYTES_MAX) = "answer-memory-bytes" "BYTES" "0",
             "memory for responses in flight; 0 is a quarter of the machine's or cgroup's memory";
-        MAX_TXN_OPS: Number(1, u64::MAX) = "max-txn-ops" "N" "128",
+        MAX_TXN_OPS: Number(0, u64::MAX) = "max-txn-ops" "N" "128",
             "maximum operations in one transaction";
         MAX_CONCURRENT_STREAMS: Number(0, u32::MAX as u64) = "max-concurrent-streams" "N" "4294967295",
             "maximum concurrent calls on one connection; 0 is the default";

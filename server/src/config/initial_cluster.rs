@@ -11,6 +11,9 @@ use super::validate::URLS_MAX;
 /// The maximum length of a DNS name.
 const DNS_NAME_BYTES_MAX: usize = 255;
 
+/// etcd's default for `--initial-cluster`. Sample files set it, and etcd treats it as if it were unset.
+const DEFAULT_LIST: &str = "default=http://localhost:2380";
+
 /// One member of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
@@ -72,13 +75,19 @@ pub fn check_own_member(
     Ok(index)
 }
 
+/// Whether `--initial-cluster` is set to something other than its default.
+pub(super) fn lists_members(settings: &RawSettings) -> bool {
+    let list = flags::INITIAL_CLUSTER.get(settings);
+    list.is_some_and(|list| list.text != DEFAULT_LIST)
+}
+
 pub(super) fn initial_cluster(
     settings: &RawSettings,
     own_name: &str,
     own_urls: &[PeerUrl],
 ) -> Result<Vec<InitialMember>, ConfigError> {
     let flag = flags::INITIAL_CLUSTER;
-    match flag.get(settings) {
+    match flag.get(settings).filter(|_| lists_members(settings)) {
         None => Ok(vec![InitialMember {
             name: own_name.to_owned(),
             peer_urls: own_urls.to_vec(),
@@ -91,18 +100,13 @@ pub(super) fn discovery_srv(settings: &RawSettings) -> Result<Option<DiscoverySr
     let (domain, suffix) = (flags::DISCOVERY_SRV, flags::DISCOVERY_SRV_NAME);
     let Some(found) = domain.get(settings) else {
         return match suffix.get(settings) {
-            None => Ok(None),
-            Some(_) => {
+            Some(_) if !lists_members(settings) => {
                 let reason = "needs --discovery-srv, the domain of the records";
                 Err(suffix.invalid(settings, reason))
             }
+            _ => Ok(None),
         };
     };
-    if flags::INITIAL_CLUSTER.get(settings).is_some() {
-        let reason = "multiple discovery or bootstrap flags are set. Choose one of \
-                      \"initial-cluster\" or \"discovery-srv\"";
-        return Err(domain.invalid(settings, reason));
-    }
     for flag in [domain, suffix] {
         let text = flag.text(settings);
         let allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);

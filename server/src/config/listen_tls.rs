@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Source};
 use super::flag::{Flag, List, Text};
 use super::flags;
 use super::notice::Notice;
@@ -24,16 +24,23 @@ pub enum ListenTls {
 
 pub(super) fn tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Option<ListenTls>, ConfigError> {
     let common = common_tls(settings, Some(notes))?;
-    let years = self_signed_years(settings)?;
+    flags::SELF_SIGNED_CERT_VALIDITY.read(settings)?;
+    let client_auth = flags::CLIENT_CERT_AUTH.read(settings)?;
     let listeners = [
         flags::LISTEN_CLIENT_URLS,
         flags::LISTEN_CLIENT_HTTP_URLS,
         flags::LISTEN_METRICS_URLS,
     ];
     let uses_https = first_https(settings, &listeners);
-    let Some((certificate, key)) = key_pair(settings, flags::CERT_FILE, flags::KEY_FILE)? else {
+    let files = key_pair(settings, flags::CERT_FILE, flags::KEY_FILE);
+    if uses_https.is_none() && files != Ok(None) {
+        // As in etcd, the files need not exist, and one of the two may be unset.
+        notes.push(certificate_unused(settings, flags::LISTEN_CLIENT_URLS));
+        return Ok(None);
+    }
+    let Some((certificate, key)) = files? else {
         return match (uses_https, flags::AUTO_TLS.read(settings)?) {
-            (_, true) => Ok(Some(ListenTls::SelfSigned(years))),
+            (_, true) => self_signed(settings).map(Some),
             (None, false) => Ok(None),
             (Some(flag), false) if flag.name == flags::LISTEN_METRICS_URLS.name => {
                 let reason = "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url";
@@ -53,10 +60,6 @@ pub(super) fn tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Opt
             }
         };
     };
-    let client_auth = flags::CLIENT_CERT_AUTH.read(settings)?;
-    if uses_https.is_none() {
-        notes.push(certificate_unused(settings, flags::LISTEN_CLIENT_URLS));
-    }
     Ok(Some(ListenTls::Files(TlsSettings {
         certificate,
         key,
@@ -71,21 +74,12 @@ pub(super) fn tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Opt
 
 pub(super) fn peer_tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Option<ListenTls>, ConfigError> {
     let common = common_tls(settings, None)?;
-    let years = self_signed_years(settings)?;
-    let common_names = flags::PEER_CERT_ALLOWED_CN;
-    let allowed_common_names = common_names.parts(settings);
-    let allowed_hostnames = flags::PEER_CERT_ALLOWED_HOSTNAME.parts(settings);
-    if common_names.get(settings).is_some() && !allowed_hostnames.is_empty() {
-        let reason = format!("AllowedCNs and AllowedHostnames are mutually exclusive ({allowed_hostnames:?})");
-        return Err(common_names.invalid(settings, reason));
-    }
-    let client_key_pair = key_pair(settings, flags::PEER_CLIENT_CERT_FILE, flags::PEER_CLIENT_KEY_FILE)?;
     let uses_https = first_https(settings, &[flags::LISTEN_PEER_URLS]);
     let authorities = flags::PEER_TRUSTED_CA_FILE.path(settings);
     let files = key_pair(settings, flags::PEER_CERT_FILE, flags::PEER_KEY_FILE)?;
     let Some((certificate, key)) = files else {
         return match (uses_https, flags::PEER_AUTO_TLS.read(settings)?) {
-            (_, true) => Ok(Some(ListenTls::SelfSigned(years))),
+            (_, true) => self_signed(settings).map(Some),
             (None, false) => {
                 notes.extend(authorities.map(|_| Notice::FlagIgnored {
                     name: format!("--{}", flags::PEER_TRUSTED_CA_FILE.name),
@@ -99,6 +93,14 @@ pub(super) fn peer_tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Resul
             )),
         };
     };
+    let common_names = flags::PEER_CERT_ALLOWED_CN;
+    let allowed_common_names = common_names.parts(settings);
+    let allowed_hostnames = flags::PEER_CERT_ALLOWED_HOSTNAME.parts(settings);
+    if common_names.get(settings).is_some() && !allowed_hostnames.is_empty() {
+        let reason = format!("AllowedCNs and AllowedHostnames are mutually exclusive ({allowed_hostnames:?})");
+        return Err(common_names.invalid(settings, reason));
+    }
+    let client_key_pair = key_pair(settings, flags::PEER_CLIENT_CERT_FILE, flags::PEER_CLIENT_KEY_FILE)?;
     let client_auth = flags::PEER_CLIENT_CERT_AUTH.read(settings)?;
     if uses_https.is_none() {
         notes.push(certificate_unused(settings, flags::LISTEN_PEER_URLS));
@@ -108,7 +110,8 @@ pub(super) fn peer_tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Resul
         key,
         client_auth,
         ca_file: authorities,
-        crl_file: flags::PEER_CRL_FILE.path(settings),
+        // Connections to other members use the files above, but only a listener uses this one.
+        crl_file: uses_https.and(flags::PEER_CRL_FILE.path(settings)),
         allowed_hostnames,
         allowed_common_names,
         client_key_pair,
@@ -144,14 +147,16 @@ fn common_tls(settings: &RawSettings, notes: Option<&mut Vec<Notice>>) -> Result
     })
 }
 
-fn self_signed_years(settings: &RawSettings) -> Result<u64, ConfigError> {
+fn self_signed(settings: &RawSettings) -> Result<ListenTls, ConfigError> {
     let flag = flags::SELF_SIGNED_CERT_VALIDITY;
-    match flag.read(settings)? {
-        0 => {
+    match (flag.read(settings)?, flag.get(settings).map(|set| &set.source)) {
+        // In a file, etcd takes 0 as the default.
+        (0, Some(Source::File { .. })) => Ok(ListenTls::SelfSigned(1)),
+        (0, _) => {
             let reason = "selfSignedCertValidity is invalid,it should be greater than 0";
             Err(flag.invalid(settings, reason))
         }
-        years => Ok(years),
+        (years, _) => Ok(ListenTls::SelfSigned(years)),
     }
 }
 
@@ -185,7 +190,7 @@ fn first_https(settings: &RawSettings, listeners: &[Flag<List>]) -> Option<Flag<
     let uses_tls = |flag: &&Flag<List>| {
         flag.text(settings)
             .split(',')
-            .map(str::trim)
+            .map(|url| url.trim().to_ascii_lowercase())
             .any(|url| url.starts_with("https:") || url.starts_with("unixs:"))
     };
     listeners.iter().find(uses_tls).copied()

@@ -4,6 +4,7 @@
 //! arguments and environment are passed in as data, so that every rule can be tested.
 
 mod address;
+mod adjust;
 mod discovery;
 pub mod duration;
 mod effective;
@@ -18,6 +19,7 @@ mod listen_tls;
 mod notice;
 mod own_host;
 mod raw;
+mod stray_characters;
 mod tls;
 mod unsupported;
 mod validate;

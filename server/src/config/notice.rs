@@ -1,6 +1,6 @@
 use std::path::PathBuf;
 
-use super::error::Source;
+use super::error::{ConfigError, Source};
 use super::{flags, unsupported};
 
 /// A warning or remark about valid settings. Notices are collected until logging is initialized.
@@ -65,6 +65,16 @@ pub enum Notice {
         /// The effective value.
         used: String,
     },
+    /// A value has quotation marks or control characters, and is used with them.
+    StrayCharacters {
+        /// The flag's name.
+        name: &'static str,
+        reason: &'static str,
+    },
+    /// A setting is invalid, but only a member without data uses it. Such a member does not start.
+    InvalidForBootstrap(ConfigError),
+    /// The retention is a time although it counts revisions, so that each nanosecond is a revision.
+    RetentionIsATime { revisions: u64 },
     /// An unknown option in `--auth-token`.
     TokenOptionUnknown { name: String },
     /// The member has the default name.
@@ -140,6 +150,8 @@ impl Notice {
             Notice::KeyIgnored { key, source } => tracing::warn!(
                 key,
                 line = source.line(),
+                "did-you-mean" = unsupported::nearest(key)
+                    .filter(|_| unsupported::classify(key) == unsupported::UnsupportedKind::Unknown),
                 "ignoring an unknown key in the configuration file"
             ),
             Notice::KeyRepeated { key, source } => tracing::warn!(
@@ -174,6 +186,21 @@ impl Notice {
                 typed,
                 used,
                 "a setting is out of range; using another value"
+            ),
+            Notice::StrayCharacters { name, reason } => {
+                tracing::warn!(
+                    "flag-name" = name,
+                    reason,
+                    "a setting has unusual characters; using it as it is"
+                );
+            }
+            Notice::InvalidForBootstrap(error) => {
+                tracing::warn!(%error, "a setting is invalid; only a member without data needs it");
+            }
+            Notice::RetentionIsATime { revisions } => tracing::warn!(
+                revisions,
+                "--auto-compaction-retention is a time, but the mode is revision; keeping one revision for each \
+                 nanosecond, as etcd does; set --auto-compaction-mode=periodic or a number of revisions"
             ),
             Notice::TokenOptionUnknown { name } => {
                 tracing::warn!(option = name, "unknown option of --auth-token");

@@ -10,7 +10,7 @@ use super::flag::ValueKind;
 use super::flags;
 use super::notice::Notice;
 use super::unsupported::{self, UnsupportedKind};
-use super::{file, help};
+use super::{file, help, stray_characters};
 
 /// The prefix of all of etcd's environment variables.
 const ENVIRONMENT_PREFIX: &str = "ETCD_";
@@ -40,7 +40,9 @@ pub(super) enum RawInvocation {
 /// The effective settings by flag name, and notices about ignored or deprecated settings.
 #[derive(Default)]
 pub(super) struct RawSettings {
-    by_name: SettingMap,
+    pub(super) by_name: SettingMap,
+    /// The feature gates that were set through the flags of older etcd releases.
+    old_gates: Vec<RawSetting>,
     pub(super) notes: Vec<Notice>,
 }
 
@@ -62,6 +64,24 @@ impl RawSettings {
     pub(super) fn get(&self, name: &str) -> Option<&RawSetting> {
         self.by_name.get(name).filter(|setting| !setting.text.is_empty())
     }
+
+    /// Adds a feature gate that was set through an older flag.
+    pub(super) fn add_old_gate(&mut self, gate: &str, on: bool, source: Source) {
+        let text = format!("{gate}={on}");
+        self.old_gates.push(RawSetting { text, source });
+    }
+
+    /// Merges the older flags into `feature-gates`, whose own items take precedence, and looks for stray characters.
+    fn finish(mut self) -> Result<RawInvocation, ConfigError> {
+        while let Some(gate) = self.old_gates.pop() {
+            let gates = self.by_name.entry(flags::FEATURE_GATES.name);
+            gates
+                .and_modify(|gates| gates.text = format!("{},{}", gate.text, gates.text))
+                .or_insert(gate);
+        }
+        self.notes.extend(stray_characters::check(&self.by_name)?);
+        Ok(RawInvocation::Serve(self))
+    }
 }
 
 /// Reads the arguments (without the program's name), the environment and the configuration file, if one is set.
@@ -72,31 +92,36 @@ pub(super) fn collect(
     environment: &[(OsString, OsString)],
     read_file: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<RawInvocation, ConfigError> {
-    let RawSettings { mut by_name, mut notes } = match parse_arguments(arguments)? {
+    let mut settings = match parse_arguments(arguments)? {
         RawInvocation::Serve(settings) => settings,
         print @ (RawInvocation::Help | RawInvocation::Print(_)) => return Ok(print),
     };
-    if let Some(path) = config_file(&by_name, environment) {
-        return from_file(path, read_file).map(RawInvocation::Serve);
+    if let Some(path) = config_file(&settings.by_name, environment) {
+        return from_file(path, read_file)?.finish();
     }
-    let (variables, variable_notes) = parse_environment(environment)?;
-    notes.extend(variable_notes);
-    for (name, variable) in variables {
-        if by_name.contains_key(name) {
+    let variables = parse_environment(environment)?;
+    settings.notes.extend(variables.notes);
+    settings.old_gates = [variables.old_gates, settings.old_gates].concat();
+    for (name, variable) in variables.by_name {
+        let variable_name = environment_name(name);
+        if !settings.by_name.contains_key(name) {
+            settings.notes.push(Notice::VariableUsed {
+                name: variable_name,
+                value: unsupported::display_value(name, &variable.text),
+            });
+            settings.by_name.insert(name, variable);
+        } else if environment.iter().any(|(set, _)| *set == *variable_name) {
             return Err(ConfigError::new(format!(
-                "conflicting environment variable {} is shadowed by corresponding command-line \
+                "conflicting environment variable {variable_name} is shadowed by corresponding command-line \
                  flag --{name} (either unset environment variable or disable flag)",
-                environment_name(name),
             )));
+        } else {
+            // The variable has the older name, which current etcd ignores.
+            let name = environment_name(&format!("experimental-{name}"));
+            settings.notes.push(Notice::FlagIgnored { name });
         }
-        notes.push(Notice::VariableUsed {
-            name: environment_name(name),
-            value: unsupported::display_value(name, &variable.text),
-        });
-        by_name.insert(name, variable);
     }
-    reject_stray_characters(&by_name)?;
-    Ok(RawInvocation::Serve(RawSettings { by_name, notes }))
+    settings.finish()
 }
 
 pub(super) type SettingMap = BTreeMap<&'static str, RawSetting>;
@@ -114,11 +139,13 @@ fn config_file(raw: &SettingMap, environment: &[(OsString, OsString)]) -> Option
 
 /// Parses flags by Go's rules: one dash or two, `--x=v` or `--x v`; the last occurrence wins.
 fn parse_arguments(arguments: &[OsString]) -> Result<RawInvocation, ConfigError> {
-    let mut by_name = BTreeMap::new();
-    let mut notes = Vec::new();
+    let mut settings = RawSettings::default();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let argument = text_of(argument)?;
+        if argument == "--" && rest.as_slice().is_empty() {
+            break;
+        }
         let Some(raw) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
             return Err(not_a_flag(argument));
         };
@@ -130,7 +157,7 @@ fn parse_arguments(arguments: &[OsString]) -> Result<RawInvocation, ConfigError>
             return Err(not_a_flag(argument));
         }
         let name = if name == "h" { flags::HELP.name } else { name };
-        let name = current_name(name, &format!("--{name}"), &mut notes);
+        let name = current_name(name, &format!("--{name}"), &mut settings.notes);
         let source = Source::Flag;
         let is_on = || parse_bool(&source, name, value.unwrap_or("true"));
         let mut value_or_next = || match value {
@@ -142,21 +169,26 @@ fn parse_arguments(arguments: &[OsString]) -> Result<RawInvocation, ConfigError>
         };
         let Some(flag) = flags::find(name) else {
             if let Some(gate) = unsupported::gate(name) {
-                add_gate(&mut by_name, gate, is_on()?, source);
+                let on = is_on()?;
+                settings.add_old_gate(gate, on, source);
                 continue;
             }
             let value = match unsupported::classify(name) {
                 UnsupportedKind::Ignored => value_or_next()?,
                 UnsupportedKind::IgnoredBoolean => value.unwrap_or_default(),
-                UnsupportedKind::Rejected | UnsupportedKind::Unknown => {
-                    return Err(unknown_flag(name));
+                UnsupportedKind::Rejected => {
+                    let value = value_or_next()?;
+                    let note = unsupported::rejected(&source, name, value);
+                    settings.notes.extend((!value.is_empty()).then_some(note));
+                    continue;
                 }
+                UnsupportedKind::Unknown => return Err(unknown_flag(name)),
             };
             if unsupported::enables_proxy(name, value) {
                 return Err(ConfigError::invalid_value(&source, name, value, NO_PROXY));
             }
             let name = format!("--{name}");
-            notes.push(Notice::FlagIgnored { name });
+            settings.notes.push(Notice::FlagIgnored { name });
             continue;
         };
         let text = match flag.kind {
@@ -168,42 +200,9 @@ fn parse_arguments(arguments: &[OsString]) -> Result<RawInvocation, ConfigError>
             ValueKind::Boolean => value.unwrap_or("true").to_owned(),
             _ => value_or_next()?.to_owned(),
         };
-        by_name.insert(flag.name, RawSetting { text, source });
+        settings.by_name.insert(flag.name, RawSetting { text, source });
     }
-    Ok(RawInvocation::Serve(RawSettings { by_name, notes }))
-}
-
-/// Rejects values that contain carriage returns, control characters or quotation marks. Such characters are usually
-/// picked up by accident from a file, and would change the name of a directory, member or host.
-fn reject_stray_characters(settings: &SettingMap) -> Result<(), ConfigError> {
-    for (name, RawSetting { text, source }) in settings {
-        let is_list = flags::find(name).is_some_and(|flag| flag.kind == ValueKind::List);
-        // JSON values may contain quotation marks and line breaks, so they are not checked.
-        if text.starts_with('{') {
-            continue;
-        }
-        let parts: Vec<&str> = if is_list {
-            text.split(',').map(str::trim).collect()
-        } else {
-            vec![text]
-        };
-        let shown = unsupported::display_value(name, text);
-        let reject = |reason| Err(ConfigError::invalid_value(source, name, &shown, reason));
-        if parts.iter().any(|part| part.ends_with('\r')) {
-            return reject(
-                "it ends in a carriage return, probably from Windows line endings; save the file \
-                 that sets it with Unix line endings",
-            );
-        }
-        if parts.iter().any(|part| part.contains(char::is_control)) {
-            return reject("it contains a line break or another control character");
-        }
-        let has_quotes = |part: &&str| part.contains('"') || part.starts_with('\'');
-        if parts.iter().any(has_quotes) {
-            return reject("the quotation marks would become part of the value; remove them");
-        }
-    }
-    Ok(())
+    Ok(RawInvocation::Serve(settings))
 }
 
 /// The current name of a setting. Adds a notice if `name` is deprecated; `spelling` is how the operator wrote it.
@@ -216,16 +215,6 @@ pub(super) fn current_name<'n>(name: &'n str, spelling: &str, notes: &mut Vec<No
         new: format!("--{new}"),
     });
     new
-}
-
-/// Adds a feature gate to the setting `feature-gates`.
-fn add_gate(settings: &mut SettingMap, gate: &str, on: bool, source: Source) {
-    let name = flags::FEATURE_GATES.name;
-    let gate = format!("{gate}={on}");
-    settings
-        .entry(name)
-        .and_modify(|setting| setting.text = format!("{},{gate}", setting.text))
-        .or_insert(RawSetting { text: gate, source });
 }
 
 fn text_of(argument: &OsString) -> Result<&str, ConfigError> {
@@ -241,10 +230,9 @@ fn not_a_flag(argument: &str) -> ConfigError {
 }
 
 fn unknown_flag(name: &str) -> ConfigError {
-    let hint = match (unsupported::classify(name), unsupported::nearest(name)) {
-        (UnsupportedKind::Rejected, _) => format!("; {}", unsupported::REJECTED_ADVICE),
-        (_, Some(nearest)) => format!("; did you mean --{nearest}?"),
-        (_, None) => "; --help lists the flags".to_owned(),
+    let hint = match unsupported::nearest(name) {
+        Some(nearest) => format!("; did you mean --{nearest}?"),
+        None => "; --help lists the flags".to_owned(),
     };
     ConfigError::new(format!("flag provided but not defined: --{name}{hint}"))
 }
@@ -253,21 +241,19 @@ fn unknown_flag(name: &str) -> ConfigError {
 const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
 const FALSE: [&str; 6] = ["0", "f", "F", "false", "FALSE", "False"];
 
+pub(super) const EXPECTED_BOOLEAN: &str = "expected true or false";
+
 /// Parses a boolean as Go does.
 pub(super) fn parse_bool(source: &Source, name: &str, text: &str) -> Result<bool, ConfigError> {
     match text {
         text if TRUE.contains(&text) => Ok(true),
         text if FALSE.contains(&text) => Ok(false),
-        _ => {
-            let reason = "expected true or false";
-            Err(ConfigError::invalid_value(source, name, text, reason))
-        }
+        _ => Err(ConfigError::invalid_value(source, name, text, EXPECTED_BOOLEAN)),
     }
 }
 
-fn parse_environment(environment: &[(OsString, OsString)]) -> Result<(SettingMap, Vec<Notice>), ConfigError> {
-    let mut variables = BTreeMap::new();
-    let mut notes = Vec::new();
+fn parse_environment(environment: &[(OsString, OsString)]) -> Result<RawSettings, ConfigError> {
+    let mut settings = RawSettings::default();
     for (variable, value) in environment {
         let Some(suffix) = variable.to_str().and_then(|v| v.strip_prefix(ENVIRONMENT_PREFIX)) else {
             continue;
@@ -277,35 +263,35 @@ fn parse_environment(environment: &[(OsString, OsString)]) -> Result<(SettingMap
         }
         let variable = format!("{ENVIRONMENT_PREFIX}{suffix}");
         if suffix == "VERSION" {
-            notes.push(Notice::VariableSpecial { name: variable });
+            settings.notes.push(Notice::VariableSpecial { name: variable });
             continue;
         }
-        let text = value
-            .to_str()
-            .ok_or_else(|| ConfigError::new(format!("the value of {variable} is not UTF-8")))?
-            .to_owned();
+        let text = value.to_string_lossy().into_owned();
         let name = suffix.to_lowercase().replace('_', "-");
         let is_exact = environment_name(&name) == variable;
         if let Some(gate) = unsupported::gate(&name).filter(|_| is_exact) {
             let on = parse_bool(&Source::Environment, &name, &text)?;
-            add_gate(&mut variables, gate, on, Source::Environment);
+            settings.add_old_gate(gate, on, Source::Environment);
             continue;
         }
         let name = if is_exact {
-            current_name(&name, &variable, &mut notes).to_owned()
+            current_name(&name, &variable, &mut settings.notes).to_owned()
         } else {
             name
         };
         let known = flags::find(&name).filter(|flag| flag.kind != ValueKind::Switch && is_exact);
         match known {
+            Some(_) if value.to_str().is_none() => {
+                return Err(ConfigError::new(format!("the value of {variable} is not UTF-8")));
+            }
             Some(flag) => {
                 let source = Source::Environment;
-                variables.insert(flag.name, RawSetting { text, source });
+                settings.by_name.insert(flag.name, RawSetting { text, source });
             }
-            None => notes.extend(unsupported_variable(variable, &name, &text)?),
+            None => settings.notes.extend(unsupported_variable(variable, &name, &text)?),
         }
     }
-    Ok((variables, notes))
+    Ok(settings)
 }
 
 fn unsupported_variable(variable: String, name: &str, text: &str) -> Result<Option<Notice>, ConfigError> {
@@ -313,7 +299,7 @@ fn unsupported_variable(variable: String, name: &str, text: &str) -> Result<Opti
     let invalid = |reason| ConfigError::invalid_value(&Source::Environment, name, text, reason);
     match unsupported::classify(name) {
         UnsupportedKind::Rejected if is_disabled => Ok(None),
-        UnsupportedKind::Rejected => Err(invalid(unsupported::REJECTED_ADVICE)),
+        UnsupportedKind::Rejected => Ok(Some(unsupported::rejected(&Source::Environment, name, text))),
         _ if unsupported::enables_proxy(name, text) => Err(invalid(NO_PROXY)),
         UnsupportedKind::Ignored | UnsupportedKind::IgnoredBoolean => Ok(Some(Notice::FlagIgnored { name: variable })),
         UnsupportedKind::Unknown => Ok(Some(Notice::VariableUnknown {
@@ -326,12 +312,7 @@ fn unsupported_variable(variable: String, name: &str, text: &str) -> Result<Opti
 fn from_file(path: PathBuf, read_file: impl Fn(&Path) -> io::Result<String>) -> Result<RawSettings, ConfigError> {
     let text = read_file(&path)
         .map_err(|error| ConfigError::new(format!("cannot read --config-file {}: {error}", path.display())))?;
-    let (settings, mut notes) = file::parse(&path, &text)?;
-    notes.insert(0, Notice::FileLoaded { path });
-    let by_name = settings
-        .into_iter()
-        .map(|(flag, setting)| (flag.name, setting))
-        .collect();
-    reject_stray_characters(&by_name)?;
-    Ok(RawSettings { by_name, notes })
+    let mut settings = file::parse(&path, &text)?;
+    settings.notes.insert(0, Notice::FileLoaded { path });
+    Ok(settings)
 }

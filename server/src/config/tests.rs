@@ -40,7 +40,7 @@ fn with_file(text: &str) -> Config {
 }
 
 fn flags_error(arguments: &[&str]) -> String {
-    run(arguments, &[], None).expect_err("invalid flags")
+    new_member_error(run(arguments, &[], None))
 }
 
 #[track_caller]
@@ -68,6 +68,15 @@ fn client_url(text: &str) -> ClientUrl {
 
 fn peer_url(text: &str) -> PeerUrl {
     PeerUrl::to_advertise(text).expect("valid")
+}
+
+/// The error with which a member without data refuses to start.
+#[track_caller]
+fn new_member_error(invocation: Result<Invocation, String>) -> String {
+    match invocation {
+        Err(error) => error,
+        started => config(started).bootstrap_error().expect("an error").to_string(),
+    }
 }
 
 fn check_bootstrap(config: &Config) -> Result<usize, String> {
@@ -358,6 +367,16 @@ const ACCEPTED: &[Accepted] = &[
     ("auto-compaction-retention", "8", |c| {
         c.auto_compaction = AutoCompaction::Periodic(Duration::from_secs(8 * 3600));
     }),
+    ("auto-compaction-retention", "010", |c| {
+        c.auto_compaction = AutoCompaction::Periodic(Duration::from_secs(10 * 3600));
+    }),
+    ("max-txn-ops", "0", |c| c.max_txn_ops = 0),
+    ("self-signed-cert-validity", "0", |_| {}),
+    ("log-outputs", "default,default", |_| {}),
+    ("feature-gates", "LeaseCheckpoint = true", |c| c.lease_checkpoint = true),
+    ("advertise-client-urls", "HTTP://$(HOST):1", |c| {
+        c.advertise_client_urls = vec![client_url("http://$(HOST):1")];
+    }),
     ("auto-compaction-retention", "1h30m", |c| {
         c.auto_compaction = AutoCompaction::Periodic(Duration::from_secs(5400));
     }),
@@ -506,10 +525,7 @@ const REJECTED: &[(&str, &[&str])] = &[
     ),
     ("expected PREFIX=BYTES", &["prefix-budgets=/a/", "prefix-budgets==5"]),
     ("has two budgets", &["prefix-budgets=/a/=1,/a/=2"]),
-    (
-        "KeyFile and CertFile must both be present",
-        &["key-file=k", "cert-file=c", "peer-key-file=k", "peer-client-key-file=k"],
-    ),
+    ("KeyFile and CertFile must both be present", &["peer-key-file=k"]),
     ("auth: invalid auth options", &["auth-token=bearer"]),
     ("from 0 to", &["auth-token-ttl=-1", "max-concurrent-streams=-1"]),
     (
@@ -518,7 +534,6 @@ const REJECTED: &[(&str, &[&str])] = &[
     ),
     ("whole number", &["bcrypt-cost=x"]),
     ("expected TLS1.2 or TLS1.3", &["tls-min-version=TLS1.1"]),
-    ("should be greater than 0", &["self-signed-cert-validity=0"]),
     ("unrecognized feature gate: Nonsense", &["feature-gates=Nonsense=true"]),
     (
         "missing bool value for LeaseCheckpoint",
@@ -549,15 +564,18 @@ const REJECTED: &[(&str, &[&str])] = &[
     (
         "expected a whole number from 0 to",
         &[
-            "max-learners=-1",
+            "max-learners=few",
+            "self-signed-cert-validity=-1",
+            "max-txn-ops=-1",
+            "max-txn-ops=1.5",
             "answer-memory-bytes=-1",
             "bootstrap-defrag-threshold-megabytes=-1",
             "snapshot-count=-1",
-            "compaction-batch-limit=-1",
+            "compaction-batch-limit=few",
             "snapshot-catchup-entries=-1",
             "max-snapshots=many",
-            "max-wals=4294967296",
-            "backend-batch-limit=-5",
+            "max-wals=-1",
+            "backend-batch-limit=few",
         ],
     ),
     (
@@ -572,19 +590,10 @@ const REJECTED: &[(&str, &[&str])] = &[
         "KeyFile and CertFile must both be present; set --peer-cert-file and --peer-key-file",
         &["peer-cert-file=c"],
     ),
-    (
-        "set --peer-client-cert-file and --peer-client-key-file",
-        &["peer-client-cert-file=c"],
-    ),
     ("expected new or existing", &["initial-cluster-state=foo"]),
     (
         "expected a whole number from 1 to",
-        &[
-            "space-return-pages=0",
-            "max-request-bytes=0",
-            "max-txn-ops=-1",
-            "max-txn-ops=1.5",
-        ],
+        &["space-return-pages=0", "max-request-bytes=0"],
     ),
     (
         "expected a whole number from 1 to 100",
@@ -658,7 +667,7 @@ fn invalid_value_error_names_setting_and_allowed_values() {
             ),
         ];
         for (start, result) in cases {
-            let text = result.expect_err(name);
+            let text = new_member_error(result);
             assert_starts_with(&text, &start);
             assert_contains(&text, allowed);
         }
@@ -698,6 +707,11 @@ fn every_flag_has_valid_and_invalid_test_values() {
         "peer-trusted-ca-file",
         "tls-max-version",
         "trusted-ca-file",
+        // `tls_settings_are_checked_only_if_they_are_used` has the invalid combinations.
+        "cert-file",
+        "key-file",
+        "peer-client-cert-file",
+        "peer-client-key-file",
     ];
     let tested_separately = [
         "name",
@@ -985,7 +999,7 @@ fn misspelled_file_key_is_rejected() {
     for (text, meant) in [
         ("data_dir: /d", "data-dir"),
         ("DataDir: /d", "data-dir"),
-        ("quota-backend-byte: 1", "quota-backend-bytes"),
+        ("initial-cluster-stat: existing", "initial-cluster-state"),
         (section, "peer-transport-security"),
     ] {
         check(text, text, meant);
@@ -993,6 +1007,12 @@ fn misspelled_file_key_is_rejected() {
     let nested = "client-transport-security: {trusted_ca_file: c}";
     check(nested, "trusted_ca_file: c", "trusted-ca-file");
     with_file("data_dir:\n");
+    // This typo endangers no data, so it is only reported.
+    let (key, source) = ("heartbeat_interval".to_owned(), file_line(1));
+    assert_eq!(
+        with_file("heartbeat_interval: 1\n").notes[1],
+        Notice::KeyIgnored { key, source }
+    );
 }
 
 #[test]
@@ -1015,7 +1035,7 @@ fn proxy_mode_is_rejected() {
 }
 
 #[test]
-fn stray_quotes_and_line_endings_are_rejected() {
+fn stray_quotes_and_line_endings_in_directories_and_urls_are_rejected() {
     let error = |value: &str| {
         let variable = [("ETCD_DATA_DIR", value)];
         run(&[], &variable, None).expect_err(value)
@@ -1027,7 +1047,7 @@ fn stray_quotes_and_line_endings_are_rejected() {
         assert!(error(quoted).contains("quotation marks"), "{quoted}");
     }
     let cluster = [("ETCD_INITIAL_CLUSTER", "a=\"http://h:1\"")];
-    let text = run(&[], &cluster, None).expect_err("quotes within a list");
+    let text = new_member_error(run(&[], &cluster, None));
     assert_contains(&text, "quotation marks");
     // White space around the parts of a list is ignored.
     let urls = [
@@ -1038,15 +1058,19 @@ fn stray_quotes_and_line_endings_are_rejected() {
 }
 
 #[test]
-fn v2_discovery_is_rejected_unless_blank() {
-    let text = file_error("discovery: http://example.com/token\n");
+fn v2_discovery_is_rejected_for_a_new_member_unless_blank() {
+    let text = new_member_error(run(
+        &["--config-file=f"],
+        &[],
+        Some("discovery: http://example.com/token\n"),
+    ));
     assert_contains(&text, "discovery");
     assert_contains(&text, "--discovery-token");
-    with_file("discovery:\ndiscovery-token: ''\n");
-    let text = run(&[], &[("ETCD_DISCOVERY", "t")], None).expect_err("another cluster");
+    assert_eq!(with_file("discovery:\ndiscovery-token: ''\n").bootstrap_error(), None);
+    let text = new_member_error(run(&[], &[("ETCD_DISCOVERY", "t")], None));
     assert_starts_with(&text, "ETCD_DISCOVERY=t: ");
     let text = flags_error(&["--discovery=t"]);
-    let expected = "flag provided but not defined: --discovery; discovery through etcd's v2 API";
+    let expected = "--discovery=t: discovery through etcd's v2 API";
     assert_starts_with(&text, expected);
 }
 
@@ -1112,12 +1136,92 @@ fn discovery_requires_token_and_endpoints() {
 }
 
 #[test]
-fn stray_character_error_masks_secret_values() {
-    for flag in ["--discovery-password=sesame\r", "--discovery-user=root:ses\"ame"] {
-        let error = flags_error(&[flag]);
-        assert_contains(&error, "=***: ");
-        assert!(!error.contains("ses"), "{error}");
+fn stray_characters_in_other_values_are_kept_and_reported_without_the_value() {
+    let config = with_flags(&["--initial-cluster-token=\"t\"", "--discovery-password=sesame\r"]);
+    assert_eq!(config.initial_cluster_token, "\"t\"");
+    let reported = config.notes.iter().filter_map(|note| match note {
+        Notice::StrayCharacters { name, .. } => Some(*name),
+        _ => None,
+    });
+    assert_eq!(
+        reported.collect::<Vec<_>>(),
+        ["discovery-password", "initial-cluster-token"]
+    );
+    assert!(!format!("{config:?}").contains("sesame"));
+    assert_contains(&flags_error(&["--auto-tls=\"true\""]), "quotation marks");
+    assert_contains(&flags_error(&["--cipher-suites=\"TLS_A\""]), "quotation marks");
+}
+
+#[test]
+fn values_outside_of_the_range_are_adjusted_with_a_notice() {
+    for (name, typed, used) in [
+        ("backend-batch-limit", "-5", "0"),
+        ("grpc-keepalive-interval", "-1.5s", "0"),
+        ("max-wals", "4294967296", "4294967295"),
+        ("max-learners", "1001", "1000"),
+    ] {
+        let mut expected = with_flags(&[&format!("--{name}={used}")]);
+        let adjusted = with_flags(&[&format!("--{name}={typed}")]);
+        let (typed, used) = (typed.to_owned(), used.to_owned());
+        expected.notes.insert(0, Notice::Adjusted { name, typed, used });
+        assert_eq!(adjusted, expected);
     }
+}
+
+#[test]
+fn only_the_first_yaml_document_may_have_settings() {
+    for end in ["---", "...", "--- # comment\n---\n{}"] {
+        assert_eq!(with_file(&format!("---\nname: m\n{end}\n")).name, "m");
+    }
+    let error = file_error("name: m\n---\ndata-dir: d\n");
+    assert_starts_with(&error, "3: data-dir is in a second YAML document");
+}
+
+#[test]
+fn default_initial_cluster_counts_as_unset() {
+    let list = "--initial-cluster=default=http://localhost:2380";
+    assert_eq!(with_flags(&["--name=m", list]), with_flags(&["--name=m"]));
+    assert!(with_flags(&["--discovery-srv=a.b", list]).discovery_srv.is_some());
+}
+
+#[test]
+fn tls_settings_are_checked_only_if_they_are_used() {
+    let https = ["--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls="];
+    let peer = ["--peer-cert-file=c", "--peer-key-file=k"];
+    let cases: [(&str, &[&str], &str); 5] = [
+        ("--cert-file=c", &https, "set --cert-file and --key-file"),
+        ("--key-file=k", &https, "set --cert-file and --key-file"),
+        ("--peer-client-cert-file=c", &peer, "must both be present"),
+        ("--peer-client-key-file=k", &peer, "must both be present"),
+        ("--self-signed-cert-validity=0", &["--auto-tls"], "greater than 0"),
+    ];
+    for (flag, in_use, reason) in cases {
+        let config = with_flags(&[flag]);
+        assert_eq!((config.tls, config.peer_tls), (None, None));
+        assert_contains(&flags_error(&[in_use, &[flag]].concat()), reason);
+    }
+    let config = with_flags(&["--cert-file=c", "--key-file=k"]);
+    let url = "http://localhost:2379".to_owned();
+    assert!(config.tls.is_none() && config.notes.contains(&Notice::CertificateUnused { url }));
+}
+
+#[test]
+fn older_names_combine_with_current_ones() {
+    let flags = [
+        "--experimental-initial-corrupt-check",
+        "--feature-gates=LeaseCheckpoint=true",
+        "--max-learners=2",
+        "--",
+    ];
+    let variables = [
+        ("ETCD_EXPERIMENTAL_ENABLE_LEASE_CHECKPOINT", "false"),
+        ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true"),
+        ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "3"),
+    ];
+    let config = config(run(&flags, &variables, None));
+    let checks = config.corruption_checks;
+    assert!(checks.at_start && checks.compactions.is_some() && config.lease_checkpoint);
+    assert_eq!(config.max_learners, 2);
 }
 
 #[test]
@@ -1267,18 +1371,23 @@ fn peer_tls_is_set_by_flags_or_file_section() {
     let config = with_flags(&flags);
     let expected = TlsSettings {
         client_auth: false,
-        crl_file: Some("r".into()),
         allowed_hostnames: vec!["h".into()],
         allowed_common_names: Vec::new(),
         client_key_pair: None,
         ..expected
     };
-    assert_eq!(config.peer_tls, Some(ListenTls::Files(expected)));
+    assert_eq!(config.peer_tls, Some(ListenTls::Files(expected.clone())));
+    let secure = with_flags(&[&flags[..], &["--listen-peer-urls=https://127.0.0.1:1"]].concat());
+    let crl_file = Some("r".into());
+    assert_eq!(
+        secure.peer_tls,
+        Some(ListenTls::Files(TlsSettings { crl_file, ..expected }))
+    );
     assert!(config.notes.contains(&Notice::CertificateUnused {
         url: "http://localhost:2380".into()
     }));
 
-    let text = flags_error(&["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"]);
+    let text = flags_error(&[&flags[..], &["--peer-cert-allowed-cn=a"]].concat());
     assert_contains(&text, "AllowedCNs and AllowedHostnames are mutually exclusive");
 }
 
@@ -1313,7 +1422,7 @@ fn unknown_flag_is_rejected_with_suggestion() {
         "flag provided but not defined: --frobnicate; --help lists the flags"
     );
     assert!(error("serve").contains("\"serve\" is not a valid flag"));
-    assert!(error("--").contains("is not a valid flag"));
+    assert!(flags_error(&["--", "a"]).contains("is not a valid flag"));
     assert!(error("---name=a").contains("is not a valid flag"));
     assert_eq!(error("--name"), "flag needs an argument: --name");
 }
@@ -1379,7 +1488,11 @@ fn revision_mode_retention_is_a_revision_count() {
         AutoCompaction::Revisions(count(1000))
     );
     assert_eq!(config(with("0")).auto_compaction, AutoCompaction::Off);
-    for bad in ["1h", "-1", "-1000", "-9223372036854775808"] {
+    // etcd takes the nanoseconds of a time as the number.
+    let time = config(with("1ms"));
+    assert_eq!(time.auto_compaction, AutoCompaction::Revisions(count(1_000_000)));
+    assert!(time.notes.contains(&Notice::RetentionIsATime { revisions: 1_000_000 }));
+    for bad in ["-1h", "-1", "-1000", "-9223372036854775808"] {
         let text = with(bad).expect_err("no number of revisions");
         assert_contains(&text, "error parsing CompactionRetention");
     }

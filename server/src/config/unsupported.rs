@@ -1,16 +1,23 @@
 //! Settings that are not Holdfast flags: etcd settings that have no effect in Holdfast, deprecated names, and typos.
 
+use super::error::{ConfigError, Source};
 use super::flags::{FLAGS, find};
+use super::notice::Notice;
 
 /// etcd settings that must not be ignored, because the result would be a different cluster than the operator wants.
-/// They are rejected as flags, as variables and in the file.
+/// A member without data rejects them as flags, as variables and in the file.
 const REJECTED: &[&str] = &["discovery", "discovery-config"];
 
 /// The alternatives to the [`REJECTED`] settings, for the error message.
-pub(super) const REJECTED_ADVICE: &str = "discovery through etcd's v2 API is not supported, as in \
+const REJECTED_ADVICE: &str = "discovery through etcd's v2 API is not supported, as in \
                                         etcd since 3.6; list the members with --initial-cluster or \
                                         --discovery-srv, or use --discovery-token and \
                                         --discovery-endpoints";
+
+/// The notice for one of the [`REJECTED`] settings.
+pub(super) fn rejected(source: &Source, name: &str, value: &str) -> Notice {
+    Notice::InvalidForBootstrap(ConfigError::invalid_value(source, name, value, REJECTED_ADVICE))
+}
 
 /// Settings whose values are masked in the log.
 const SECRET: &[&str] = &["discovery-password", "discovery-user"];
@@ -38,6 +45,7 @@ const IGNORED: &[&str] = &[
     "distributed-tracing-sampling-rate",
     "distributed-tracing-service-name",
     "downgrade-check-time",
+    "experimental-enable-v2v3",
     "grpc-keepalive-min-time",
     "log-output",
     "log-package-levels",
@@ -65,7 +73,6 @@ const IGNORED_BOOLEANS: &[&str] = &[
     "enable-log-rotation",
     "enable-pprof",
     "enable-v2",
-    "experimental-enable-v2v3",
     "force",
     "initial-election-tick-advance",
     "max-result-buffer",
@@ -77,6 +84,8 @@ const IGNORED_BOOLEANS: &[&str] = &[
     "retry-interval",
     "snapshot",
     "socket-reuse-address",
+    "test.coverprofile",
+    "test.outputdir",
     "unsafe-no-fsync",
     "v",
     "vv",

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::address::{AddressError, ClientUrl, MetricsUrl, PeerUrl};
-use super::discovery::discovery;
+use super::discovery::{check_bootstrap_flags, discovery};
 use super::error::{ConfigError, Source};
 use super::file::FILE_BYTES_MAX;
 use super::flag::{Flag, List, Number, parse_number};
@@ -22,7 +22,7 @@ use super::validated::{
     LogOutput, PrefixBudget, Quota,
 };
 use super::values::{DefragPace, MetricsDetail};
-use super::{duration, flags};
+use super::{adjust, duration, flags};
 use crate::auth::{BCRYPT_COSTS, JwtOptions, TokenSetting};
 
 /// etcd's default quota.
@@ -65,7 +65,8 @@ impl Config {
         match raw::collect(arguments, environment, read_file)? {
             RawInvocation::Help => Ok(Invocation::Help(help())),
             RawInvocation::Print(text) => Ok(Invocation::Print(text)),
-            RawInvocation::Serve(settings) => {
+            RawInvocation::Serve(mut settings) => {
+                adjust::into_range(&mut settings);
                 let add_unknown_keys = |error| match Notice::unknown_keys(&settings.notes) {
                     Some(keys) => ConfigError::new(format!("{error}; {keys}")),
                     None => error,
@@ -83,6 +84,14 @@ impl Config {
             .unwrap_or_else(|| self.data_dir.join("member").join("wal"))
     }
 
+    /// Why these settings cannot create or join a cluster. As in etcd, a member with data starts all the same.
+    pub fn bootstrap_error(&self) -> Option<&ConfigError> {
+        self.notes.iter().find_map(|note| match note {
+            Notice::InvalidForBootstrap(error) => Some(error),
+            _ => None,
+        })
+    }
+
     fn check(settings: &RawSettings) -> Result<Config, ConfigError> {
         let mut notes = settings.notes.clone();
         let name = flags::NAME.text(settings).to_owned();
@@ -92,7 +101,8 @@ impl Config {
         let initial_advertise_peer_urls = urls(settings, flags::INITIAL_ADVERTISE_PEER_URLS, PeerUrl::to_advertise)?;
         let (heartbeat_interval, election_timeout) = timeouts(settings)?;
         let gates = gates(settings)?;
-        let discovery = discovery(settings)?;
+        check_bootstrap_flags(settings)?;
+        let discovery = for_bootstrap(discovery(settings), &mut notes);
         Ok(Config {
             data_dir: data_dir(settings, &name, &mut notes),
             wal_dir: flags::WAL_DIR.path(settings),
@@ -100,8 +110,11 @@ impl Config {
             advertise_client_urls: advertise_client_urls(settings)?,
             listen_peer_urls: urls(settings, flags::LISTEN_PEER_URLS, PeerUrl::to_listen)?,
             socket_reuse_port: flags::SOCKET_REUSE_PORT.read(settings)?,
-            initial_cluster: initial_cluster(settings, &name, &initial_advertise_peer_urls)?,
-            discovery_srv: discovery_srv(settings)?,
+            initial_cluster: for_bootstrap(
+                initial_cluster(settings, &name, &initial_advertise_peer_urls),
+                &mut notes,
+            ),
+            discovery_srv: for_bootstrap(discovery_srv(settings), &mut notes),
             peer_local_address: local_address(&initial_advertise_peer_urls, &gates),
             initial_advertise_peer_urls,
             peer_urls_are_set: flags::INITIAL_ADVERTISE_PEER_URLS.get(settings).is_some(),
@@ -112,14 +125,14 @@ impl Config {
             },
             discovery,
             strict_reconfig_check: flags::STRICT_RECONFIG_CHECK.read(settings)?,
-            max_learners: flags::MAX_LEARNERS.read_clamped(settings, &mut notes)? as usize,
+            max_learners: flags::MAX_LEARNERS.read(settings)? as usize,
             force_new_cluster: flags::FORCE_NEW_CLUSTER.read(settings)?,
             corruption_checks: corruption_checks(settings, &gates)?,
             quota: quota(settings, &mut notes)?,
             max_request_bytes: max_request_bytes(settings, &mut notes)?,
             max_txn_ops: flags::MAX_TXN_OPS.read(settings)?,
             response_memory_bytes: Some(flags::ANSWER_MEMORY_BYTES.read(settings)?).filter(|bytes| *bytes > 0),
-            auto_compaction: auto_compaction(settings)?,
+            auto_compaction: auto_compaction(settings, &mut notes)?,
             tls: tls(settings, &mut notes)?,
             peer_tls: peer_tls(settings, &mut notes)?,
             peer_skip_client_san_verification: flags::PEER_SKIP_CLIENT_SAN_VERIFICATION.read(settings)?,
@@ -175,6 +188,14 @@ impl Config {
             },
         })
     }
+}
+
+/// Postpones the error of a setting that only a member without data uses; see [`Config::bootstrap_error`].
+fn for_bootstrap<T: Default>(setting: Result<T, ConfigError>, notes: &mut Vec<Notice>) -> T {
+    setting.unwrap_or_else(|error| {
+        notes.push(Notice::InvalidForBootstrap(error));
+        T::default()
+    })
 }
 
 pub(super) fn read_bounded(path: &Path) -> io::Result<String> {
@@ -241,7 +262,7 @@ fn urls<U: Ord>(
 
 fn advertise_client_urls(settings: &RawSettings) -> Result<Vec<ClientUrl>, ConfigError> {
     let (listen, advertise) = (flags::LISTEN_CLIENT_URLS, flags::ADVERTISE_CLIENT_URLS);
-    match (listen.get(settings), advertise.get(settings)) {
+    match (listen.get(settings), settings.get_even_if_empty(advertise.name)) {
         // A flag or variable for the listen URLs requires advertised URLs too. A file is exempt, because there each
         // setting has its own default.
         (Some(set), None) if !matches!(set.source, Source::File { .. }) => Err(listen.invalid(
@@ -380,7 +401,7 @@ fn quota(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Quota, Confi
 }
 
 fn max_request_bytes(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<u64, ConfigError> {
-    let bytes = flags::MAX_REQUEST_BYTES.read_clamped(settings, notes)?;
+    let bytes = flags::MAX_REQUEST_BYTES.read(settings)?;
     if bytes > REQUEST_BYTES_RECOMMENDED_MAX {
         let recommended = REQUEST_BYTES_RECOMMENDED_MAX;
         notes.push(Notice::RequestLimitAboveRecommended { bytes, recommended });
@@ -388,14 +409,16 @@ fn max_request_bytes(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<
     Ok(bytes)
 }
 
-fn auto_compaction(settings: &RawSettings) -> Result<AutoCompaction, ConfigError> {
+fn auto_compaction(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<AutoCompaction, ConfigError> {
     let flag = flags::AUTO_COMPACTION_RETENTION;
     let unparsed = |reason: String| {
         let reason = format!("error parsing CompactionRetention: {reason}");
         flag.invalid(settings, reason)
     };
     let text = flag.text(settings);
-    let whole = parse_number(text).and_then(|number| u64::try_from(number).ok());
+    // Unlike in etcd's other numbers, a leading zero does not mean octal here.
+    let whole = text.parse::<i128>().ok().or_else(|| parse_number(text));
+    let whole = whole.and_then(|number| u64::try_from(number).ok());
     match flags::AUTO_COMPACTION_MODE.text(settings) {
         "periodic" => {
             let period = match whole {
@@ -414,9 +437,15 @@ fn auto_compaction(settings: &RawSettings) -> Result<AutoCompaction, ConfigError
             })
         }
         "revision" => {
-            let revisions = whole
-                .filter(|number| i64::try_from(*number).is_ok())
-                .ok_or_else(|| unparsed("expected a number of revisions to keep, 0 for off".into()))?;
+            let revisions = match (whole, duration::parse(text)) {
+                (Some(revisions), _) if i64::try_from(revisions).is_ok() => revisions,
+                (None, Ok(time)) => {
+                    let revisions = u64::try_from(time.as_nanos()).expect("a Go duration has 63 bits");
+                    notes.extend((revisions > 0).then_some(Notice::RetentionIsATime { revisions }));
+                    revisions
+                }
+                _ => return Err(unparsed("expected a number of revisions to keep, 0 for off".into())),
+            };
             Ok(NonZeroU64::new(revisions).map_or(AutoCompaction::Off, AutoCompaction::Revisions))
         }
         mode => {
@@ -463,17 +492,20 @@ const GATES: [&str; 11] = [
 fn gates(settings: &RawSettings) -> Result<FeatureGates, ConfigError> {
     let flag = flags::FEATURE_GATES;
     let mut gates = FeatureGates::default();
+    let (mut all_alpha, mut lease_checkpoint) = (false, None);
     for part in flag.parts(settings) {
         let Some((gate, on)) = part.split_once('=') else {
             let reason = format!("missing bool value for {}", part);
             return Err(flag.invalid(settings, reason));
         };
+        let (gate, on) = (gate.trim(), on.trim());
         let on = raw::parse_bool(&Source::Flag, flag.name, on)
             .map_err(|_| flag.invalid(settings, format!("invalid value of {gate}={on}")))?;
         match gate {
             "CompactHashCheck" => gates.compact_hash_check = on,
             "InitialCorruptCheck" => gates.initial_corrupt_check = on,
-            "LeaseCheckpoint" => gates.lease_checkpoint = on,
+            "AllAlpha" => all_alpha = on,
+            "LeaseCheckpoint" => lease_checkpoint = Some(on),
             "LeaseCheckpointPersist" => gates.lease_checkpoint_persist = on,
             "SetMemberLocalAddr" => gates.set_member_local_address = on,
             known if GATES.contains(&known) => {}
@@ -483,6 +515,8 @@ fn gates(settings: &RawSettings) -> Result<FeatureGates, ConfigError> {
             }
         }
     }
+    // `AllAlpha` has no effect of its own, but as in etcd it provides the gate that `LeaseCheckpointPersist` needs.
+    gates.lease_checkpoint = lease_checkpoint.unwrap_or(all_alpha && gates.lease_checkpoint_persist);
     if gates.lease_checkpoint_persist && !gates.lease_checkpoint {
         let reason = "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
                       LeaseCheckpoint";
@@ -494,7 +528,7 @@ fn gates(settings: &RawSettings) -> Result<FeatureGates, ConfigError> {
 fn auth_token(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<TokenSetting, ConfigError> {
     let flag = flags::AUTH_TOKEN;
     let ttl = flags::AUTH_TOKEN_TTL;
-    let lifetime = match ttl.read_clamped(settings, notes)? {
+    let lifetime = match ttl.read(settings)? {
         0 => ttl.default.parse().expect("the default is a number"),
         seconds => seconds,
     };
@@ -521,6 +555,7 @@ fn auth_token(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<TokenSe
     for part in parts {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
         match name {
+            "pub-key" | "priv-key" | "ttl" if value.is_empty() => {}
             "sign-method" => options.method = value.to_owned(),
             "pub-key" => options.public_key = Some(PathBuf::from(value)),
             "priv-key" => options.private_key = Some(PathBuf::from(value)),
@@ -585,7 +620,7 @@ fn log_level(settings: &RawSettings) -> Result<LogLevel, ConfigError> {
 fn log_outputs(settings: &RawSettings) -> Result<Vec<LogOutput>, ConfigError> {
     let flag = flags::LOG_OUTPUTS;
     let names: Vec<&str> = flag.text(settings).split(',').map(str::trim).collect();
-    if names.len() > 1 && names.contains(&"default") {
+    if names.contains(&"default") && names.iter().any(|name| *name != "default") {
         let reason = "multi logoutput for \"default\" is not supported yet: name stderr instead";
         return Err(flag.invalid(settings, reason));
     }

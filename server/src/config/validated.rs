@@ -45,7 +45,8 @@ pub struct Config {
     pub initial_advertise_peer_urls: Vec<PeerUrl>,
     /// Whether the operator has set `initial_advertise_peer_urls` explicitly.
     pub peer_urls_are_set: bool,
-    /// All members of the cluster; only used while the member has no data.
+    /// All members of the cluster; only used while the member has no data. Empty if the setting is invalid; see
+    /// [`Config::bootstrap_error`].
     pub initial_cluster: Vec<InitialMember>,
     /// DNS records that list the members, instead of `initial_cluster`.
     pub discovery_srv: Option<DiscoverySrv>,

@@ -93,6 +93,9 @@ pub(crate) struct BootstrapState {
 /// # Errors
 /// The invalid setting, or why the cluster does not accept the member.
 pub(crate) fn bootstrap(config: &Config, querier: &dyn ClusterQuerier) -> Result<BootstrapState, StartError> {
+    if let Some(error) = config.bootstrap_error() {
+        return Err(StartError::Setting(error.to_string()));
+    }
     if config.discovery.is_some() && config.initial_cluster_state == InitialClusterState::Existing {
         let reason = "discovery should not be set when joining existing initial cluster; list its \
                     members in --initial-cluster";
