@@ -109,7 +109,6 @@ fn describe_webpki_error(error: &(dyn Error + 'static)) -> String {
              the name constraints of a CA"
                 .to_owned()
         }
-        Some(webpki::Error::InvalidSerialNumber) => "negative serial number".to_owned(),
         Some(policies) if *policies == INVALID_POLICIES => {
             "invalid policies: if a certificate requires an explicit policy, all certificates below the root must list \
              the same one, without a mapping"

@@ -37,10 +37,9 @@ pub(crate) struct Properties {
 impl Properties {
     /// Fails for a certificate that Go cannot parse.
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Properties, Error> {
-        match fields.serial {
-            [0x80..=0xff, ..] => return Err(Error::InvalidSerialNumber),
-            [] | [0, 0..=0x7f, ..] => return Err(Error::BadDer),
-            _ => {}
+        // A negative serial number is harmless, and Go accepted it until 1.23, so clients of older etcd may have one.
+        if matches!(fields.serial, [] | [0, 0..=0x7f, ..]) {
+            return Err(Error::BadDer);
         }
         let mut properties = Properties {
             identity: fields.subject.concat(),

@@ -181,6 +181,17 @@ fn chains_accepted_by_go_are_accepted() {
 }
 
 #[test]
+fn negative_serial_number_is_accepted() {
+    let root = TestCa::root(ca_params("root"));
+    let mut negative = root.leaf(|it| it.serial_number = Some(0x7f7f_u64.into())).to_vec();
+    let serial = negative.windows(4).position(|bytes| bytes == [2, 2, 0x7f, 0x7f]);
+    negative[serial.expect("the serial number") + 2] = 0x80;
+    // The change has broken the signature, so the certificate is trusted directly.
+    let negative = CertificateDer::from(negative);
+    check(&[&negative], &[&negative], ACCEPTED);
+}
+
+#[test]
 fn chains_rejected_by_go_fail_with_its_messages() {
     let root = TestCa::root(ca_params("root"));
     let trusted = [&root.certificate];
@@ -197,10 +208,6 @@ fn chains_rejected_by_go_fail_with_its_messages() {
     check(&trusted, &[&for_servers], "incompatible key usage");
     check(&[&for_servers], &[&for_servers], "incompatible key usage");
 
-    let mut negative = root.leaf(|it| it.serial_number = Some(0x7f7f_u64.into())).to_vec();
-    let serial = negative.windows(4).position(|bytes| bytes == [2, 2, 0x7f, 0x7f]);
-    negative[serial.expect("the serial number") + 2] = 0x80;
-    check(&trusted, &[&negative.into()], "negative serial number");
     let mut limited = ca_params("limited");
     limited.name_constraints = Some(rcgen::NameConstraints {
         permitted_subtrees: Vec::new(),
