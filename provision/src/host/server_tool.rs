@@ -299,6 +299,8 @@ impl ServerTool {
         key: &str,
     ) -> Result<Option<i32>, ToolError> {
         let status = Command::new(&self.program)
+            // Only `provision --json` selects the format.
+            .env_remove("ETCDCTL_WRITE_OUT")
             .args(["undo", "--from-snapshot"])
             .arg(snapshot)
             .args(connection_flags(member))
