@@ -199,7 +199,8 @@ async fn output_equals_that_of_etcdctl() {
 
     for (line, count) in [
         ("watch a/ --prefix --rev 2 --prev-kv", 60),
-        ("watch a/1 b --rev 4", 30),
+        ("watch a/1 b --rev 4 --hex", 30),
+        ("watch a/ --prefix --rev 2 --prev-kv -w fields", 60),
         ("watch '' --prefix --rev 2 --prev-kv -w json", 1),
     ] {
         let [ours, theirs] = [ours, theirs].map(|program| Watch::start(program(at, line)).next(count));
@@ -225,6 +226,18 @@ async fn output_equals_that_of_etcdctl() {
     fs::write(&input, &value).expect("written");
     output(ours(at, "put large").stdin(File::open(&input).expect("a file"))).success();
     assert_eq!(api.value_of("large").await.expect("a value"), value);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_takes_its_key_from_the_variable_and_reports_progress() {
+    let member = PRODUCTION
+        .single_member("the revision is known")
+        .start_with(Product::Holdfast, &["--watch-progress-notify-interval=200ms"])
+        .await;
+    member.client().put("k", "v").await.expect("a put");
+    let mut watch = ours(&member.endpoint(), "watch --rev 1 --progress-notify");
+    watch.env("ETCDCTL_WATCH_KEY", "k");
+    assert_eq!(Watch::start(watch).next(4), "PUT k v progress notify: 2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -256,14 +269,13 @@ async fn errors_name_the_next_step() {
     let member = PRODUCTION.start(Product::Holdfast).await;
     let at = &member.endpoint();
     for (line, code, expected) in [
-        (
-            "get k --hex",
-            2,
-            "--hex is not supported; see `holdfast get --help`, or use etcdctl",
-        ),
+        ("get k --prefx", 2, "--prefix"),
+        ("get k --min-mod-rev 3 --max-mod-rev 2", 2, "no key can match"),
         ("get k -w protobuf", 2, "use etcdctl"),
         ("watch k -- date", 2, "use etcdctl"),
-        ("lock a", 2, "`etcdctl lock`"),
+        ("watch k -- sh -c date", 2, "use etcdctl"),
+        ("watch k -i", 2, "use etcdctl"),
+        ("elect a", 2, "`etcdctl elect`"),
         ("put k -5", 2, "write `--`"),
         ("gte a", 2, "no such command; did you mean get?"),
         ("gett a", 2, "no such command; did you mean get?"),
@@ -634,12 +646,16 @@ async fn every_tool_prints_json() {
     let path = |name| member.dir().sibling_path(name).display().to_string();
     let [backup, log, replayed, restored] = ["backup", "archive", "replayed", "restored"].map(path);
     fs::create_dir(&log).expect("a directory");
+    let empty_txn = path("txn");
+    fs::write(&empty_txn, "\n\n\n").expect("written");
     let data = member.dir().data().display().to_string();
     // Each line has a JSON pointer to a value that must exist. `holdfast check` needs a stopped member.
     let lines = [
         format!("/header/revision put k 2 --endpoints {at}"),
         format!("/kvs/0/value get k --endpoints {at}"),
         format!("/Events/0/kv watch k --rev 2 --endpoints {at}"),
+        format!("/succeeded txn --endpoints {at}"),
+        format!("/kvs/0/lease lock l --ttl 600 --endpoints {at}"),
         format!("/0/Status/leader status --endpoints {at}"),
         format!("/0/health health --endpoints {at}"),
         format!("/changes/0 history k --endpoints {at}"),
@@ -692,7 +708,8 @@ async fn every_tool_prints_json() {
             member.terminate();
         }
         let mut command = command(line.split(' ').chain(["--json"]));
-        let text = if tool == "watch" {
+        command.stdin(File::open(&empty_txn).expect("a file"));
+        let text = if tool == "watch" || tool == "lock" {
             Watch::start(command).next(1).replace(r#"\""#, "\"")
         } else {
             output(&mut command).success()

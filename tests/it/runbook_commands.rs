@@ -18,23 +18,27 @@ use tonic::Status;
 /// `SELF` is the member's ID, and `NEW` the ID of the member or lease that was created last.
 const LINES: &str = "
     ? alarm list -w json
+    ? alarm list -w fields --hex
     alarm list
     alarm disarm
     alarm disarm -w json
     put k v
-    compaction 2 --physical
+    compaction 2 --physical -w fields
     ! compact 2
-    defrag --cluster
+    defrag --cluster -w table
     move-leader SELF
     ! move-leader 1
     endpoint --cluster status -w fields
+    endpoint health -w fields
     ? endpoint hashkv --cluster
+    ? endpoint hashkv -w fields
     ? endpoint hashkv -w table
     ? -w table endpoint hashkv --rev 2 -w json
     member add new --learner --peer-urls https://127.0.0.1:1
     ? member list
     ? member list -w table
     ? member list -w fields
+    ? member list -w fields --hex
     ? member -w json list --hex
     ? member list -w json --consistency s
     ? --user= --debug=false --insecure-skip-tls-verify member list
@@ -46,6 +50,9 @@ const LINES: &str = "
     put leased v --lease NEW
     ? lease list
     ? lease list -w json
+    ? lease list -w fields --hex
+    lease timetolive NEW --keys -w fields
+    ? lease keep-alive --once NEW -w fields
     lease timetolive NEW --keys
     lease timetolive NEW --keys -w json
     ? lease keep-alive --once NEW
@@ -60,9 +67,11 @@ const LINES: &str = "
     role grant-permission web read g
     role grant-permission web READWRITE h --prefix
     role grant-permission web write --from-key x
-    role grant-permission web read k m
+    role grant web read k m -w fields
     role get web
     ? role get web -w json
+    ? role get web -w fields
+    ? role list -w fields
     role list
     user add ann:one
     user add sue --new-user-password=two -w json
@@ -81,7 +90,7 @@ const LINES: &str = "
     role revoke-permission web x --from-key
     user revoke-role ann web
     role delete web
-    user delete ann
+    user del ann
     user list
     ? auth status -w json
     auth disable

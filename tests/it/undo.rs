@@ -395,7 +395,7 @@ async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
 
 #[test]
 fn etcdctl_subcommands_fail_with_a_hint() {
-    for (word, expected) in [("txn", "`etcdctl txn`"), ("endpoint", "status|health|hashkv")] {
+    for (word, expected) in [("elect", "`etcdctl elect`"), ("endpoint", "status|health|hashkv")] {
         let error = run([word, "key"]).failure(2);
         assert_contains(&error, expected);
     }

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use clap::Args;
 use clap::builder::BoolishValueParser;
 use holdfast_server::config::{DiscoveryTls, duration};
 use holdfast_server::for_tools::{ClientTimeouts, DialError, DialTarget, clock, error_chain};
@@ -21,14 +22,14 @@ use tonic::{Request, Status};
 use super::CommandError;
 use super::host::{self, HostDefaults};
 
-/// The idle time before a keepalive ping while a call is in flight, and the timeout of that ping.
+/// The defaults of `--keepalive-time` and `--keepalive-timeout`.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// Endpoints, credentials and timeouts.
-#[derive(clap::Args)]
+#[derive(Args)]
 pub(super) struct ClientArguments {
     /// URLs of members, separated by commas; can be repeated. The default is the member of a host that provision
     /// manages, with the host's certificates, and otherwise 127.0.0.1:2379.
@@ -38,10 +39,10 @@ pub(super) struct ClientArguments {
     #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
     cacert: Option<PathBuf>,
     /// Client certificate, if the member requires one.
-    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
+    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Key of the client certificate.
-    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", requires = "cert")]
+    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE")]
     key: Option<PathBuf>,
     /// User name. Without a password here or in --password, the password is prompted for on a terminal.
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
@@ -49,12 +50,27 @@ pub(super) struct ClientArguments {
     /// Password of the user.
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
     password: Option<String>,
+    /// A token to send instead of logging in as --user.
+    #[arg(
+        long,
+        env = "ETCDCTL_AUTH_JWT_TOKEN",
+        hide_env_values = true,
+        value_name = "TOKEN",
+        hide_short_help = true
+    )]
+    auth_jwt_token: Option<String>,
     /// Time to wait for a member to respond, such as 500ms or 1m.
     #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
     pub(super) command_timeout: Duration,
-    /// Time to wait for a connection to one endpoint; --command-timeout also applies.
-    #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "10s", value_parser = parse_timeout)]
+    /// Time to wait for a connection to one endpoint; --command-timeout also applies, and is the only limit with 0.
+    #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
     dial_timeout: Duration,
+    /// Idle time after which a member is pinged during a call: 30s by default, and at least 10s.
+    #[arg(long, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "DURATION", value_parser = duration::parse, hide_short_help = true)]
+    keepalive_time: Option<Duration>,
+    /// Time to wait for the response to that ping: 20s by default.
+    #[arg(long, env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_name = "DURATION", value_parser = duration::parse, hide_short_help = true)]
+    keepalive_timeout: Option<Duration>,
     /// Do not verify the member's certificate. Anyone on the network can then pose as the member.
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -63,8 +79,29 @@ pub(super) struct ClientArguments {
     #[arg(long, env = "ETCDCTL_INSECURE_TRANSPORT", value_name = "BOOL", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_transport: Option<bool>,
-    /// Accepted for etcdctl's command lines; has no effect.
-    #[arg(long = "debug", hide = true)]
+    /// Refused, because the tools look up no SRV records; use --endpoints.
+    #[arg(
+        short,
+        long,
+        env = "ETCDCTL_DISCOVERY_SRV",
+        value_name = "DOMAIN",
+        hide_short_help = true
+    )]
+    discovery_srv: Option<String>,
+    /// No effect; etcdctl uses it only with --discovery-srv.
+    #[arg(long = "discovery-srv-name", value_name = "NAME", hide_short_help = true)]
+    _discovery_srv_name: Option<String>,
+    /// No effect; etcdctl uses it only with --discovery-srv.
+    #[arg(long = "insecure-discovery", hide_short_help = true)]
+    _insecure_discovery: bool,
+    /// No effect; only the member limits the size of requests.
+    #[arg(long = "max-request-bytes", value_name = "BYTES", hide_short_help = true)]
+    _max_request_bytes: Option<i64>,
+    /// No effect; responses may have any size.
+    #[arg(long = "max-recv-bytes", value_name = "BYTES", hide_short_help = true)]
+    _max_recv_bytes: Option<i64>,
+    /// No effect; the tools have no debug log.
+    #[arg(long = "debug", hide_short_help = true)]
     _debug: bool,
     /// The password that was typed at the prompt.
     #[arg(skip)]
@@ -72,6 +109,7 @@ pub(super) struct ClientArguments {
 }
 
 /// A connection to one member.
+#[derive(Clone)]
 pub(super) struct Connection {
     /// The endpoint as the user wrote it.
     pub(super) endpoint: String,
@@ -83,6 +121,12 @@ pub(super) struct Connection {
 }
 
 impl ClientArguments {
+    /// The definitions of these flags.
+    pub(super) fn flags() -> Vec<clap::Arg> {
+        let command = ClientArguments::augment_args(clap::Command::new("connection"));
+        command.get_arguments().cloned().collect()
+    }
+
     /// The lists of endpoints as the user wrote them, or else the default.
     fn endpoint_lists(&self) -> Vec<&str> {
         if !self.endpoints.is_empty() {
@@ -126,8 +170,28 @@ impl ClientArguments {
         self.user().map(drop)
     }
 
-    pub(super) fn has_user(&self) -> bool {
-        self.user.as_ref().is_some_and(|name| !name.is_empty())
+    /// Whether a password or a token is sent to the members.
+    pub(super) fn has_credentials(&self) -> bool {
+        self.can_log_in() || self.fixed_token().is_some()
+    }
+
+    /// Whether the tool can get a new token. As in etcdctl, a given token takes precedence over the user.
+    pub(super) fn can_log_in(&self) -> bool {
+        self.user.as_ref().is_some_and(|name| !name.is_empty()) && self.fixed_token().is_none()
+    }
+
+    /// Whether a new connection resolves the error with this message. A client with a certificate can get it too, when
+    /// users or roles change during its request. A given token stays invalid.
+    pub(super) fn has_stale_token(&self, message: &str) -> bool {
+        let errors = ["invalid auth token", "revision of auth store is old"];
+        self.fixed_token().is_none() && errors.iter().any(|text| message.contains(text))
+    }
+
+    fn fixed_token(&self) -> Option<&str> {
+        self.auth_jwt_token
+            .as_deref()
+            .map(str::trim)
+            .filter(|token| !token.is_empty())
     }
 
     /// Connects to `endpoint` and authenticates if a user is set.
@@ -150,10 +214,11 @@ impl ClientArguments {
         let expiry = certificate
             .filter(|_| is_tls)
             .and_then(|path| certificates::describe_expiry(&path, clock::since_unix_epoch().as_secs()));
+        let unless_zero = |time: Option<Duration>, default| time.filter(|time| !time.is_zero()).unwrap_or(default);
         let timeouts = ClientTimeouts {
-            connect: self.dial_timeout,
-            keepalive: KEEPALIVE,
-            keepalive_timeout: KEEPALIVE_TIMEOUT,
+            connect: unless_zero(Some(self.dial_timeout), self.command_timeout),
+            keepalive: unless_zero(self.keepalive_time, KEEPALIVE),
+            keepalive_timeout: unless_zero(self.keepalive_timeout, KEEPALIVE_TIMEOUT),
         };
         let channel = target.connect(timeouts).await.map_err(|error| {
             let advice = match error {
@@ -180,6 +245,10 @@ impl ClientArguments {
 
     /// Gets a new token if a user is set. As in etcdctl, the user is ignored while authentication is disabled.
     pub(super) async fn log_in(&self, connection: &mut Connection) -> Result<(), Status> {
+        if let Some(token) = self.fixed_token() {
+            let invalid = |_| Status::invalid_argument("--auth-jwt-token is not ASCII text");
+            connection.token = Some(token.parse().map_err(invalid)?);
+        }
         let user = self
             .user()
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -201,8 +270,8 @@ impl ClientArguments {
         // Passing `--user` would override `ETCDCTL_USER`, including any password in that variable.
         let variable = std::env::var("ETCDCTL_USER").ok();
         if let Some(user) = self.user.as_ref().filter(|_| self.user != variable) {
-            let name = match (user.split_once(':'), &self.password) {
-                (Some((name, _)), None) => name,
+            let name = match (user.split_once(':'), self.password.as_deref()) {
+                (Some((name, _)), None | Some("")) => name,
                 _ => user,
             };
             flags.push(("user", name.to_owned()));
@@ -211,8 +280,10 @@ impl ClientArguments {
     }
 
     fn user(&self) -> Result<Option<(&str, &str)>, CommandError> {
-        match (self.user.as_ref().filter(|_| self.has_user()), &self.password) {
+        match (self.user.as_ref().filter(|_| self.can_log_in()), &self.password) {
             (None, _) => Ok(None),
+            // As in etcdctl, an empty --password does not hide the one in --user.
+            (Some(user), Some(password)) if password.is_empty() && user.contains(':') => Ok(user.split_once(':')),
             (Some(name), Some(password)) => Ok(Some((name, password))),
             (Some(user), None) => match user.split_once(':') {
                 Some(user) => Ok(Some(user)),
@@ -239,6 +310,18 @@ impl ClientArguments {
     }
 
     fn target(&self, text: &str) -> Result<DialTarget, CommandError> {
+        if let Some(domain) = self.discovery_srv.as_ref().filter(|domain| !domain.is_empty()) {
+            // In etcdctl the SRV records override --endpoints, so no endpoint is known to be the intended cluster.
+            return Err(CommandError::usage(format!(
+                "--discovery-srv or ETCDCTL_DISCOVERY_SRV is set to {domain}, but the tools look up no SRV records; \
+                 remove it, and name the members with --endpoints"
+            )));
+        }
+        if self.cert.is_some() != self.key.is_some() {
+            return Err(CommandError::usage(
+                "a client certificate needs both --cert and --key, or ETCDCTL_CERT and ETCDCTL_KEY",
+            ));
+        }
         let host = self.host_tls(text)?;
         let tls = DiscoveryTls {
             ca_file: self.cacert.clone().or(host.ca_file),

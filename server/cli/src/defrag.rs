@@ -1,53 +1,62 @@
-//! `holdfast defrag`: defragments the database of a stopped member.
+//! `holdfast defrag`: defragments running members, or rewrites the database of a stopped one.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::Parser;
+use clap::ArgMatches;
+use clap::parser::ValueSource;
 use serde_json::json;
 use storage::disk::{Disk, OpenMode};
 use storage::{StorageError, Store};
 
-use super::output_format::{Report, binary_size};
+use super::output_format::{OutputFormat, Report, binary_size};
 use super::owner::OwnerPreservingDisk;
-use super::{CommandError, ToolExit, parse};
-use crate::tools::ProgramName;
+use super::{CommandError, ToolExit};
+use crate::admin::{CommonArguments, maintenance};
+use crate::program_name::ProgramName;
 use member::{DEFRAGMENTED_PREFIX, DataDirPaths};
 
-/// Rewrite the database of a stopped member without the free space that deleted keys left. This needs as much free disk
-/// space as the database has content. Without a data directory, it defragments running members.
-#[derive(Parser)]
-#[command(name = "holdfast defrag", disable_version_flag = true)]
-struct Arguments {
-    /// The member's data directory. It has no default, because this tool rewrites the database.
-    #[arg(long, env = "ETCD_DATA_DIR", value_name = "DIR")]
-    data_dir: PathBuf,
-    /// Print one JSON object.
-    #[arg(long)]
-    json: bool,
+/// Defragment running members, or a stopped one.
+///
+/// Running members return the free space in their databases to the file system, one after the other.
+///
+/// With --data-dir, it rewrites the database of a stopped member instead. That needs as much free disk space as the
+/// database has content.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// The data directory of a stopped member. The default is ETCD_DATA_DIR, unless --endpoints or --cluster is given.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// All members of the cluster, at the URLs that they advertise.
+    #[arg(long, conflicts_with = "data_dir")]
+    cluster: bool,
+    #[command(flatten)]
+    common: CommonArguments,
 }
 
-/// Whether the command line means a stopped member. A container often has `ETCD_DATA_DIR` set for its running server.
-pub(super) fn is_offline(arguments: &[OsString]) -> bool {
-    let has = |flag: &str| {
-        arguments
-            .iter()
-            .any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()))
-    };
-    let has_variable = std::env::var_os("ETCD_DATA_DIR").is_some_and(|dir| !dir.is_empty());
+/// The data directory, if the command line means a stopped member. A container often has `ETCD_DATA_DIR` set for its
+/// running server.
+fn stopped_member(arguments: &Arguments, matches: &ArgMatches) -> Result<Option<PathBuf>, CommandError> {
+    let variable = std::env::var_os("ETCD_DATA_DIR")
+        .filter(|dir| !dir.is_empty())
+        .map(PathBuf::from);
+    let names_members = arguments.cluster || matches.value_source("endpoints") == Some(ValueSource::CommandLine);
     match ProgramName::current() {
-        _ if has("--data-dir") => true,
-        ProgramName::Etcdutl => true,
-        ProgramName::Etcdctl => false,
-        ProgramName::Holdfast | ProgramName::Etcd => has_variable && !has("--endpoints") && !has("--cluster"),
+        _ if arguments.data_dir.is_some() => Ok(arguments.data_dir.clone()),
+        ProgramName::Etcdutl if variable.is_none() || names_members => Err(CommandError::usage(
+            "--data-dir is required; for running members, use `etcdctl defrag`",
+        )),
+        ProgramName::Etcdctl => Ok(None),
+        _ => Ok(variable.filter(|_| !names_members)),
     }
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast defrag", arguments)?;
-    let path = DataDirPaths::in_dir(&arguments.data_dir, None).db;
-    let roots = vec![arguments.data_dir];
+pub(super) fn run(arguments: &Arguments, matches: &ArgMatches) -> Result<String, ToolExit> {
+    let Some(data_dir) = stopped_member(arguments, matches)? else {
+        return maintenance::defrag(&arguments.common, arguments.cluster);
+    };
+    let path = DataDirPaths::in_dir(&data_dir, None).db;
+    let roots = vec![data_dir];
     let disk: Arc<dyn Disk> = Arc::new(OwnerPreservingDisk { roots });
     let (before, after) = defragment(&disk, &path)?;
     let file = path.display().to_string();
@@ -55,7 +64,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
         text: format!("{file}: {} before, {} after\n", binary_size(before), binary_size(after)),
         json: json!({ "file": file, "bytes_before": before, "bytes_after": after }),
     };
-    Ok(report.format(arguments.json))
+    Ok(report.format(arguments.common.output.write_out == OutputFormat::Json))
 }
 
 /// Defragments the database file. Returns the file's size before and after.

@@ -187,7 +187,7 @@ impl ClientArguments {
         std::future::pending().await
     }
 
-    /// Makes a call that changes nothing, and repeats it after a transient error.
+    /// Makes a call that is safe to repeat, and repeats it after a transient error.
     pub(super) async fn read<T>(
         &self,
         action: &str,
@@ -205,7 +205,9 @@ impl ClientArguments {
                     return Err(CommandError::environment(self.timed_out(&connection.endpoint)));
                 }
             };
-            let is_transient = status.source().is_some() || status.code() == Code::Unavailable;
+            let is_transient = status.source().is_some()
+                || status.code() == Code::Unavailable
+                || self.has_stale_token(status.message());
             if !is_transient || timeout_at(deadline, sleep(RETRY_INTERVAL)).await.is_err() {
                 return Err(connection.call_error(action, &status));
             }

@@ -1,22 +1,21 @@
 //! `holdfast hashkv`: computes the hash of the keys in a database file. A running member with the same data reports the
 //! same hash.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::Parser;
 use mvcc::{ReadError, Revision};
 use storage::disk::real::RealDisk;
 use storage::open_read_only;
 
 use super::output_format::{self, Column, ColumnValue, OutputFormat};
-use super::{CommandError, ToolExit, host, parse};
+use super::{CommandError, ToolExit, host};
 
-/// Print the hash of all keys and their history up to a revision. Members with the same hash, hash revision and compact
+/// Print the hash of a stopped member's keys, to compare members.
+///
+/// The hash covers all keys and their history up to a revision. Members with the same hash, hash revision and compact
 /// revision have the same data. Entries that are only in the write-ahead log, as after a crash, are not included.
-#[derive(Parser)]
-#[command(name = "holdfast hashkv", disable_version_flag = true)]
-struct Arguments {
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     /// A database file or snapshot, instead of a data directory.
     #[arg(value_name = "FILE", conflicts_with = "data_dir")]
     file: Option<PathBuf>,
@@ -31,8 +30,7 @@ struct Arguments {
     write_out: OutputFormat,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast hashkv", arguments)?;
+pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
     let path = match arguments.file {
         Some(file) => file,
         None => host::data_paths(arguments.data_dir.as_deref(), None)?.db,

@@ -1,11 +1,10 @@
 //! `holdfast inspect`: shows a stopped member's data directory, page by page and record by record. It is read-only.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use clap::{Parser, Subcommand};
+use clap::Subcommand;
 use member::DataDirPaths;
 use mvcc::{KeyValue, RecordKey};
 use prost::Message;
@@ -17,25 +16,24 @@ use storage::page::PageNumber;
 use storage::wal::{LogItem, Record, Records};
 use storage::{Committed, StorageError, open_read_only, raft_snapshot};
 
-use super::output_format::{Report, binary_size};
-use super::{CommandError, ToolExit, host, parse};
+use super::output_format::{Report, TextOrJson, binary_size};
+use super::{CommandError, ToolExit, host};
 
 /// Maximum bytes of a key or value in a line.
 const DISPLAY_BYTES_MAX: usize = 64;
 
-/// Show the contents of a stopped member's data directory.
-#[derive(Parser)]
-#[command(name = "holdfast inspect", disable_version_flag = true)]
-struct Arguments {
+/// Show pages, keys and log records of a stopped member.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     /// The member's data directory; on a host that provision manages, the default is that of its member.
     #[arg(long, env = "ETCD_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// The directory of the write-ahead log, if it is not in the data directory.
     #[arg(long, env = "ETCD_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Print one JSON object.
-    #[arg(long, global = true)]
-    json: bool,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
+    write_out: TextOrJson,
     #[command(subcommand)]
     what: InspectCommand,
 }
@@ -70,8 +68,7 @@ enum InspectCommand {
     Snapshots,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast inspect", arguments)?;
+pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
     let paths = host::data_paths(arguments.data_dir.as_deref(), arguments.wal_dir.as_deref())?;
     let report = match arguments.what {
         InspectCommand::Database => database(&paths),
@@ -80,7 +77,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
         InspectCommand::Log { from, limit } => log(&paths, from, limit),
         InspectCommand::Snapshots => snapshots(&paths),
     };
-    Ok(report?.format(arguments.json))
+    Ok(report?.format(arguments.write_out == TextOrJson::Json))
 }
 
 type ReportResult = Result<Report, CommandError>;

@@ -1,10 +1,8 @@
 //! `holdfast level`: shows or changes the data format version of a running cluster.
 
-use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use clap::Parser;
 use proto::holdfastpb::level_client::LevelClient;
 use proto::holdfastpb::{GetLevelRequest, LevelResponse, MemberLevel, SetLevelRequest};
 use serde_json::json;
@@ -13,19 +11,20 @@ use tonic::Code;
 
 use super::client::{ClientArguments, Connection, block_on};
 use super::output_format::TextOrJson;
-use super::{CommandError, ToolExit, parse};
+use super::{CommandError, ToolExit};
 
 /// Timeout for the response. It is long because the member queries all other members, each with a timeout of two
 /// seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Show or change which etcd versions can open the cluster's data.
+///
 /// Show or change the level of a running cluster. The level is the version whose data format all members use: etcd of
 /// this version and later can open their data, older versions cannot. A new cluster has the level of its oldest member.
 /// A cluster migrated from an older etcd keeps its level until this command raises it, so that it can be rolled back to
 /// that etcd.
-#[derive(Parser)]
-#[command(name = "holdfast level", disable_version_flag = true)]
-struct Arguments {
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     /// New level, such as 3.7.
     #[arg(value_name = "VERSION")]
     level: Option<String>,
@@ -36,8 +35,7 @@ struct Arguments {
     write_out: TextOrJson,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast level", arguments)?;
+pub(super) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
     let response = block_on(async {
         let client = &arguments.client;
         let connection = client.connect_responding(&client.endpoints()).await?;

@@ -1,11 +1,11 @@
 //! The `holdfast` binary: the server and its tools.
 
 use std::ffi::OsString;
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use holdfast::tools::{self, ProgramName, Tool};
 use holdfast_server::config::{Config, ConfigError, Invocation, set_holdfast_version};
 use holdfast_server::console::{print, print_error};
 use holdfast_server::serve::{self, Signals};
@@ -49,42 +49,10 @@ fn cannot_start_thread(error: &std::io::Error) -> ExitCode {
 }
 
 fn run() -> ExitCode {
-    let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
-    // `help undo` is `undo --help`, and `version` is `--version`.
-    if arguments.first().is_some_and(|word| word == "help") {
-        arguments.remove(0);
-        arguments.push("--help".into());
-    } else if tools::split_command(&arguments).is_some_and(|(word, _)| word == "version") {
-        arguments = vec!["--version".into()];
-    }
-    let program = ProgramName::current();
-    if let Some(version) = program.etcd_version().filter(|_| arguments == ["--version"]) {
-        return print(&version);
-    }
-    // Under these names it must never start a server.
-    let is_client = matches!(program, ProgramName::Etcdctl | ProgramName::Etcdutl);
-    if is_client && arguments.iter().all(|word| word == "--help" || word == "-h") {
-        return print(&tools::usage());
-    }
-    if let Some((word, rest)) = tools::split_command(&arguments) {
-        if let Some(tool) = Tool::from_name(word) {
-            Signals::unblock();
-            return holdfast::run(tool, &rest);
-        }
-        if let Some(advice) = tools::advice_for(word).filter(|_| !is_client) {
-            print_error(&format!("holdfast: {advice}"));
-            return ExitCode::from(ConfigError::EXIT_CODE);
-        }
-    }
-    if is_client {
-        print_error(
-            "holdfast: under this name only some of the tools of etcdctl and etcdutl are available; see holdfast --help, or use the real ones",
-        );
-        return ExitCode::from(ConfigError::EXIT_CODE);
-    }
-    if arguments.first().is_some_and(|word| word == "serve") {
-        arguments.remove(0);
-    }
+    let arguments = match holdfast::run_tool(std::env::args_os().skip(1).collect()) {
+        ControlFlow::Continue(server_flags) => server_flags,
+        ControlFlow::Break(code) => return code,
+    };
     let signals = match Signals::handle() {
         Ok(signals) => signals,
         Err(error) => return cannot_start_thread(&error),
@@ -96,7 +64,7 @@ fn run() -> ExitCode {
             let _ = thread::Builder::new().name("purge".to_owned()).spawn(purge_free_memory);
             serve::run(*config, &signals)
         }
-        Ok(Invocation::Help(flags)) => print(&format!("{}\n{flags}\n", tools::usage())),
+        Ok(Invocation::Help(flags)) => print(&format!("{}\n{flags}\n", holdfast::usage())),
         Ok(Invocation::Print(text)) => print(&format!("{text}\n")),
         Err(refusal) => {
             print_error(&format!("holdfast: {refusal}"));

@@ -1,13 +1,47 @@
 //! Output formats for results, the same four as in etcdutl.
 
+use std::borrow::Cow;
+
 use clap::ValueEnum;
+
+/// The output flags of the commands that etcdctl has too.
+#[derive(Clone, Copy, clap::Args)]
+pub(super) struct OutputArguments {
+    /// Output format. A command that has no table or no fields prints simple instead.
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
+    pub(super) write_out: OutputFormat,
+    /// Print in hexadecimal: keys and values with -w simple, IDs with -w fields, and the IDs of members with -w json.
+    #[arg(long, env = "ETCDCTL_HEX")]
+    pub(super) hex: bool,
+}
+
+impl OutputArguments {
+    /// A key or a value in the format `simple`.
+    pub(super) fn bytes(self, bytes: &[u8]) -> Cow<'_, [u8]> {
+        if !self.hex {
+            return Cow::Borrowed(bytes);
+        }
+        let escapes = bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes());
+        Cow::Owned(escapes.collect())
+    }
+
+    /// The ID of a member or a cluster in the format `fields`.
+    pub(super) fn id(self, id: u64) -> String {
+        if self.hex { format!("{id:x}") } else { id.to_string() }
+    }
+
+    /// The ID of a lease in the format `fields`.
+    pub(super) fn lease_id(self, id: i64) -> String {
+        if self.hex { format!("{id:016x}") } else { id.to_string() }
+    }
+}
 
 /// An output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum OutputFormat {
-    /// One line of comma-separated values.
+    /// Lines of text.
     Simple,
-    /// One JSON object.
+    /// JSON, with keys and values in Base64.
     Json,
     /// A table.
     Table,
@@ -18,7 +52,8 @@ pub(super) enum OutputFormat {
 /// An output format of results that are not one row of values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum TextOrJson {
-    /// Human-readable text.
+    /// Human-readable text. The formats table and fields print it too.
+    #[value(aliases = ["table", "fields"])]
     Simple,
     /// One JSON object.
     Json,

@@ -3,22 +3,22 @@
 
 use std::ffi::OsString;
 
-use clap::Parser;
 use holdfast_server::config::{Config, EffectiveSettings, Invocation, Notice};
 use serde_json::{Map, json};
 
-use super::{ToolExit, parse};
-use crate::CommandError;
+use crate::output_format::TextOrJson;
+use crate::{CommandError, ToolExit};
 
+/// Show the settings that flags, variables and a configuration file give a server.
+///
 /// Show the settings of a server with these flags and the current ETCD_ variables. Each setting has the name of its
 /// flag, whether it comes from a flag, a variable or a configuration file. No server is started, and without --check
 /// values are not validated.
-#[derive(Parser)]
-#[command(name = "holdfast settings", disable_version_flag = true)]
-struct Arguments {
-    /// Print one JSON object.
-    #[arg(long)]
-    json: bool,
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
+    write_out: TextOrJson,
     /// Exit with code 2 if the server would reject a setting, or does not know a variable.
     #[arg(long)]
     check: bool,
@@ -27,14 +27,13 @@ struct Arguments {
     flags: Vec<OsString>,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast settings", arguments)?;
+pub(super) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     if arguments.check {
         check(&arguments.flags, &environment)?;
     }
     let effective = EffectiveSettings::from_process(&arguments.flags, &environment)?;
-    if arguments.json {
+    if arguments.write_out == TextOrJson::Json {
         let settings: Map<_, _> = effective
             .settings
             .into_iter()

@@ -1,20 +1,17 @@
 //! `holdfast alarm`: lists and clears alarms.
 
-use std::ffi::OsString;
-
-use clap::{Parser, Subcommand};
+use clap::Subcommand;
 use proto::etcdserverpb::AlarmRequest;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::{CommonArguments, Session};
-use crate::kv::output::JsonObject;
-use crate::{CommandError, ToolExit, parse_nested};
+use crate::kv::output::{JsonObject, field};
+use crate::{CommandError, ToolExit};
 
 /// List or clear the cluster's alarms.
-#[derive(Parser)]
-#[command(name = "holdfast alarm", disable_version_flag = true)]
-struct Arguments {
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
@@ -29,8 +26,8 @@ enum Command {
     Disarm,
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let Arguments { command, common } = parse_nested("holdfast alarm", arguments)?;
+pub(crate) fn run(arguments: Arguments) -> Result<String, ToolExit> {
+    let Arguments { command, common } = arguments;
     Ok(common.run(async |session| execute(session, command).await)?)
 }
 
@@ -63,8 +60,9 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
             .scalar("memberID", it.member_id)
             .scalar("alarm", it.alarm)
     });
-    Ok(session.report(
-        lines,
-        &JsonObject::response(listed.header.as_ref()).list("alarms", objects),
-    ))
+    let fields = listed.alarms.iter().map(|it| {
+        field("MemberID", session.output().id(it.member_id)) + &field("AlarmType", it.alarm().as_str_name()) + "\n"
+    });
+    let json = JsonObject::response(listed.header.as_ref()).list("alarms", objects);
+    Ok(session.report_with_fields(lines, &json, listed.header, &fields.collect::<String>()))
 }

@@ -1,8 +1,6 @@
 //! `holdfast auth`: the switch for authentication.
 
-use std::ffi::OsString;
-
-use clap::{Parser, Subcommand};
+use clap::Subcommand;
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
@@ -10,12 +8,11 @@ use proto::etcdserverpb::{
 
 use super::{CommonArguments, Session};
 use crate::kv::output::JsonObject;
-use crate::{CommandError, ToolExit, parse_nested};
+use crate::{CommandError, ToolExit};
 
 /// Enable or disable authentication.
-#[derive(Parser)]
-#[command(name = "holdfast auth", disable_version_flag = true)]
-struct Arguments {
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
@@ -32,8 +29,8 @@ enum Command {
     Status,
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let Arguments { command, common } = parse_nested("holdfast auth", arguments)?;
+pub(crate) fn run(arguments: Arguments) -> Result<String, ToolExit> {
+    let Arguments { command, common } = arguments;
     Ok(common.run(async |session| execute(session, command).await)?)
 }
 
@@ -56,12 +53,12 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 }
                 result => result?,
             };
-            Ok(session.confirm("Authentication Enabled", response.header))
+            Ok(session.confirm_without_fields("Authentication Enabled", response.header))
         }
         Command::Disable => {
             let call = client.auth_disable(session.request(AuthDisableRequest {}));
             let response = session.change("disable authentication", call).await?;
-            Ok(session.confirm("Authentication Disabled", response.header))
+            Ok(session.confirm_without_fields("Authentication Disabled", response.header))
         }
         Command::Status => {
             let call = client.auth_status(session.request(AuthStatusRequest {}));

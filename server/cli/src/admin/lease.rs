@@ -1,30 +1,32 @@
 //! `holdfast lease`: grants, renews, lists and revokes leases.
 
-use std::ffi::OsString;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use clap::{Parser, Subcommand};
+use clap::Subcommand;
 use futures_util::{StreamExt, stream};
 use holdfast_server::for_tools::clock;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest,
 };
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 
 use super::{CommonArguments, Session};
+use crate::client::Connection;
 use crate::failover::RETRY_INTERVAL;
-use crate::kv::output::{JsonObject, header_json, json_array, print_line};
-use crate::{CommandError, ToolExit, parse_nested};
+use crate::kv::output::{JsonObject, field, header_json, json_array, print_line, quoted_field};
+use crate::{CommandError, ToolExit};
 
-/// Grant, renew, list and revoke leases. Their IDs are hexadecimal.
-#[derive(Parser)]
-#[command(name = "holdfast lease", disable_version_flag = true)]
-struct Arguments {
+/// Grant, renew, list and revoke leases.
+///
+/// Their IDs are hexadecimal.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
@@ -64,8 +66,8 @@ fn parse_lease(text: &str) -> Result<i64, String> {
     super::parse_id(text).map(u64::cast_signed)
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let Arguments { command, common } = parse_nested("holdfast lease", arguments)?;
+pub(crate) fn run(arguments: Arguments) -> Result<String, ToolExit> {
+    let Arguments { command, common } = arguments;
     Ok(common.run(async |session| execute(session, command).await)?)
 }
 
@@ -79,10 +81,8 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 .always("ID", lease.id)
                 .always("TTL", lease.ttl)
                 .always("Error", Value::from(lease.error));
-            Ok(session.report(
-                [format!("lease {:016x} granted with TTL({}s)", lease.id, lease.ttl)],
-                &json,
-            ))
+            let line = format!("lease {:016x} granted with TTL({}s)", lease.id, lease.ttl);
+            Ok(session.report_with_fields([line], &json, lease.header, &fields(session, lease.id, lease.ttl)))
         }
         Command::Revoke { id } => {
             let text = format!("lease {id:016x} revoked");
@@ -111,7 +111,9 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 .always("ttl", lease.ttl)
                 .always("granted-ttl", lease.granted_ttl)
                 .always("keys", Value::from(Some(encoded).filter(|it| !it.is_empty())));
-            Ok(session.report([line], &json))
+            let mut fields = fields(session, id, lease.ttl) + &field("GrantedTTL", lease.granted_ttl);
+            fields.extend(lease.keys.iter().map(|key| quoted_field("Key", key)));
+            Ok(session.report_with_fields([line], &json, lease.header, &fields))
         }
         Command::List => {
             let call = client.lease_leases(session.request(LeaseLeasesRequest {}));
@@ -122,10 +124,12 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 .leases
                 .iter()
                 .map(|lease| JsonObject::default().always("id", lease.id));
-            Ok(session.report(
-                lines,
-                &header_json(&list.header.unwrap_or_default()).always("leases", json_array(objects)),
-            ))
+            let json = header_json(&list.header.unwrap_or_default()).always("leases", json_array(objects));
+            let ids = list
+                .leases
+                .iter()
+                .map(|lease| field("ID", session.output().lease_id(lease.id)));
+            Ok(session.report_with_fields(lines, &json, list.header, &ids.collect::<String>()))
         }
         Command::KeepAlive { id, once: true } => match renew(session, id).await? {
             Some((_, report)) => Ok(report),
@@ -168,23 +172,30 @@ async fn keep_alive(first: &Session<'_>, id: i64) -> Result<String, CommandError
 
 /// The new time to live and the output; `None` if the lease does not exist.
 async fn renew(session: &Session<'_>, id: i64) -> Result<Option<(Duration, String)>, CommandError> {
-    let call = async {
-        // etcd may drop the response if the stream of requests ends first.
-        let requests = stream::iter([LeaseKeepAliveRequest { id }]).chain(stream::pending());
-        let mut responses = LeaseClient::new(session.channel())
-            .lease_keep_alive(session.request(requests))
-            .await?;
-        responses
-            .get_mut()
-            .message()
-            .await?
-            .map(Response::new)
-            .ok_or_else(|| Status::unavailable("the stream has ended"))
-    };
-    let lease = session.read("renew the lease", call).await?;
+    let lease = session
+        .read("renew the lease", renew_once(&session.connection, id))
+        .await?;
     let json = header_json(&lease.header.unwrap_or_default())
         .always("ID", id)
         .always("TTL", lease.ttl);
-    let report = session.report([format!("lease {id:016x} keepalived with TTL({})", lease.ttl)], &json);
+    let line = format!("lease {id:016x} keepalived with TTL({})", lease.ttl);
+    let report = session.report_with_fields([line], &json, lease.header, &fields(session, id, lease.ttl));
     Ok((lease.ttl > 0).then(|| (Duration::from_secs(lease.ttl.cast_unsigned()), report)))
+}
+
+/// Sends one renewal. The time to live in the response is not positive if the lease does not exist.
+pub(crate) async fn renew_once(connection: &Connection, id: i64) -> Result<Response<LeaseKeepAliveResponse>, Status> {
+    // etcd may drop the response if the stream of requests ends first.
+    let requests = stream::iter([LeaseKeepAliveRequest { id }]).chain(stream::pending());
+    let mut responses = LeaseClient::new(connection.channel.clone())
+        .lease_keep_alive(connection.request(requests))
+        .await?;
+    let response = responses.get_mut().message().await?;
+    response
+        .map(Response::new)
+        .ok_or_else(|| Status::unavailable("the stream has ended"))
+}
+
+fn fields(session: &Session<'_>, id: i64, ttl: i64) -> String {
+    field("ID", session.output().lease_id(id)) + &field("TTL", ttl)
 }

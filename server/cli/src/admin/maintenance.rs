@@ -1,8 +1,5 @@
 //! `holdfast compact`, `move-leader`, `endpoint hashkv`, and `defrag` of running members.
 
-use std::ffi::OsString;
-
-use clap::Parser;
 use holdfast_server::for_tools::clock;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, HashKvRequest, MoveLeaderRequest, StatusRequest};
@@ -10,15 +7,16 @@ use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, HashKvRequest, M
 use super::{CommonArguments, Session, parse_id};
 use crate::client::block_on;
 use crate::failover::kv_client;
-use crate::kv::output::{JsonObject, json_array, print_line};
+use crate::kv::output::{JsonObject, field, json_array, print_line, quoted_field};
 use crate::kv::status::{connect_to_listed, selected_endpoints};
 use crate::output_format::{OutputFormat, table};
-use crate::{CommandError, ToolExit, parse};
+use crate::{CommandError, ToolExit};
 
-/// Discard the history before a revision. `holdfast history` and `undo` can no longer reach it.
-#[derive(Parser)]
-#[command(name = "holdfast compact", disable_version_flag = true)]
-struct CompactArguments {
+/// Discard the history before a revision.
+///
+/// `holdfast history` and `undo` can no longer reach it.
+#[derive(clap::Args)]
+pub(crate) struct CompactArguments {
     revision: i64,
     /// Wait until the old versions are removed from the database.
     #[arg(long)]
@@ -27,63 +25,49 @@ struct CompactArguments {
     common: CommonArguments,
 }
 
-/// Transfer the leadership to the member with this hexadecimal ID.
-#[derive(Parser)]
-#[command(name = "holdfast move-leader", disable_version_flag = true)]
-struct MoveLeaderArguments {
+/// Transfer the leadership to another member.
+#[derive(clap::Args)]
+pub(crate) struct MoveLeaderArguments {
+    /// The hexadecimal ID of the new leader.
     #[arg(value_parser = parse_id)]
     id: u64,
     #[command(flatten)]
     common: CommonArguments,
 }
 
-/// Print the hash of the keys and their history on each endpoint. Hashes of the same revision must be equal.
-#[derive(Parser)]
-#[command(name = "holdfast endpoint hashkv", disable_version_flag = true)]
-struct HashArguments {
+/// Print the hash of the keys and their history on each endpoint.
+///
+/// Hashes of the same revision must be equal.
+#[derive(clap::Args)]
+pub(crate) struct HashArguments {
     /// The last revision to include; by default the current one.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     rev: i64,
     /// All members of the cluster, at the URLs that they advertise.
-    #[arg(long)]
+    #[arg(long, env = "ETCDCTL_CLUSTER")]
     cluster: bool,
     #[command(flatten)]
     common: CommonArguments,
 }
 
-/// Return the free space in the database of running members to the file system, one member after the other.
-///
-/// With --data-dir DIR or ETCD_DATA_DIR, rewrite the database of a stopped member instead. That needs as much free disk
-/// space as the database has content.
-#[derive(Parser)]
-#[command(name = "holdfast defrag", disable_version_flag = true)]
-struct DefragArguments {
-    /// All members of the cluster, at the URLs that they advertise.
-    #[arg(long)]
-    cluster: bool,
-    #[command(flatten)]
-    common: CommonArguments,
-}
-
-pub(crate) fn compact(arguments: &[OsString]) -> Result<String, ToolExit> {
+pub(crate) fn compact(arguments: CompactArguments) -> Result<String, ToolExit> {
     let CompactArguments {
         revision,
         physical,
         common,
-    } = parse("holdfast compact", arguments)?;
+    } = arguments;
     Ok(common.run(async |session| {
         let request = session.request(CompactionRequest { revision, physical });
         let response = session
             .change("compact", kv_client(&session.connection).compact(request))
             .await?;
-        Ok(session.confirm(&format!("compacted revision {revision}"), response.header))
+        Ok(session.confirm_without_fields(&format!("compacted revision {revision}"), response.header))
     })?)
 }
 
 /// Unlike etcdctl, it also finds a leader that is not among the endpoints.
-pub(crate) fn move_leader(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let MoveLeaderArguments { id, common } = parse("holdfast move-leader", arguments)?;
-    common.require_text_or_json()?;
+pub(crate) fn move_leader(arguments: MoveLeaderArguments) -> Result<String, ToolExit> {
+    let MoveLeaderArguments { id, common } = arguments;
     Ok(block_on(async {
         let (session, leader) = find_leader(&common).await?;
         let request = session.request(MoveLeaderRequest { target_id: id });
@@ -93,7 +77,7 @@ pub(crate) fn move_leader(arguments: &[OsString]) -> Result<String, ToolExit> {
                 MaintenanceClient::new(session.channel()).move_leader(request),
             )
             .await?;
-        Ok(session.confirm(
+        Ok(session.confirm_without_fields(
             &format!("Leadership transferred from {leader:x} to {id:x}"),
             response.header,
         ))
@@ -124,11 +108,8 @@ async fn find_leader(common: &CommonArguments) -> Result<(Session<'_>, u64), Com
     Err(CommandError::environment(failures.join("\n  ")))
 }
 
-pub(crate) fn hash_kv(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let HashArguments { rev, cluster, common } = parse("holdfast endpoint hashkv", arguments)?;
-    if common.write_out == OutputFormat::Fields {
-        return Err(CommandError::usage("this command has only --write-out=simple, json and table").into());
-    }
+pub(crate) fn hash_kv(arguments: HashArguments) -> Result<String, ToolExit> {
+    let HashArguments { rev, cluster, common } = arguments;
     let hashes = block_on(on_each(&common, cluster, async |session| {
         let request = session.request(HashKvRequest { revision: rev });
         let hash = session
@@ -144,7 +125,7 @@ pub(crate) fn hash_kv(arguments: &[OsString]) -> Result<String, ToolExit> {
         .iter()
         .map(|(endpoint, it)| vec![endpoint.clone(), it.hash.to_string(), it.hash_revision.to_string()])
         .collect();
-    match common.write_out {
+    match common.output.write_out {
         OutputFormat::Table => print_line(&table(&["endpoint", "hash", "hash revision"], &rows).trim_end())?,
         OutputFormat::Json => print_line(&json_array(hashes.results.iter().map(|(endpoint, it)| {
             let hash = JsonObject::response(it.header.as_ref())
@@ -153,15 +134,18 @@ pub(crate) fn hash_kv(arguments: &[OsString]) -> Result<String, ToolExit> {
                 .scalar("hash_revision", it.hash_revision);
             JsonObject::default().text("Endpoint", endpoint).always("HashKV", hash)
         })))?,
-        _ => rows.iter().try_for_each(|row| print_line(&row.join(", ")))?,
+        OutputFormat::Fields => hashes.results.iter().try_for_each(|(endpoint, it)| {
+            let hash = field("Hash", it.hash) + &field("HashRevision", it.hash_revision);
+            print_line(&(common.output.header_fields(it.header) + &quoted_field("Endpoint", endpoint) + &hash))
+        })?,
+        OutputFormat::Simple => rows.iter().try_for_each(|row| print_line(&row.join(", ")))?,
     }
     hashes.finish()
 }
 
-pub(crate) fn defrag(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let DefragArguments { cluster, common } = parse("holdfast defrag", arguments)?;
-    common.require_text_or_json()?;
-    block_on(on_each(&common, cluster, async |session| {
+/// Defragments the endpoints, or all members with `cluster`, one after the other.
+pub(crate) fn defrag(common: &CommonArguments, cluster: bool) -> Result<String, ToolExit> {
+    block_on(on_each(common, cluster, async |session| {
         let started = clock::monotonic();
         let request = session.request(DefragmentRequest {});
         session

@@ -1,8 +1,6 @@
 //! `holdfast member`: lists and changes the members.
 
-use std::ffi::OsString;
-
-use clap::{Parser, Subcommand};
+use clap::Subcommand;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -10,16 +8,16 @@ use proto::etcdserverpb::{
 };
 
 use super::{CommonArguments, Session, parse_id};
-use crate::client::block_on;
 use crate::failover::Consistency;
-use crate::kv::output::{JsonObject, field, header_fields};
-use crate::output_format::{OutputFormat, table};
-use crate::{CommandError, ToolExit, parse_nested};
+use crate::kv::output::{JsonObject, field, quoted_field};
+use crate::output_format::{OutputArguments, OutputFormat, table};
+use crate::{CommandError, ToolExit};
 
-/// List, add, promote, update and remove members. On hosts that provision manages, use its commands for changes.
-#[derive(Parser)]
-#[command(name = "holdfast member", disable_version_flag = true)]
-struct Arguments {
+/// List, add, promote, update and remove members.
+///
+/// On hosts that provision manages, use its commands for changes.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
@@ -33,9 +31,6 @@ enum Command {
         /// With s, it works without a quorum.
         #[arg(long, value_enum, default_value_t = Consistency::Linearizable, value_name = "l|s")]
         consistency: Consistency,
-        /// Print the IDs in JSON as hexadecimal strings.
-        #[arg(long)]
-        hex: bool,
     },
     /// Add a member, and print the variables for its first start.
     Add {
@@ -67,40 +62,41 @@ enum Command {
     },
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let Arguments { command, common } = parse_nested("holdfast member", arguments)?;
-    if !matches!(command, Command::List { .. }) {
-        common.require_text_or_json()?;
-    }
-    Ok(block_on(async { execute(&common.connect().await?, command).await })?)
+pub(crate) fn run(arguments: Arguments) -> Result<String, ToolExit> {
+    let Arguments { command, common } = arguments;
+    Ok(common.run(async |session| execute(session, command).await)?)
 }
 
 async fn execute(session: &Session<'_>, command: Command) -> Result<String, CommandError> {
     let mut client = ClusterClient::new(session.channel());
+    let output = session.output();
     let confirm = |id: u64, verb: &str, header: Option<ResponseHeader>, members: &[Member]| {
         let header = header.unwrap_or_default();
         session.report(
             [format!("Member {id:16x} {verb} cluster {:16x}", header.cluster_id)],
-            &json(header, None, members, false),
+            &json(header, None, members, output.hex),
         )
     };
     match command {
-        Command::List { consistency, hex } => {
+        Command::List { consistency } => {
             let request = session.request(MemberListRequest {
                 linearizable: consistency == Consistency::Linearizable,
             });
             let list = session.read("list the members", client.member_list(request)).await?;
             let header = list.header.unwrap_or_default();
             let rows: Vec<_> = list.members.iter().map(row).collect();
-            Ok(match session.arguments.write_out {
+            Ok(match output.write_out {
                 OutputFormat::Table => table(
                     &["id", "status", "name", "peer addrs", "client addrs", "is learner"],
                     &rows,
                 ),
-                OutputFormat::Fields => header_fields(&header) + &list.members.iter().map(fields).collect::<String>(),
+                OutputFormat::Fields => {
+                    let members = list.members.iter().map(|member| fields(member, output));
+                    output.header_fields(list.header) + &members.collect::<String>()
+                }
                 OutputFormat::Simple | OutputFormat::Json => session.report(
                     rows.iter().map(|row| row.join(", ")),
-                    &json(header, None, &list.members, hex),
+                    &json(header, None, &list.members, output.hex),
                 ),
             })
         }
@@ -133,7 +129,7 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={advertised:?}"),
                 "ETCD_INITIAL_CLUSTER_STATE=\"existing\"".to_owned(),
             ];
-            Ok(session.report(lines, &json(header, Some(&added), &response.members, false)))
+            Ok(session.report(lines, &json(header, Some(&added), &response.members, output.hex)))
         }
         Command::Promote { id } => {
             let request = session.request(MemberPromoteRequest { id });
@@ -170,10 +166,10 @@ fn row(member: &Member) -> Vec<String> {
     ]
 }
 
-fn fields(member: &Member) -> String {
-    let mut text = field("ID", member.id) + &field("Name", &member.name);
-    text.extend(member.peer_urls.iter().map(|url| field("PeerURL", url)));
-    text.extend(member.client_urls.iter().map(|url| field("ClientURL", url)));
+fn fields(member: &Member, output: OutputArguments) -> String {
+    let mut text = field("ID", output.id(member.id)) + &quoted_field("Name", &member.name);
+    text.extend(member.peer_urls.iter().map(|url| quoted_field("PeerURL", url)));
+    text.extend(member.client_urls.iter().map(|url| quoted_field("ClientURL", url)));
     text + &field("IsLearner", member.is_learner) + "\n"
 }
 

@@ -19,16 +19,15 @@ use crate::CommandError;
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::{is_from_learner, is_rejection};
 use crate::kv::output::JsonObject;
-use crate::output_format::OutputFormat;
+use crate::output_format::{OutputArguments, OutputFormat};
 
 /// The flags of all these commands.
 #[derive(clap::Args)]
-struct CommonArguments {
+pub(crate) struct CommonArguments {
     #[command(flatten)]
     client: ClientArguments,
-    /// Output format. Most commands have only simple and json.
-    #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
-    write_out: OutputFormat,
+    #[command(flatten)]
+    pub(crate) output: OutputArguments,
 }
 
 /// A connection on which each request is sent once, because a repeated change could undo a later one.
@@ -38,16 +37,6 @@ struct Session<'a> {
 }
 
 impl CommonArguments {
-    /// Refuses the other formats before anything is changed.
-    fn require_text_or_json(&self) -> Result<(), CommandError> {
-        match self.write_out {
-            OutputFormat::Simple | OutputFormat::Json => Ok(()),
-            OutputFormat::Table | OutputFormat::Fields => {
-                Err(CommandError::usage("this command has only --write-out=simple and json"))
-            }
-        }
-    }
-
     /// Accepts a member without a quorum or with an alarm, because these commands are needed then.
     async fn connect(&self) -> Result<Session<'_>, CommandError> {
         let connection = self.client.connect_responding(&self.client.endpoints()).await?;
@@ -57,12 +46,11 @@ impl CommonArguments {
         })
     }
 
-    /// Runs a command that prints text or JSON.
+    /// Runs a command on one member, and returns its output.
     fn run(
         &self,
         command: impl AsyncFnOnce(&Session<'_>) -> Result<String, CommandError>,
     ) -> Result<String, CommandError> {
-        self.require_text_or_json()?;
         block_on(async { command(&self.connect().await?).await })
     }
 }
@@ -112,17 +100,41 @@ impl Session<'_> {
         Ok(response.map(Response::into_inner))
     }
 
-    /// The output in the chosen format.
+    fn output(&self) -> OutputArguments {
+        self.arguments.output
+    }
+
+    /// The output of a command that has no format `fields`, in JSON or else as text.
     fn report(&self, lines: impl IntoIterator<Item = impl Display>, json: &JsonObject) -> String {
-        if self.arguments.write_out == OutputFormat::Json {
+        if self.output().write_out == OutputFormat::Json {
             format!("{json}\n")
         } else {
             lines.into_iter().map(|line| format!("{line}\n")).collect()
         }
     }
 
+    /// The output in the chosen format. In the format `fields`, the lines of `fields` follow those of the header.
+    fn report_with_fields(
+        &self,
+        lines: impl IntoIterator<Item = impl Display>,
+        json: &JsonObject,
+        header: Option<ResponseHeader>,
+        fields: &str,
+    ) -> String {
+        if self.output().write_out == OutputFormat::Fields {
+            self.output().header_fields(header) + fields
+        } else {
+            self.report(lines, json)
+        }
+    }
+
     /// The output for a response that has only a header.
     fn confirm(&self, text: &str, header: Option<ResponseHeader>) -> String {
+        self.report_with_fields([text], &JsonObject::response(header.as_ref()), header, "")
+    }
+
+    /// Like [`Session::confirm`], for the commands of which etcdctl prints no fields.
+    fn confirm_without_fields(&self, text: &str, header: Option<ResponseHeader>) -> String {
         self.report([text], &JsonObject::response(header.as_ref()))
     }
 }

@@ -1,8 +1,6 @@
 //! `holdfast role`: manages roles and their permissions.
 
-use std::ffi::OsString;
-
-use clap::{Parser, Subcommand};
+use clap::Subcommand;
 use holdfast_server::for_tools::prefix_range;
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
@@ -14,13 +12,12 @@ use proto::etcdserverpb::{
 
 use super::{CommonArguments, Session};
 use crate::kv::RangeArguments;
-use crate::kv::output::JsonObject;
-use crate::{CommandError, ToolExit, parse_nested};
+use crate::kv::output::{JsonObject, field, quoted_field};
+use crate::{CommandError, ToolExit, go_string};
 
 /// Add, change and list roles.
-#[derive(Parser)]
-#[command(name = "holdfast role", disable_version_flag = true)]
-struct Arguments {
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
@@ -66,8 +63,8 @@ fn parse_access(text: &str) -> Result<Type, &'static str> {
     Type::from_str_name(&text.to_uppercase()).ok_or("expected read, write or readwrite")
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let Arguments { command, common } = parse_nested("holdfast role", arguments)?;
+pub(crate) fn run(arguments: Arguments) -> Result<String, ToolExit> {
+    let Arguments { command, common } = arguments;
     Ok(common.run(async |session| execute(session, command).await)?)
 }
 
@@ -90,10 +87,13 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
         Command::List => {
             let call = client.role_list(session.request(AuthRoleListRequest {}));
             let list = session.read("list the roles", call).await?;
-            Ok(session.report(
-                &list.roles,
-                &JsonObject::response(list.header.as_ref()).texts("roles", &list.roles),
-            ))
+            let quoted = list
+                .roles
+                .iter()
+                .map(|role| format!(" {}", go_string::quote(role.as_bytes())));
+            let fields = format!("\"Roles\" :{}\n", quoted.collect::<String>());
+            let json = JsonObject::response(list.header.as_ref()).texts("roles", &list.roles);
+            Ok(session.report_with_fields(&list.roles, &json, list.header, &fields))
         }
         Command::GrantPermission { role, access, keys } => {
             let (key, range_end) = keys.range.bounds(keys.from_key)?;
@@ -147,10 +147,14 @@ pub(super) async fn describe(session: &Session<'_>, role: &str) -> Result<String
             .bytes("key", &it.key)
             .bytes("range_end", &it.range_end)
     });
-    Ok(session.report(
-        lines,
-        &JsonObject::response(response.header.as_ref()).list("perm", objects),
-    ))
+    let fields = response.perm.iter().map(|it| {
+        // etcdctl prints two spaces before the type.
+        field("PermType", format_args!(" {}", it.perm_type().as_str_name()))
+            + &quoted_field("Key", &it.key)
+            + &quoted_field("RangeEnd", &it.range_end)
+    });
+    let json = JsonObject::response(response.header.as_ref()).list("perm", objects);
+    Ok(session.report_with_fields(lines, &json, response.header, &fields.collect::<String>()))
 }
 
 fn range_text(key: &[u8], end: &[u8]) -> String {

@@ -1,8 +1,6 @@
 //! `holdfast user`: manages users.
 
-use std::ffi::OsString;
-
-use clap::{Parser, Subcommand};
+use clap::Subcommand;
 use holdfast_server::console::print_error;
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -14,12 +12,11 @@ use proto::etcdserverpb::{
 use super::{CommonArguments, Session};
 use crate::client::prompt_password;
 use crate::kv::output::JsonObject;
-use crate::{CommandError, ToolExit, parse_nested};
+use crate::{CommandError, ToolExit};
 
 /// Add, change and list users.
-#[derive(Parser)]
-#[command(name = "holdfast user", disable_version_flag = true)]
-struct Arguments {
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
@@ -96,8 +93,8 @@ fn parse_password(text: &str) -> Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let Arguments { command, common } = parse_nested("holdfast user", arguments)?;
+pub(crate) fn run(arguments: Arguments) -> Result<String, ToolExit> {
+    let Arguments { command, common } = arguments;
     Ok(common.run(async |session| execute(session, command).await)?)
 }
 

@@ -6,27 +6,26 @@ mod log;
 use database::check_contents;
 use member::{DamageMarker, DataDirPaths};
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::Parser;
 use serde_json::json;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 use storage::{DAMAGE_ADVICE, StorageError, open_read_only};
 
-use super::output_format::Report;
+use super::output_format::{Report, TextOrJson};
 use super::snapshot::file::SnapshotFile;
-use super::{CommandError, ToolExit, host, parse};
+use super::{CommandError, ToolExit, host};
 
+/// Verify all data of a stopped member.
+///
 /// Verify every page, record and checksum of a stopped member's data. Exits with 0 and a summary if there is no damage,
 /// otherwise with 3 and the first damage. It is read-only.
 ///
 /// Keys and values have no checksum in the database file, which has etcd's format. To verify them, compare
 /// `holdfast hashkv` with other members or an earlier result.
-#[derive(Parser)]
-#[command(name = "holdfast check", disable_version_flag = true)]
-struct Arguments {
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     /// A snapshot or database file, instead of a data directory.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -36,18 +35,17 @@ struct Arguments {
     /// The directory of the write-ahead log, if it is not in the data directory.
     #[arg(long, env = "ETCD_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Print one JSON object.
-    #[arg(long)]
-    json: bool,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
+    write_out: TextOrJson,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast check", arguments)?;
+pub(super) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
     if let Some(file) = &arguments.file {
-        return Ok(check_file(file)?.format(arguments.json));
+        return Ok(check_file(file)?.format(arguments.write_out == TextOrJson::Json));
     }
     let paths = host::data_paths(arguments.data_dir.as_deref(), arguments.wal_dir.as_deref())?;
-    Ok(check(&RealDisk, &paths)?.format(arguments.json))
+    Ok(check(&RealDisk, &paths)?.format(arguments.write_out == TextOrJson::Json))
 }
 
 fn check_file(path: &Path) -> Result<Report, CommandError> {

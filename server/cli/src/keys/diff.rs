@@ -7,7 +7,6 @@ use std::fmt::Write as _;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use clap::Parser;
 use proto::holdfastpb::PastChange;
 use proto::mvccpb::KeyValue;
 use serde_json::json;
@@ -15,12 +14,12 @@ use serde_json::json;
 use super::{KeySelector, changes, display, join_by_key, past_read_error, read, resolve_revision};
 use crate::client::{ClientArguments, block_on};
 use crate::output_format::{TextOrJson, pluralize};
-use crate::{CommandError, ToolExit, parse, time_format};
+use crate::{CommandError, ToolExit, time_format};
 
 /// Show which keys were created, changed and deleted since a time or revision.
-#[derive(Parser)]
-#[command(name = "holdfast diff", disable_version_flag = true, after_help = time_format::EXAMPLES)]
-struct Arguments {
+#[derive(clap::Args)]
+#[command(after_help = time_format::EXAMPLES)]
+pub(crate) struct Arguments {
     /// Key prefix; defaults to all keys.
     #[arg(value_name = "PREFIX", default_value = "")]
     name: OsString,
@@ -69,9 +68,8 @@ impl KeyDiff {
     }
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast diff", arguments)?;
-    let diff = block_on(diff(&arguments))?;
+pub(crate) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
+    let diff = block_on(diff(arguments))?;
     Ok(match arguments.write_out {
         TextOrJson::Simple => format_text(&diff),
         TextOrJson::Json => format_json(&diff),

@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use clap::Parser;
 use holdfast_server::for_tools::{KeyUsage, UsageByPrefix, directory, total};
 use proto::etcdserverpb::StatusRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -16,17 +15,18 @@ use tonic::Code;
 use super::{KeySelector, display, for_each};
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::output_format::{TextOrJson, binary_size};
-use crate::{CommandError, ToolExit, parse};
+use crate::{CommandError, ToolExit};
 
 /// Maximum number of users to show.
 const WRITERS_MAX: usize = 10;
 
+/// Show which keys take the space, by prefix.
+///
 /// Show the number of keys and bytes below each prefix, largest first, with the bytes of past versions and the number
 /// of writes. Prefixes end at a slash. Works with etcd too, by reading all keys, but then shows neither past versions
 /// nor the writes of the last minute.
-#[derive(Parser)]
-#[command(name = "holdfast du", disable_version_flag = true)]
-struct Arguments {
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     /// Only keys that begin with this.
     #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
     prefix: OsString,
@@ -60,9 +60,8 @@ struct DatabaseSize {
     quota: i64,
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast du", arguments)?;
-    let (usage, database) = block_on(fetch_usage(&arguments))?;
+pub(crate) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
+    let (usage, database) = block_on(fetch_usage(arguments))?;
     Ok(match arguments.write_out {
         TextOrJson::Simple => format_text(&usage, &database),
         TextOrJson::Json => format_json(&usage, &database),

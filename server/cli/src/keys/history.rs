@@ -7,7 +7,6 @@ use std::os::unix::ffi::OsStrExt;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use clap::Parser;
 use holdfast_server::console::print_error;
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -19,12 +18,14 @@ use super::changes::{self, KeyHistory};
 use super::{KeySelector, display, resolve_revision, watch_history};
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::output_format::{TextOrJson, pluralize};
-use crate::{CommandError, ToolExit, parse, time_format};
+use crate::{CommandError, ToolExit, time_format};
 
+/// Show the past versions of keys.
+///
 /// Show the versions of a key that have not been compacted, newest first. Works with etcd, too.
-#[derive(Parser)]
-#[command(name = "holdfast history", disable_version_flag = true, after_help = time_format::EXAMPLES)]
-struct Arguments {
+#[derive(clap::Args)]
+#[command(after_help = time_format::EXAMPLES)]
+pub(crate) struct Arguments {
     /// The key.
     #[arg(value_name = "KEY")]
     name: OsString,
@@ -47,9 +48,8 @@ struct Arguments {
     write_out: TextOrJson,
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast history", arguments)?;
-    let (mut found, since) = block_on(find(&arguments))?;
+pub(crate) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
+    let (mut found, since) = block_on(find(arguments))?;
     let limit = arguments.limit.map_or(usize::MAX, NonZeroUsize::get);
     let left_out = found.changes.len().saturating_sub(limit);
     found.changes.drain(..left_out);

@@ -1,27 +1,38 @@
 //! `holdfast del`: deletes keys.
 
-use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use clap::Parser;
 use holdfast_server::console::print_error;
 use proto::etcdserverpb::DeleteRangeRequest;
 
-use super::output::{JsonObject, key_and_value, pair_json, print_line, print_lines};
-use super::{RangeArguments, parse};
-use crate::ToolExit;
+use super::RangeArguments;
+use super::responses::KvResponse;
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::kv_client;
 use crate::keys::display;
-use crate::output_format::TextOrJson;
+use crate::output_format::OutputArguments;
+use crate::{CommandError, ToolExit};
 
 /// The time to interrupt the deletion of a range that may be unintended, as in etcdctl.
 const RANGE_DELAY: Duration = Duration::from_secs(2);
 
-/// Delete a key or a range of keys, and print their number. `holdfast undo` brings them back.
-#[derive(Parser)]
-#[command(name = "holdfast del", disable_version_flag = true)]
-struct Arguments {
+/// Delete a key or a range of keys.
+///
+/// It prints their number. `holdfast undo` brings them back.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    deletion: Deletion,
+    #[command(flatten)]
+    client: ClientArguments,
+    #[command(flatten)]
+    output: OutputArguments,
+}
+
+/// The arguments that `del` also has in a transaction.
+#[derive(clap::Args)]
+pub(crate) struct Deletion {
     #[command(flatten)]
     keys: RangeArguments,
     /// All keys from KEY on, in byte order.
@@ -33,44 +44,44 @@ struct Arguments {
     /// Delete a range at once, without the warning and the delay of 2 seconds.
     #[arg(long)]
     range: bool,
-    #[command(flatten)]
-    client: ClientArguments,
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
-    write_out: TextOrJson,
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
-    let arguments: Arguments = parse("del", arguments)?;
-    let (key, range_end) = arguments.keys.bounds(arguments.from_key)?;
-    if arguments.keys.range_end.is_some() && !range_end.is_empty() && !arguments.range {
-        // Prompt for the password first, so that the delay directly follows the warning.
-        arguments.client.prepare()?;
+pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
+    let request = arguments.deletion.request()?;
+    // Prompt for the password first, so that the delay directly follows the warning.
+    arguments.client.prepare()?;
+    arguments.deletion.announce();
+    let key = request.key.clone();
+    let call = async |connection: &Connection| kv_client(connection).delete_range(connection.request(request)).await;
+    block_on(arguments.client.write("delete the keys", &key, call))?.print(arguments.output)
+}
+
+impl Deletion {
+    pub(crate) fn request(&self) -> Result<DeleteRangeRequest, CommandError> {
+        let (key, range_end) = self.keys.bounds(self.from_key)?;
+        Ok(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: self.prev_kv,
+        })
+    }
+
+    /// Warns and waits if the user may have meant two keys instead of a range.
+    pub(crate) fn announce(&self) {
+        let Some(end) = self
+            .keys
+            .range_end
+            .as_ref()
+            .filter(|end| !end.is_empty() && !self.range)
+        else {
+            return;
+        };
         print_error(&format!(
             "warning: all keys from \"{}\" up to \"{}\" will be deleted in {RANGE_DELAY:?}; press Ctrl-C to cancel, or \
              add --range to avoid the delay; `holdfast undo` brings deleted keys back",
-            display::key(&key),
-            display::key(&range_end)
+            display::key(self.keys.name.as_bytes()),
+            display::key(end.as_bytes())
         ));
         std::thread::sleep(RANGE_DELAY);
-    }
-    let request = DeleteRangeRequest {
-        key: key.clone(),
-        range_end,
-        prev_kv: arguments.prev_kv,
-    };
-    let call = async |connection: &Connection| kv_client(connection).delete_range(connection.request(request)).await;
-    let response = block_on(arguments.client.write("delete the keys", &key, call))?;
-    let previous = response.prev_kvs.iter();
-    match arguments.write_out {
-        TextOrJson::Simple => {
-            let count = response.deleted.to_string();
-            print_lines([count.as_bytes()].into_iter().chain(previous.flat_map(key_and_value)))
-        }
-        TextOrJson::Json => print_line(
-            &JsonObject::response(response.header.as_ref())
-                .scalar("deleted", response.deleted)
-                .list("prev_kvs", previous.map(pair_json)),
-        ),
     }
 }

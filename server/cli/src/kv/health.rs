@@ -1,12 +1,10 @@
 //! `holdfast health`: whether members can serve, as `etcdctl endpoint health` reports it.
 
-use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
 use holdfast_server::console::print_error;
 use holdfast_server::for_tools::clock;
@@ -16,58 +14,51 @@ use proto::etcdserverpb::AlarmRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tokio::time::timeout_at;
 
-use super::output::{JsonObject, json_array, print_line};
-use super::parse;
+use super::output::{JsonObject, field, json_array, print_line, quoted_field};
 use super::status::selected_endpoints;
 use crate::client::{ClientArguments, block_on};
-use crate::output_format::table;
+use crate::output_format::{OutputFormat, table};
 use crate::{CommandError, ToolExit};
 
 /// `/readyz` has one line for each check.
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
-/// Check that each endpoint serves a linearizable read and has no alarm, as `etcdctl endpoint health` does. The exit
-/// code is 1 if one does not.
-#[derive(Parser)]
-#[command(name = "holdfast health", disable_version_flag = true)]
-struct Arguments {
+/// Check that members can serve requests.
+///
+/// As in `etcdctl endpoint health`, each endpoint must serve a linearizable read and have no alarm. The exit code is 1
+/// if one does not.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     /// Instead, request /readyz from the server that was started with this path in HOLDFAST_HEALTH_SOCKET. This needs
     /// no certificate and no password.
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
     /// All members of the cluster, at the URLs that they advertise.
-    #[arg(long = "cluster", conflicts_with = "socket")]
+    #[arg(long = "cluster", env = "ETCDCTL_CLUSTER")]
     all_members: bool,
     #[command(flatten)]
     client: ClientArguments,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Format::Simple, value_name = "FORM")]
-    write_out: Format,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
+    write_out: OutputFormat,
 }
 
-#[derive(Clone, Copy, PartialEq, ValueEnum)]
-enum Format {
-    /// One line for each endpoint.
-    Simple,
-    /// A JSON array.
-    Json,
-    /// A table.
-    Table,
-}
-
-pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
+pub(crate) fn run(arguments: Arguments) -> Result<(), ToolExit> {
     let Arguments {
         socket,
         all_members,
         client,
         write_out,
-    } = parse("health", arguments)?;
+    } = arguments;
     let results = if let Some(path) = socket {
+        if all_members {
+            print_error("warning: --cluster and ETCDCTL_CLUSTER have no effect with --socket");
+        }
         vec![(path.display().to_string(), check_socket(&path, client.command_timeout))]
     } else {
         block_on(check_all(&client, all_members))?
     };
-    if write_out == Format::Json {
+    if write_out == OutputFormat::Json {
         print_line(&json_array(results.iter().map(|(endpoint, result)| {
             let object = JsonObject::default()
                 .text("endpoint", endpoint)
@@ -78,21 +69,27 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
             }
         })))?;
     }
-    if write_out == Format::Table {
-        let rows = results.iter().map(|(endpoint, result)| {
-            let (took, error) = match result {
-                Ok(took) => (format!("{took:?}"), String::new()),
-                Err(error) => (String::new(), error.to_string()),
-            };
-            vec![endpoint.clone(), result.is_ok().to_string(), took, error]
-        });
-        let titles = ["endpoint", "health", "took", "error"];
-        print_line(&table(&titles, &rows.collect::<Vec<_>>()).trim_end())?;
+    let rows = results.iter().map(|(endpoint, result)| {
+        let (took, error) = match result {
+            Ok(took) => (format!("{took:?}"), String::new()),
+            Err(error) => (String::new(), error.to_string()),
+        };
+        vec![endpoint.clone(), result.is_ok().to_string(), took, error]
+    });
+    let rows: Vec<_> = rows.collect();
+    if write_out == OutputFormat::Table {
+        print_line(&table(&["endpoint", "health", "took", "error"], &rows).trim_end())?;
+    }
+    if write_out == OutputFormat::Fields {
+        for row in &rows {
+            let outcome = field("Health", &row[1]) + &field("Took", &row[2]) + &field("Error", &row[3]);
+            print_line(&(quoted_field("Endpoint", &row[0]) + &outcome))?;
+        }
     }
     let mut failures = Vec::new();
     for (endpoint, result) in results {
         match result {
-            Ok(_) if write_out != Format::Simple => {}
+            Ok(_) if write_out != OutputFormat::Simple => {}
             Ok(took) => print_line(&format!(
                 "{endpoint} is healthy: successfully committed proposal: took = {took:?}"
             ))?,

@@ -1,11 +1,11 @@
-//! The client: `get`, `put`, `del`, `watch`, `status` and `health`, with etcdctl's flags and output for the common
-//! cases.
+//! The client: `get`, `put`, `del`, `watch`, `status` and `health`, with etcdctl's flags and output.
 
 pub(super) mod del;
 pub(super) mod get;
 pub(super) mod health;
 pub(super) mod output;
 pub(super) mod put;
+pub(super) mod responses;
 pub(super) mod status;
 pub(super) mod watch;
 
@@ -13,11 +13,12 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use clap::Parser;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use holdfast_server::for_tools::prefix_range;
 
-use super::{CommandError, ToolExit};
+use super::CommandError;
+
+/// No server accepts a larger request: `--max-request-bytes` is below 2 GiB.
+pub(super) const REQUEST_BYTES_MAX: u64 = 2 << 30;
 
 /// A key or a range of keys.
 #[derive(clap::Args)]
@@ -49,41 +50,4 @@ impl RangeArguments {
         };
         Ok((key.into(), end.into()))
     }
-}
-
-/// Parses the arguments of a verb. An error about a flag or format that only etcdctl may have points there.
-fn parse<A: Parser>(verb: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
-    super::parse(&format!("holdfast {verb}"), arguments).map_err(|exit| {
-        let ToolExit::Arguments(error) = &exit else {
-            return exit;
-        };
-        let context = |kind| error.get(kind).map(ContextValue::to_string).unwrap_or_default();
-        let argument = context(ContextKind::InvalidArg);
-        let what = match error.kind() {
-            ErrorKind::UnknownArgument if is_long_flag(&argument) => argument,
-            ErrorKind::UnknownArgument if argument.starts_with('-') => {
-                let text = format!(
-                    "{argument} is not a flag; write `--` after the flags and before a key or value that begins with a \
-                     dash, or see `holdfast {verb} --help`"
-                );
-                return CommandError::usage(text).into();
-            }
-            ErrorKind::InvalidValue if argument.starts_with("--write-out") => {
-                format!("--write-out={}", context(ContextKind::InvalidValue))
-            }
-            _ => return exit,
-        };
-        unsupported(verb, &what).into()
-    })
-}
-
-fn is_long_flag(word: &str) -> bool {
-    word.strip_prefix("--")
-        .is_some_and(|name| name.starts_with(char::is_alphabetic))
-}
-
-fn unsupported(verb: &str, what: &str) -> CommandError {
-    CommandError::usage(format!(
-        "{what} is not supported; see `holdfast {verb} --help`, or use etcdctl, which works with Holdfast unchanged"
-    ))
 }

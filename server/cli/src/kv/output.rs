@@ -8,24 +8,21 @@ use base64::prelude::BASE64_STANDARD;
 use proto::etcdserverpb::ResponseHeader;
 use proto::mvccpb::KeyValue;
 
-use crate::ToolExit;
+use crate::output_format::OutputArguments;
+use crate::{ToolExit, go_string};
 
 /// Prints each item and a line break, unchanged, because keys and values need not be text.
-pub(crate) fn print_lines<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Result<(), ToolExit> {
+pub(crate) fn print_lines(lines: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<(), ToolExit> {
     let mut stdout = BufWriter::new(io::stdout().lock());
     let written = lines.into_iter().try_for_each(|line| {
-        stdout.write_all(line)?;
+        stdout.write_all(line.as_ref())?;
         stdout.write_all(b"\n")
     });
     written.and_then(|()| stdout.flush()).map_err(ToolExit::Output)
 }
 
 pub(crate) fn print_line(line: &impl Display) -> Result<(), ToolExit> {
-    print_lines([line.to_string().as_bytes()])
-}
-
-pub(crate) fn key_and_value(pair: &KeyValue) -> [&[u8]; 2] {
-    [&pair.key, &pair.value]
+    print_lines([line.to_string()])
 }
 
 /// A JSON object as Go encodes it: the fields keep their order, and most are omitted if they have their zero value.
@@ -103,12 +100,20 @@ pub(crate) fn pair_json(pair: &KeyValue) -> JsonObject {
 }
 
 /// A line of the format `fields`.
-pub(crate) fn field(name: &str, value: impl fmt::Debug) -> String {
-    format!("\"{name}\" : {value:?}\n")
+pub(crate) fn field(name: &str, value: impl Display) -> String {
+    format!("\"{name}\" : {value}\n")
 }
 
-pub(crate) fn header_fields(header: &ResponseHeader) -> String {
-    let mut text = field("ClusterID", header.cluster_id) + &field("MemberID", header.member_id);
-    text.extend((header.revision > 0).then(|| field("Revision", header.revision)));
-    text + &field("RaftTerm", header.raft_term)
+pub(crate) fn quoted_field(name: &str, value: impl AsRef<[u8]>) -> String {
+    field(name, go_string::quote(value.as_ref()))
+}
+
+impl OutputArguments {
+    /// The lines with which a response begins in the format `fields`.
+    pub(crate) fn header_fields(self, header: Option<ResponseHeader>) -> String {
+        let header = header.unwrap_or_default();
+        let mut text = field("ClusterID", self.id(header.cluster_id)) + &field("MemberID", self.id(header.member_id));
+        text.extend((header.revision > 0).then(|| field("Revision", header.revision)));
+        text + &field("RaftTerm", header.raft_term)
+    }
 }

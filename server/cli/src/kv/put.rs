@@ -2,27 +2,35 @@
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use clap::Parser;
 use holdfast_server::console::print_error;
 use proto::etcdserverpb::PutRequest;
 
-use super::output::{JsonObject, key_and_value, pair_json, print_line, print_lines};
-use super::parse;
+use super::REQUEST_BYTES_MAX;
+use super::responses::KvResponse;
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::kv_client;
-use crate::output_format::TextOrJson;
+use crate::output_format::OutputArguments;
 use crate::{CommandError, ToolExit};
 
-/// No server accepts a larger request: `--max-request-bytes` is below 2 GiB.
-const VALUE_BYTES_MAX: u64 = 2 << 30;
+/// Write a key.
+///
+/// It prints OK. Put `--` before a key or value that begins with a dash.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    assignment: Assignment,
+    #[command(flatten)]
+    client: ClientArguments,
+    #[command(flatten)]
+    output: OutputArguments,
+}
 
-/// Write a key, and print OK. Put `--` before a key or value that begins with a dash.
-#[derive(Parser)]
-#[command(name = "holdfast put", disable_version_flag = true)]
-struct Arguments {
+/// The arguments that `put` also has in a transaction.
+#[derive(clap::Args)]
+pub(crate) struct Assignment {
     /// The key.
     #[arg(value_name = "KEY")]
     name: OsString,
@@ -35,45 +43,57 @@ struct Arguments {
     /// Also print the key and its previous value.
     #[arg(long)]
     prev_kv: bool,
-    #[command(flatten)]
-    client: ClientArguments,
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
-    write_out: TextOrJson,
+    /// Keep the key's value, for example to change only its lease.
+    #[arg(long, conflicts_with = "value")]
+    ignore_value: bool,
+    /// Keep the key's lease.
+    #[arg(long)]
+    ignore_lease: bool,
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
-    let arguments: Arguments = parse("put", arguments)?;
-    let key = Bytes::from(arguments.name.into_vec());
-    if key.is_empty() {
-        return Err(CommandError::usage("the key is empty; a key has at least one byte").into());
-    }
+pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
+    let mut request = arguments.assignment.request()?;
     // Report wrong flags, and prompt for the password, before the value is typed.
     arguments.client.prepare()?;
-    let value = arguments.value.map_or_else(read_value, |value| Ok(value.into_vec()))?;
-    let request = PutRequest {
-        key: key.clone(),
-        value: value.into(),
-        lease: arguments.lease.unwrap_or_default(),
-        prev_kv: arguments.prev_kv,
-        ..PutRequest::default()
-    };
+    if arguments.assignment.lacks_value() {
+        request.value = read_value()?.into();
+    }
+    let key = request.key.clone();
     let call = async |connection: &Connection| kv_client(connection).put(connection.request(request)).await;
-    let response = block_on(arguments.client.write("put the key", &key, call))?;
-    let previous = response.prev_kv.as_ref();
-    match arguments.write_out {
-        TextOrJson::Simple => {
-            let previous = previous.into_iter().flat_map(key_and_value);
-            print_lines([&b"OK"[..]].into_iter().chain(previous))
+    block_on(arguments.client.write("put the key", &key, call))?.print(arguments.output)
+}
+
+impl Assignment {
+    /// The request, where standard input cannot provide the value.
+    pub(crate) fn request_with_value(&self) -> Result<PutRequest, CommandError> {
+        if self.lacks_value() {
+            return Err(CommandError::usage(
+                "the value is missing; for an empty value, write \"\"",
+            ));
         }
-        TextOrJson::Json => {
-            let json = JsonObject::response(response.header.as_ref());
-            print_line(&json.optional("prev_kv", previous.map(pair_json)))
+        self.request()
+    }
+
+    fn lacks_value(&self) -> bool {
+        self.value.is_none() && !self.ignore_value
+    }
+
+    fn request(&self) -> Result<PutRequest, CommandError> {
+        if self.name.is_empty() {
+            return Err(CommandError::usage("the key is empty; a key has at least one byte"));
         }
+        Ok(PutRequest {
+            key: Bytes::copy_from_slice(self.name.as_bytes()),
+            value: Bytes::copy_from_slice(self.value.as_deref().unwrap_or_default().as_bytes()),
+            lease: self.lease.unwrap_or_default(),
+            prev_kv: self.prev_kv,
+            ignore_value: self.ignore_value,
+            ignore_lease: self.ignore_lease,
+        })
     }
 }
 
-fn parse_lease(text: &str) -> Result<i64, &'static str> {
+pub(crate) fn parse_lease(text: &str) -> Result<i64, &'static str> {
     i64::from_str_radix(text, 16).map_err(|_| "expected a lease ID in hexadecimal, such as 694d8ba1c2f3e704")
 }
 
@@ -84,14 +104,14 @@ fn read_value() -> Result<Vec<u8>, CommandError> {
         print_error("Type the value, and end it with Ctrl-D:");
     }
     let mut value = Vec::new();
-    match io::stdin().take(VALUE_BYTES_MAX).read_to_end(&mut value) {
+    match io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut value) {
         Err(error) => Err(CommandError::environment(format!(
             "cannot read the value from standard input: {error}"
         ))),
         Ok(0) => Err(CommandError::usage(
             "no value in the arguments or on standard input; for an empty value, use `holdfast put KEY \"\"`",
         )),
-        Ok(size) if size as u64 == VALUE_BYTES_MAX => Err(CommandError::usage(
+        Ok(size) if size as u64 == REQUEST_BYTES_MAX => Err(CommandError::usage(
             "standard input has 2 GiB or more, which no member accepts",
         )),
         Ok(_) => Ok(value),

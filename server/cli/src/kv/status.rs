@@ -1,21 +1,18 @@
 //! `holdfast status`: the status of members, as `etcdctl endpoint status` prints it.
 
-use std::ffi::OsString;
 use std::io::IsTerminal;
 
-use clap::Parser;
 use futures_util::future::join_all;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use tokio::time::timeout_at;
 
-use super::output::{JsonObject, field, header_fields, json_array, print_line, print_lines};
-use super::parse;
+use super::output::{JsonObject, field, json_array, print_line, print_lines, quoted_field};
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::{ANY_KEY, Consistency};
-use crate::output_format::{OutputFormat, decimal_size, table};
-use crate::tools::ProgramName;
+use crate::output_format::{OutputArguments, OutputFormat, decimal_size, table};
+use crate::program_name::ProgramName;
 use crate::{CommandError, ToolExit};
 
 const TITLES: [&str; 16] = [
@@ -39,25 +36,28 @@ const TITLES: [&str; 16] = [
 /// The columns that fit on a terminal.
 const SHORT_COLUMNS: [usize; 7] = [0, 1, 4, 5, 8, 11, 13];
 
-/// Show the status of each endpoint, as `etcdctl endpoint status` does; `-w table` names the columns. The exit code is
-/// 1 if an endpoint does not respond.
-#[derive(Parser)]
-#[command(name = "holdfast status", disable_version_flag = true)]
-struct Arguments {
+/// Show the status of members.
+///
+/// The output is that of `etcdctl endpoint status`; `-w table` names the columns. The exit code is 1 if an endpoint
+/// does not respond.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     /// All members of the cluster, at the URLs that they advertise.
-    #[arg(long = "cluster")]
+    #[arg(long = "cluster", env = "ETCDCTL_CLUSTER")]
     all_members: bool,
     #[command(flatten)]
     client: ClientArguments,
     /// Output format. The default is a short table on a terminal, and otherwise simple.
     #[arg(short, long, value_enum, value_name = "FORM")]
     write_out: Option<OutputFormat>,
+    /// With -w fields, print the IDs of the cluster and the member in hexadecimal.
+    #[arg(long, env = "ETCDCTL_HEX")]
+    hex: bool,
 }
 
-pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
-    let arguments: Arguments = parse("status", arguments)?;
+pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
     let (mut statuses, mut failures) = (Vec::new(), Vec::new());
-    for (endpoint, result) in block_on(query_all(&arguments))? {
+    for (endpoint, result) in block_on(query_all(arguments))? {
         match result {
             Ok(status) => statuses.push((endpoint, status)),
             Err(failure) => failures.push(failure.to_string()),
@@ -75,9 +75,15 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
                 .collect();
             print_line(&table(&SHORT_COLUMNS.map(|column| TITLES[column]), &short).trim_end())
         }
-        Some(OutputFormat::Fields) => statuses
-            .iter()
-            .try_for_each(|(endpoint, status)| print_line(&fields(endpoint, status))),
+        Some(write_out @ OutputFormat::Fields) => {
+            let output = OutputArguments {
+                write_out,
+                hex: arguments.hex,
+            };
+            statuses
+                .iter()
+                .try_for_each(|(endpoint, status)| print_line(&fields(endpoint, status, output)))
+        }
         None | Some(OutputFormat::Simple) => {
             let lines: Vec<_> = rows.iter().map(|row| row.join(", ")).collect();
             print_lines(lines.iter().map(String::as_bytes))
@@ -133,7 +139,7 @@ pub(crate) async fn selected_endpoints(
     );
     let (members, is_tls) = list.await?;
     let urls = members.into_iter().flat_map(|member| member.client_urls);
-    Ok((urls.collect(), is_tls && client.has_user()))
+    Ok((urls.collect(), is_tls && client.has_credentials()))
 }
 
 /// Connects to one of the [`selected_endpoints`].
@@ -209,12 +215,12 @@ fn json(status: &StatusResponse) -> JsonObject {
         .optional("downgradeInfo", downgrade)
 }
 
-fn fields(endpoint: &str, status: &StatusResponse) -> String {
+fn fields(endpoint: &str, status: &StatusResponse, output: OutputArguments) -> String {
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     [
-        header_fields(&status.header.unwrap_or_default()),
-        field("Version", &status.version),
-        field("StorageVersion", &status.storage_version),
+        output.header_fields(status.header),
+        quoted_field("Version", &status.version),
+        quoted_field("StorageVersion", &status.storage_version),
         field("DBSize", status.db_size),
         field("DBSizeInUse", status.db_size_in_use),
         field("DBSizeQuota", status.db_size_quota),
@@ -223,8 +229,8 @@ fn fields(endpoint: &str, status: &StatusResponse) -> String {
         field("RaftIndex", status.raft_index),
         field("RaftAppliedIndex", status.raft_applied_index),
         field("Errors", format_args!("[{}]", status.errors.join(" "))),
-        field("Endpoint", endpoint),
-        field("DowngradeTargetVersion", downgrade.target_version),
+        quoted_field("Endpoint", endpoint),
+        quoted_field("DowngradeTargetVersion", downgrade.target_version),
         field("DowngradeEnabled", downgrade.enabled),
     ]
     .concat()

@@ -6,14 +6,14 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::{Parser, value_parser};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, value_parser};
 use holdfast_server::console::print_error;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use proto::holdfastpb::PastPositionRequest;
 use proto::holdfastpb::past_client::PastClient;
-use proto::mvccpb::Event;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
@@ -21,11 +21,13 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::output::{JsonObject, header_json, json_array, key_and_value, pair_json, print_line, print_lines};
-use super::{RangeArguments, parse, unsupported};
+use super::RangeArguments;
+use super::output::print_line;
+use super::responses::KvResponse;
 use crate::client::{ClientArguments, Connection, block_on};
+use crate::command_line::unsupported;
 use crate::failover::{Consistency, RETRY_INTERVAL, SelectError, is_rejection, probe, require_leader};
-use crate::output_format::TextOrJson;
+use crate::output_format::OutputArguments;
 use crate::{CommandError, ToolExit};
 
 /// After this time without a response, the member is probed and its progress is requested. The progress keeps the
@@ -33,14 +35,17 @@ use crate::{CommandError, ToolExit};
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between attempts to reach a member.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
-/// The errors that a new token resolves.
-const STALE_TOKEN: [&str; 2] = ["invalid auth token", "revision of auth store is old"];
+/// The watch ID in responses to progress requests, which concern the whole stream.
+const WHOLE_STREAM: i64 = -1;
+const KEY_VARIABLE: &str = "ETCDCTL_WATCH_KEY";
 
-/// Print the changes of a key or a range of keys until interrupted. If the member fails, the watch resumes on any of
-/// the endpoints, and neither misses nor repeats a change.
-#[derive(Parser)]
-#[command(name = "holdfast watch", disable_version_flag = true)]
-struct Arguments {
+/// Print the changes of keys as they happen.
+///
+/// It runs until it is interrupted. If the member fails, the watch resumes on any of the endpoints, and neither misses
+/// nor repeats a change.
+#[derive(clap::Args)]
+#[command(mut_args = with_key_variables)]
+pub(crate) struct Arguments {
     #[command(flatten)]
     keys: RangeArguments,
     /// The first revision to print; 0 starts with the next change.
@@ -49,11 +54,26 @@ struct Arguments {
     /// Also print the key and its previous value.
     #[arg(long)]
     prev_kv: bool,
+    /// Also print the member's periodic notices of the current revision while no key changes.
+    #[arg(long)]
+    progress_notify: bool,
+    /// Only parsed to be refused, like `command`.
+    #[arg(short, long, hide = true)]
+    interactive: bool,
+    #[arg(hide = true)]
+    command: Vec<OsString>,
     #[command(flatten)]
     client: ClientArguments,
-    /// Output format; JSON is one object on a line for each response.
-    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
-    write_out: TextOrJson,
+    #[command(flatten)]
+    output: OutputArguments,
+}
+
+fn with_key_variables(argument: Arg) -> Arg {
+    match argument.get_id().as_str() {
+        "name" => argument.env(KEY_VARIABLE),
+        "range_end" => argument.env("ETCDCTL_WATCH_RANGE_END"),
+        _ => argument,
+    }
 }
 
 struct Watch<'a> {
@@ -70,15 +90,25 @@ struct Watch<'a> {
     is_interrupted: bool,
 }
 
-pub(crate) fn run(words: &[OsString]) -> Result<(), ToolExit> {
-    let arguments: Arguments = parse("watch", words)?;
+pub(crate) fn run(arguments: &Arguments, matches: &ArgMatches, words: &[OsString]) -> Result<(), ToolExit> {
     // In `etcdctl watch KEY -- COMMAND`, the command must not be taken for the end of a range.
-    if arguments.keys.range_end.is_some() && words.iter().rev().nth(1).is_some_and(|word| word == "--") {
-        return Err(unsupported("watch", "a command after --").into());
+    let is_end_after_separator = words.iter().rev().nth(1).is_some_and(|word| word == "--");
+    if !arguments.command.is_empty() || (arguments.keys.range_end.is_some() && is_end_after_separator) {
+        return Err(unsupported("watch", "a command after the keys").into());
+    }
+    if arguments.interactive {
+        return Err(unsupported("watch", "--interactive").into());
+    }
+    let has_variable = std::env::var_os(KEY_VARIABLE).is_some_and(|key| !key.is_empty())
+        || matches.value_source("range_end") == Some(ValueSource::EnvVariable);
+    if has_variable && matches.value_source("name") == Some(ValueSource::CommandLine) {
+        let text = "the keys are named both in the arguments and in ETCDCTL_WATCH_KEY or ETCDCTL_WATCH_RANGE_END; \
+                    use only one of the two";
+        return Err(CommandError::usage(text).into());
     }
     let (key, range_end) = arguments.keys.bounds(false)?;
     let watch = Watch {
-        arguments: &arguments,
+        arguments,
         key,
         range_end,
         next_revision: arguments.rev,
@@ -132,7 +162,7 @@ impl Watch<'_> {
         let client = &self.arguments.client;
         let endpoint = &connection.endpoint;
         let ended = |status: Status| {
-            if is_rejection(&status) && !is_stale_token(status.message()) {
+            if is_rejection(&status) && !client.has_stale_token(status.message()) {
                 Err(connection.call_error("watch", &status).into())
             } else if std::error::Error::source(&status).is_some() {
                 Ok(format!("the connection to {endpoint} was lost"))
@@ -151,6 +181,7 @@ impl Watch<'_> {
             range_end: self.range_end.clone(),
             start_revision: self.next_revision,
             prev_kv: self.arguments.prev_kv,
+            progress_notify: self.arguments.progress_notify,
             ..WatchCreateRequest::default()
         }));
         let mut request = connection.request(ReceiverStream::new(receiver));
@@ -163,7 +194,7 @@ impl Watch<'_> {
         };
         loop {
             match timeout(IDLE_INTERVAL, responses.message()).await {
-                Ok(Ok(Some(response))) if is_stale_token(&response.cancel_reason) => {
+                Ok(Ok(Some(response))) if client.has_stale_token(&response.cancel_reason) => {
                     return Ok(format!("{endpoint} ended the watch: {}", response.cancel_reason));
                 }
                 Ok(Ok(Some(response))) => {
@@ -238,9 +269,13 @@ impl Watch<'_> {
         } else if let Some(last) = response.events.last() {
             // A response has all events of its revisions, because fragments are not requested.
             self.next_revision = last.kv.as_ref().map_or(next, |pair| pair.mod_revision + 1);
-            print(self.arguments.write_out, &header, &response.events)?;
+            response.print(self.arguments.output)?;
         } else {
             self.next_revision = next.max(header.revision + 1);
+            if self.arguments.progress_notify && response.watch_id != WHOLE_STREAM {
+                print_line(&format_args!("progress notify: {}", header.revision))?;
+                response.print(self.arguments.output)?;
+            }
         }
         if self.newest.is_none_or(|newest| newest.revision < header.revision) {
             self.newest = Some(header);
@@ -256,35 +291,5 @@ async fn incarnation(connection: &Connection) -> Result<Option<u64>, Status> {
         Ok(response) => Ok(Some(response.get_ref().incarnation).filter(|id| *id != 0)),
         Err(status) if status.code() == Code::Unimplemented => Ok(None),
         Err(status) => Err(status),
-    }
-}
-
-fn is_stale_token(message: &str) -> bool {
-    STALE_TOKEN.iter().any(|text| message.contains(text))
-}
-
-fn print(format: TextOrJson, header: &ResponseHeader, events: &[Event]) -> Result<(), ToolExit> {
-    match format {
-        TextOrJson::Simple => print_lines(events.iter().flat_map(|event| {
-            let pairs = event.prev_kv.iter().chain(&event.kv).flat_map(key_and_value);
-            [event.r#type().as_str_name().as_bytes()].into_iter().chain(pairs)
-        })),
-        TextOrJson::Json => {
-            let events = events.iter().map(|event| {
-                JsonObject::default()
-                    .scalar("type", event.r#type)
-                    .optional("kv", event.kv.as_ref().map(pair_json))
-                    .optional("prev_kv", event.prev_kv.as_ref().map(pair_json))
-            });
-            print_line(
-                &JsonObject::default()
-                    .always("Header", header_json(header))
-                    .always("Events", json_array(events))
-                    .always("CompactRevision", 0)
-                    .always("Canceled", false)
-                    .always("Created", false)
-                    .always("CancelReason", "\"\""),
-            )
-        }
     }
 }

@@ -12,36 +12,35 @@ mod restore;
 mod save;
 mod status;
 
-use std::ffi::OsString;
-
-use clap::{Arg, CommandFactory, Parser, Subcommand};
+use clap::{Arg, Subcommand};
 
 use super::ToolExit;
-use crate::parse_command;
+use crate::client::ClientArguments;
 
 pub(super) use pairs::SnapshotKeys;
 pub use rebuild::{HashCheck, check_backup};
 
-/// Save, inspect and restore backups. A backup is the database followed by its SHA-256, the same format as in etcdctl
-/// and etcdutl.
-#[derive(Parser)]
-#[command(name = "holdfast snapshot", disable_version_flag = true)]
-struct Arguments {
+/// Save, inspect and restore backups.
+///
+/// A backup is the database followed by its SHA-256, the same format as in etcdctl and etcdutl.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     what: SnapshotCommand,
 }
 
 #[derive(Subcommand)]
 enum SnapshotCommand {
-    Save(save::Arguments),
+    Save(Box<save::Arguments>),
+    #[command(args = ignored_connection_flags())]
     Status(status::Arguments),
+    #[command(args = ignored_connection_flags())]
     Restore(restore::Arguments),
     Replay(replay::Arguments),
     History(history::Arguments),
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse_command(command(), "holdfast snapshot", arguments)?;
+pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
     Ok(match arguments.what {
         SnapshotCommand::Save(arguments) => save::run(&arguments)?,
         SnapshotCommand::Status(arguments) => status::run(&arguments)?,
@@ -51,22 +50,9 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     })
 }
 
-/// Also accepts the flags that etcdctl has on all commands, and that guides pass where they have no effect.
-fn command() -> clap::Command {
-    let ignored = |name: &'static str| Arg::new(name).long(name).hide(true);
-    let connection = [
-        "endpoints",
-        "cacert",
-        "cert",
-        "key",
-        "user",
-        "password",
-        "command-timeout",
-        "dial-timeout",
-    ]
-    .map(ignored);
-    Arguments::command().mut_subcommands(|command| match command.get_name() {
-        "status" | "restore" => command.args(&connection),
-        _ => command,
-    })
+/// Older versions of etcdctl had `status` and `restore`, so guides pass them the connection flags.
+fn ignored_connection_flags() -> impl Iterator<Item = Arg> {
+    ClientArguments::flags()
+        .into_iter()
+        .map(|flag| flag.env(None).hide(true))
 }

@@ -13,7 +13,7 @@ use storage::disk::Disk;
 
 use super::rebuild::{HashCheck, RestorePlan, RevisionBump, rebuild};
 use crate::CommandError;
-use crate::output_format::Report;
+use crate::output_format::{Report, TextOrJson};
 use crate::owner::OwnerPreservingDisk;
 
 /// Restore a backup to the data directory of a member of a new cluster. Run it once for each member, with the same
@@ -50,9 +50,9 @@ pub(super) struct Arguments {
     /// Mark older revisions as compacted, so that watches from them are canceled. Requires --bump-revision.
     #[arg(long)]
     mark_compacted: bool,
-    /// Print one JSON object.
-    #[arg(long)]
-    json: bool,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
+    write_out: TextOrJson,
     /// Accepted for compatibility with etcdutl; no effect.
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
@@ -77,7 +77,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
             "revision": revision.0,
         }),
     };
-    Ok(report.format(arguments.json))
+    Ok(report.format(arguments.write_out == TextOrJson::Json))
 }
 
 fn resolve_host(host: &str, port: u16) -> Result<Vec<SocketAddr>, QueryError> {

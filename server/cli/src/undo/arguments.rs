@@ -5,20 +5,22 @@ use std::fmt::Write as _;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{ArgGroup, Parser, value_parser};
+use clap::{ArgGroup, value_parser};
 
 use crate::client::ClientArguments;
 use crate::keys::KeySelector;
 use crate::output_format::TextOrJson;
 use crate::time_format;
 
+/// Bring keys back to what they were at a time.
+///
 /// Return keys to their state at a time, at a revision or in a snapshot. Shows the plan first; then it asks on a
 /// terminal, and otherwise prints the command that executes this plan. A key that is written after the plan is skipped,
 /// and the exit code is then 1. With a revision or a snapshot, it works with etcd, too.
-#[derive(Parser)]
-#[command(name = "holdfast undo", disable_version_flag = true, after_help = time_format::EXAMPLES)]
+#[derive(clap::Args)]
+#[command(after_help = time_format::EXAMPLES)]
 #[command(group = ArgGroup::new("target").required(true))]
-pub(super) struct Arguments {
+pub(crate) struct Arguments {
     /// The key.
     #[arg(value_name = "KEY")]
     pub(super) name: OsString,

@@ -12,7 +12,6 @@ mod report;
 mod session;
 
 use std::collections::HashSet;
-use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
@@ -25,8 +24,8 @@ use super::client::block_on;
 use super::keys::{self, KeySelector, changes, display};
 use super::output_format::{TextOrJson, pluralize};
 use super::snapshot::SnapshotKeys;
-use super::{CommandError, ToolExit, parse};
-use arguments::Arguments;
+use super::{CommandError, ToolExit};
+pub(crate) use arguments::Arguments;
 use plan::{Plan, State};
 use report::Report;
 use session::Session;
@@ -70,9 +69,8 @@ impl Target {
     }
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
-    let arguments: Arguments = parse("holdfast undo", arguments)?;
-    block_on(undo(&arguments))?;
+pub(super) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
+    block_on(undo(arguments))?;
     Ok(String::new())
 }
 
