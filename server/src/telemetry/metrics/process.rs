@@ -4,6 +4,7 @@
 //! which hides everything but processes in `/proc`. Values that cannot be read are left out.
 
 use std::fs;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit};
@@ -89,6 +90,16 @@ fn encode_one(
     metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)
 }
 
+/// When the host booted, in seconds since 1970. It is computed once, because two readings of the clocks never give the
+/// same difference, and alerts take every change of the start time for a restart.
+fn boot_time() -> Option<f64> {
+    static BOOT_TIME: OnceLock<Option<f64>> = OnceLock::new();
+    *BOOT_TIME.get_or_init(|| {
+        let since_boot = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME).ok()?);
+        Some(clock::since_unix_epoch().as_secs_f64() - since_boot.as_secs_f64())
+    })
+}
+
 fn soft_limit(resource: Resource) -> Option<f64> {
     getrlimit(resource).ok().map(|(soft, _)| soft as f64)
 }
@@ -107,10 +118,8 @@ impl ProcStat {
         let positive = |value: nix::Result<Option<i64>>| value.ok().flatten().filter(|number| *number > 0);
         let ticks = positive(sysconf(SysconfVar::CLK_TCK)).unwrap_or(TICKS_PER_SECOND_DEFAULT);
         let page = positive(sysconf(SysconfVar::PAGE_SIZE)).unwrap_or(PAGE_BYTES_DEFAULT);
-        let since_boot = clock_gettime(ClockId::CLOCK_BOOTTIME).ok().map(Duration::from);
-        let boot = since_boot.map(|since_boot| clock::since_unix_epoch().as_secs_f64() - since_boot.as_secs_f64());
         let text = fs::read_to_string("/proc/self/stat").ok()?;
-        ProcStat::parse(&text, ticks as f64, page as f64, boot)
+        ProcStat::parse(&text, ticks as f64, page as f64, boot_time())
     }
 
     /// Parses `/proc/self/stat`. The fields follow the program's name, which is in parentheses and may itself contain
@@ -179,11 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn process_start_time_is_in_the_past() {
+    fn process_start_time_is_constant_and_in_the_past() {
         let stat = ProcStat::read().expect("Linux");
         let started = stat.start_time_seconds.expect("the clocks are there");
         assert!(started <= clock::since_unix_epoch().as_secs_f64() + 1.0);
         assert!(stat.resident_bytes > 0.0);
+        for _ in 0..100 {
+            assert_eq!(ProcStat::read().expect("Linux").start_time_seconds, Some(started));
+        }
     }
 
     #[test]
