@@ -46,6 +46,7 @@ mod lock_command;
 mod lossy_fs;
 mod maintenance;
 mod membership;
+mod metrics;
 mod mixed_clusters;
 mod observability;
 mod offline_tools;

@@ -512,6 +512,7 @@ fn call_series(member: &Member) -> Vec<String> {
         .filter(|name| name.contains('{') && !name.contains("client_api_version"))
         // These series start with the first request of each kind.
         .filter(|name| !name.starts_with("etcd_server_request_duration_seconds"))
+        .filter(|name| !name.starts_with("etcd_server_apply_duration_seconds"))
         // Keys are counted by prefix some time after they were written.
         .filter(|name| !name.starts_with("holdfast_prefix"))
         .collect()

@@ -17,7 +17,7 @@ const KEEPS_RUNNING: &str = "the scrub found damage; this member keeps running";
 const SOUND: &str = "finished a scrub; found no damage";
 
 /// Members whose files have `key-NNN` with `value-NNN`, on several pages.
-async fn filled(size: usize, flags: &[&str]) -> Cluster {
+pub(crate) async fn filled(size: usize, flags: &[&str]) -> Cluster {
     let fixture = PRODUCTION.with_size(size, "the verdict depends on the size");
     let cluster = fixture.cluster(&vec![Product::Holdfast; size], flags).await;
     let client = cluster.members[0].client();

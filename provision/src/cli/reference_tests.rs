@@ -90,6 +90,8 @@ fn alerts() -> String {
         .iter()
         .find(|file| file.path.ends_with("/alerts.yml"))
         .expect("the rules");
+    let real_tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/it/metrics/alerts.rs");
+    let real_tests = fs::read_to_string(real_tests).expect("the tests with real members");
     let rows = rules.content.split("- alert: ").skip(1).map(|rule| {
         let after = |key: &str, ends: &[char]| {
             let (_, rest) = rule.split_once(key).expect("every rule has it");
@@ -103,16 +105,19 @@ fn alerts() -> String {
             let parts: Vec<&str> = value.split("{{").filter_map(|part| part.rsplit("}}").next()).collect();
             parts.join("…")
         };
+        let (name, severity) = (after("", &['\n']), after("severity: ", &[' ', ',']));
+        let is_real = real_tests.contains(&format!("\"{name}/{severity}\""));
         [
-            format!("`{}`", after("", &['\n'])),
-            after("severity: ", &[' ', ',']),
+            format!("`{name}`"),
+            severity,
             after("summary: ", &['\n']).replacen("…: ", "", 1),
             after("runbook: ", &['\n']),
+            if is_real { "real" } else { "synthetic" }.to_owned(),
         ]
     });
     format!(
         "\n## Alerts\n{}",
-        table(["alert", "severity", "summary", "what to do"], rows)
+        table(["alert", "severity", "summary", "what to do", "test data"], rows)
     )
 }
 

@@ -25,6 +25,7 @@ use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::rpc::response_memory::MemoryPermit;
 use crate::tasks::lease_expiry;
+use crate::telemetry::metrics::StreamApi;
 use crate::telemetry::trace;
 use crate::threads::requests::SubmitError;
 use crate::threads::views::AppliedState;
@@ -106,7 +107,10 @@ impl LeaseService {
         head: &Request<()>,
         request: Result<LeaseKeepAliveRequest, Status>,
     ) -> Result<LeaseKeepAliveResponse, Status> {
-        let id = request?.id;
+        let network = &self.member.metrics.network;
+        let id = request
+            .inspect_err(|status| network.count_receive_failure(StreamApi::LeaseKeepAlive, status))?
+            .id;
         let header = self.member.header(self.member.state().view.revision());
         let caller = self.member.caller(head)?;
         let ttl = self.renew(&caller, LeaseId(id)).await?;
@@ -186,10 +190,7 @@ impl LocalMember {
             Ok(state.applied.index >= index.0)
         };
         let confirmed = tokio::time::timeout(self.requests.timeout(), confirmed).await;
-        confirmed.unwrap_or_else(|_| {
-            self.metrics.server.read_indexes_failed.inc();
-            Err(SubmitError::TimedOut)
-        })
+        confirmed.unwrap_or(Err(SubmitError::TimedOut))
     }
 
     /// The remaining and the granted seconds of a lease; `None` if it does not exist.

@@ -12,6 +12,7 @@ use state_machine::AlarmKind;
 use crate::config::{Config, ListenTls};
 use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
+use crate::sys::clock;
 use crate::tasks::prefix_metrics::PrefixMetricsCache;
 use crate::telemetry::metrics::Metrics;
 
@@ -64,7 +65,11 @@ impl MemberPages {
     fn read(&self) -> Result<(), String> {
         // The health check only needs a read to succeed, so the key need not exist.
         let query = RangeQuery::new(KeyRange::Single("health".into()));
+        let started = clock::monotonic();
         let result = self.member.state().view.range(&query);
+        let (metrics, took) = (self.member.metrics(), clock::monotonic() - started);
+        metrics.record_range(result.is_ok(), took);
+        metrics.requests.observe(metrics.requests.range(), result.is_ok(), took);
         result.map(drop).map_err(|error| error.to_string())
     }
 }

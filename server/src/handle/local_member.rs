@@ -231,10 +231,7 @@ impl LocalMember {
         match tokio::time::timeout(self.requests.timeout(), confirmed).await {
             Ok(Ok(state)) => Ok(state),
             Ok(Err(reason)) => Err(reason.into()),
-            Err(_) => {
-                self.metrics.server.read_indexes_failed.inc();
-                Err(SubmitError::TimedOut.into())
-            }
+            Err(_) => Err(SubmitError::TimedOut.into()),
         }
     }
 

@@ -248,6 +248,9 @@ async fn handle_snapshot(shared: &TransportState, request: Request<RequestBody>)
     if let Some(peer) = shared.find(from) {
         let metrics = &settings.metrics.peers;
         metrics.record_snapshot_received(peer.id, stored.is_ok(), took);
+        if let Ok(size) = &stored {
+            metrics.record_received(peer.id, *size as usize);
+        }
     }
     match stored {
         Ok(size) => {

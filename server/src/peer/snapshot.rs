@@ -52,14 +52,17 @@ pub(super) async fn send_snapshot(
     transfer.success = sent.is_ok();
     let took = clock::monotonic() - transfer.started;
     match &sent {
-        Ok(()) => tracing::info!(
-            "snapshot-index" = index,
-            "remote-peer-id" = %peer.id,
-            bytes = size,
-            size = human_size,
-            ?took,
-            "sent database snapshot"
-        ),
+        Ok(()) => {
+            shared.metrics().record_sent(peer.id, size as usize);
+            tracing::info!(
+                "snapshot-index" = index,
+                "remote-peer-id" = %peer.id,
+                bytes = size,
+                size = human_size,
+                ?took,
+                "sent database snapshot"
+            );
+        }
         Err(why) => {
             tracing::warn!(
                 "snapshot-index" = index,
@@ -70,6 +73,7 @@ pub(super) async fn send_snapshot(
                 error = why,
                 "failed to send database snapshot"
             );
+            shared.metrics().record_send_failure(peer.id);
             peer.url_health.record_failure(&url);
             shared.handler.report_unreachable(peer.id);
         }

@@ -18,7 +18,7 @@ use member::{
     PendingChange, PendingCommit, ReplacedState,
 };
 use mvcc::{CompactionStep, EventKind, RevisionEvents, ScanResult};
-use state_machine::{AlarmKind, AppliedEntry, AuthChange, MemberId, StateMachineError};
+use state_machine::{AlarmKind, AppliedEntry, AuthChange, MemberId, RequestError, StateMachineError};
 use storage::Committed;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -39,14 +39,16 @@ use crate::threads::failure::NodeFailure;
 use crate::threads::inputs::{ApplyInput, CommitJob, JobResult, RaftInput};
 use crate::threads::lessor::Lessor;
 use crate::threads::raft_queue::RaftSender;
-use crate::threads::requests::RequestTracker;
+use crate::threads::requests::{RequestTracker, is_request_of};
 use crate::threads::views::{AppliedState, ConsensusState, Views};
 use crate::threads::watch::WatchHub;
 
 use alarm_report::AlarmReport;
+use key_counts::KeyCounts;
 use member_changes::MemberChanges;
 
 mod alarm_report;
+mod key_counts;
 mod member_changes;
 
 /// Maximum number of entry batches that are applied before a new state is published and the responses are sent.
@@ -58,6 +60,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 type CommitWaiter = oneshot::Sender<Committed>;
 
 pub(crate) struct ApplyThread {
+    id: MemberId,
     apply_loop: ApplyLoop<CommitWaiter>,
     /// Directory of the database and of databases received in a leader's snapshot.
     snapshot_dir: PathBuf,
@@ -165,6 +168,7 @@ impl ApplyThread {
         let metrics = channels.metrics;
         let alarms = AlarmReport::new(apply_loop.machine().alarms(), metrics.clone());
         ApplyThread {
+            id,
             apply_loop,
             snapshot_dir,
             slow_apply,
@@ -296,7 +300,7 @@ impl ApplyThread {
             self.space.budgets.update(&self.views.load().view, &keys)?;
             self.publish();
             self.space.observe(&self.views.load().view);
-            self.count_puts(&keys);
+            self.count_put_bytes(&keys);
             self.watches.publish(self.views.load().view.clone(), keys);
             // Update the applied index before responding: consensus accepts one membership change at a time, and a
             // client may request the next change as soon as it has its result. `raft_thread` polls this index whenever
@@ -324,7 +328,7 @@ impl ApplyThread {
         Ok(keep_running)
     }
 
-    fn count_puts(&self, changes: &[RevisionEvents]) {
+    fn count_put_bytes(&self, changes: &[RevisionEvents]) {
         let bytes: usize = changes
             .iter()
             .flat_map(|changed| &changed.events)
@@ -341,6 +345,7 @@ impl ApplyThread {
         responses: &mut Vec<(AppliedEntry, Option<EntryTimings>)>,
     ) -> Result<(), StateMachineError> {
         let mut started = clock::monotonic();
+        let mut key_counts = KeyCounts::default();
         let mut logged = committed.logged.iter().peekable();
         for entry in &committed.entries {
             let is_new = entry.index.0 > self.apply_loop.applied().index;
@@ -363,8 +368,10 @@ impl ApplyThread {
             let Some(applied) = applied else {
                 continue;
             };
+            key_counts.add(applied.key_operations, is_request_of(self.id, applied.id));
             if let Some(operation) = applied.operation {
-                let success = applied.result.is_ok();
+                // As in etcd, a compacted revision is no failure: several clients may compact the same revision.
+                let success = matches!(applied.result, Ok(_) | Err(RequestError::Compacted));
                 let metric = self.metrics.server.apply_duration(operation, success);
                 metric.observe(took);
             }
@@ -376,6 +383,7 @@ impl ApplyThread {
             });
             responses.push((applied, timings));
         }
+        key_counts.report(&self.metrics.mvcc);
         Ok(())
     }
 

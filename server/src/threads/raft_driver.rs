@@ -380,19 +380,15 @@ impl RaftDriver {
     }
 
     fn reject(&self, id: RequestId, refusal: ProposalFailure) {
-        let (reason, has_failed) = match refusal {
-            ProposalFailure::NotLeader => (SubmitError::NoLeader, false),
-            ProposalFailure::LeaderFailed => (SubmitError::LeaderFailed, false),
-            ProposalFailure::Abandoned => (SubmitError::TimedOut, false),
-            ProposalFailure::DiskBehind => (SubmitError::DiskBehind, true),
-            ProposalFailure::NoLeader => (SubmitError::NoLeader, true),
-            ProposalFailure::TooLarge => (SubmitError::TooLarge, true),
-            ProposalFailure::ConfChangePending => (SubmitError::MembersChanging, true),
-            ProposalFailure::TooManyUnapplied => (SubmitError::TooManyRequests, true),
+        let reason = match refusal {
+            ProposalFailure::NotLeader | ProposalFailure::NoLeader => SubmitError::NoLeader,
+            ProposalFailure::LeaderFailed => SubmitError::LeaderFailed,
+            ProposalFailure::Abandoned => SubmitError::TimedOut,
+            ProposalFailure::DiskBehind => SubmitError::DiskBehind,
+            ProposalFailure::TooLarge => SubmitError::TooLarge,
+            ProposalFailure::ConfChangePending => SubmitError::MembersChanging,
+            ProposalFailure::TooManyUnapplied => SubmitError::TooManyRequests,
         };
-        if has_failed {
-            self.metrics.server.proposals_failed.inc();
-        }
         self.requests.reject(id, reason);
     }
 
@@ -470,7 +466,25 @@ impl RaftDriver {
         self.views.set_refusing(health.is_refusing);
     }
 
+    /// Counts the ReadIndex requests that were delayed, and the heartbeats of the coming tick if they are late. As in
+    /// etcd, a heartbeat to a follower is late if it follows the previous one by more than two intervals.
+    fn count_delays(&mut self, now: Instant) {
+        let (metrics, reads) = (&self.metrics.server, self.raft.take_read_delays());
+        metrics.slow_read_indexes.inc_by(reads.slow);
+        metrics.read_indexes_failed.inc_by(reads.interrupted);
+        let status = self.raft.status();
+        let is_late = self
+            .pending
+            .tick_due
+            .is_some_and(|due| now > due + self.heartbeat_interval);
+        if is_late && status.leader == Some(status.id) {
+            let followers = self.views.load().members.iter().count().saturating_sub(1);
+            metrics.heartbeat_send_failures.inc_by(followers as u64);
+        }
+    }
+
     fn tick(&mut self, now: Instant) {
+        self.count_delays(now);
         self.update_stamp();
         self.refresh_applied();
         let is_waiting = |id| self.requests.is_waiting(id);

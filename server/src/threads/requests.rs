@@ -11,7 +11,7 @@ use foldhash::fast::RandomState;
 use member::ProposalContent;
 use prost::Message;
 use proto::etcdserverpb::{Request as OldRequest, RequestHeader};
-use state_machine::{AppliedEntry, Identity, RequestId};
+use state_machine::{AppliedEntry, Identity, MemberId, RequestId};
 use tokio::sync::oneshot;
 
 use crate::sys::clock;
@@ -201,7 +201,14 @@ impl RequestTracker {
 
     /// Removes the waiter of an abandoned request.
     pub(crate) fn forget(&self, id: RequestId) {
-        self.lock().waiting.remove(&id);
+        self.remove_failed(id);
+    }
+
+    /// Removes the waiter of a request that gets no result from the state machine, and counts the failure.
+    fn remove_failed(&self, id: RequestId) -> Option<Waiter> {
+        let waiter = self.lock().waiting.remove(&id)?;
+        self.metrics.server.proposals_failed.inc();
+        Some(waiter)
     }
 
     /// Sends proposals to `raft_thread`, or rejects them if that fails.
@@ -354,7 +361,7 @@ impl RequestTracker {
     }
 
     pub(crate) fn reject(&self, id: RequestId, reason: SubmitError) {
-        let waiting = self.lock().waiting.remove(&id);
+        let waiting = self.remove_failed(id);
         if let Some(outcomes) = waiting.and_then(|caller| caller.notify(id, Err(reason))) {
             outcomes.wake();
         }
@@ -452,7 +459,7 @@ impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         // If the request has completed, delivering its response has already removed it from the table.
         if !self.is_completed {
-            self.requests.lock().waiting.remove(&self.id);
+            self.requests.forget(self.id);
         }
         if let Some(kind) = self.kind {
             let took = clock::monotonic() - self.submitted;
@@ -467,6 +474,11 @@ impl Drop for WaiterGuard<'_> {
 pub(crate) fn first_request_id(member: u64, unix_milliseconds: u64) -> u64 {
     let start = unix_milliseconds & ((1 << 40) - 1);
     ((member & 0xFFFF) << 48) | (start << 8) | 1
+}
+
+/// Whether this member has made the request, going by the bits of its id that [`first_request_id`] keeps.
+pub(crate) fn is_request_of(member: MemberId, request: RequestId) -> bool {
+    request.0 >> 48 == member.0 & 0xFFFF
 }
 
 #[cfg(test)]
@@ -502,6 +514,7 @@ mod tests {
             let applied = AppliedEntry {
                 id: proposal.id,
                 operation: None,
+                key_operations: Default::default(),
                 result: Ok(CommandResult::Done),
                 revision: Revision(7),
             };
@@ -563,6 +576,7 @@ mod tests {
         assert_eq!(second.err(), Some(SubmitError::TooManyRequests));
         assert_eq!(requests.pending(), 0);
         assert!(requests.lock().waiting.is_empty());
+        assert_eq!(requests.metrics.server.proposals_failed.get(), 2);
     }
 
     /// [ERR-5]

@@ -9,8 +9,8 @@ use consensus::{
 };
 use mvcc::{CompactionState, CompactionStep, RECENT_BYTES_MAX, Revision, RevisionEvents, ScanResult};
 use state_machine::{
-    AppliedEntry, AuthChange, AuthoredRevisions, CommandError, CommandResult, LeaseChange, LogPosition, MemberChange,
-    MemberId, Members, RequestError, RequestId, StateMachine, StateMachineError, StateMachineSettings,
+    AppliedEntry, AuthChange, AuthoredRevisions, CommandError, CommandResult, KeyOperations, LeaseChange, LogPosition,
+    MemberChange, MemberId, Members, RequestError, RequestId, StateMachine, StateMachineError, StateMachineSettings,
     decode_member_change,
 };
 use storage::raft_snapshot::RaftSnapshot;
@@ -321,6 +321,7 @@ impl<W> ApplyLoop<W> {
         let applied = AppliedEntry {
             id: pending.id,
             operation: None,
+            key_operations: KeyOperations::default(),
             result: pending.result.map(|()| CommandResult::Done),
             revision: self.machine.store().revision(),
         };

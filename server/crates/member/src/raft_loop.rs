@@ -14,7 +14,7 @@ use storage::raft_snapshot::RaftSnapshot;
 use crate::disk_monitor::{DatabaseActivity, DiskHealth, DiskMonitor};
 use crate::group_commit::GroupCommit;
 use crate::in_flight::{InFlightProposals, Missing};
-use crate::reads::ReadBatcher;
+use crate::reads::{ReadBatcher, ReadIndexDelays};
 use crate::write_queue::{AfterSync, LogBatch, WriteQueue};
 
 /// How long after a leadership transfer the proposals that were sent to the previous leader may take to be applied. A
@@ -408,6 +408,11 @@ impl<R, T> RaftLoop<R, T> {
             .map(|it| it.id)
     }
 
+    /// See [`ReadBatcher::take_delays`].
+    pub fn take_read_delays(&mut self) -> ReadIndexDelays {
+        self.reads.take_delays()
+    }
+
     /// Drops the waiting readers for which `keep` is false.
     pub fn retain_readers(&mut self, keep: impl FnMut(&R) -> bool) {
         self.reads.retain(keep);
@@ -453,7 +458,7 @@ impl<R, T> RaftLoop<R, T> {
                     self.persisted(after, effects);
                 }
             } else if self.publish_status(now, effects) {
-                self.reads.abandon_request();
+                self.reads.leader_changed(self.leader);
                 self.propose_held(is_waiting, effects);
             } else if !self.resolve_missing(is_waiting, effects) {
                 return;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use consensus::{Index, Node, ReadContext, ReadReady};
+use consensus::{Index, Node, NodeId, ReadContext, ReadReady};
 
 /// How long a request waits for its response before it is repeated; etcd's value.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -18,6 +18,18 @@ pub struct ReadBatcher<R> {
     /// Reads that wait for the next ReadIndex request.
     waiting: Vec<R>,
     in_flight: Option<InFlightRequest<R>>,
+    /// When the unanswered request counts as slow. It is also set if the request cannot be sent.
+    slow_at: Option<Duration>,
+    delays: ReadIndexDelays,
+}
+
+/// Counts of ReadIndex requests that had to be repeated.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ReadIndexDelays {
+    /// Requests without a response after the retry interval.
+    pub slow: u64,
+    /// Requests that were still unanswered when a new leader became known. etcd fails the reads of such a request.
+    pub interrupted: u64,
 }
 
 struct InFlightRequest<R> {
@@ -33,6 +45,8 @@ impl<R> ReadBatcher<R> {
             next_context,
             waiting: Vec::new(),
             in_flight: None,
+            slow_at: None,
+            delays: ReadIndexDelays::default(),
         }
     }
 
@@ -46,6 +60,7 @@ impl<R> ReadBatcher<R> {
         if self.in_flight.is_some() || self.waiting.is_empty() {
             return;
         }
+        self.slow_at.get_or_insert(now + RETRY_INTERVAL);
         let context = ReadContext((self.next_context)());
         // If there is no leader, or the leader has not committed an entry yet, the reads keep waiting.
         if node.read_index(context).is_ok() {
@@ -63,6 +78,7 @@ impl<R> ReadBatcher<R> {
         // At most one request is in flight, so any other response belongs to an abandoned request and is ignored.
         ready.iter().find_map(|ready| {
             let in_flight = self.in_flight.take_if(|in_flight| in_flight.context == ready.context)?;
+            self.slow_at = None;
             Some((in_flight.waiting, ready.index))
         })
     }
@@ -70,13 +86,28 @@ impl<R> ReadBatcher<R> {
     /// Abandons the request in flight if it has waited too long for a response. [`ReadBatcher::send_request`] then
     /// sends a new request.
     pub fn tick(&mut self, now: Duration) {
+        if self.slow_at.take_if(|at| *at <= now).is_some() {
+            self.delays.slow += 1;
+        }
         if self.in_flight.as_ref().is_some_and(|it| it.retry_at <= now) {
             self.abandon_request();
         }
     }
 
-    /// Abandons the request in flight. Call this after a leader change, because the request will then get no response.
-    pub fn abandon_request(&mut self) {
+    /// Abandons the request in flight, which gets no response after a change of the leader.
+    pub fn leader_changed(&mut self, leader: Option<NodeId>) {
+        self.abandon_request();
+        if leader.is_some() && !self.waiting.is_empty() {
+            self.delays.interrupted += 1;
+        }
+    }
+
+    /// The delays since the last call.
+    pub fn take_delays(&mut self) -> ReadIndexDelays {
+        std::mem::take(&mut self.delays)
+    }
+
+    fn abandon_request(&mut self) {
         if let Some(in_flight) = self.in_flight.take() {
             self.waiting.extend(in_flight.waiting);
         }
@@ -85,5 +116,23 @@ impl<R> ReadBatcher<R> {
     /// Drops the waiting readers for which `keep` is false.
     pub fn retain(&mut self, keep: impl FnMut(&R) -> bool) {
         self.waiting.retain(keep);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_leader_with_waiting_reads_counts_as_an_interruption() {
+        let mut reads = ReadBatcher::new(Box::new(|| 1));
+        reads.leader_changed(Some(NodeId(1)));
+        reads.enqueue(());
+        reads.enqueue(());
+        reads.leader_changed(None);
+        assert_eq!(reads.take_delays(), ReadIndexDelays::default());
+        reads.leader_changed(Some(NodeId(2)));
+        assert_eq!(reads.take_delays().interrupted, 1);
+        assert_eq!(reads.take_delays().interrupted, 0);
     }
 }

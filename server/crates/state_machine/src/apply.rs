@@ -16,6 +16,7 @@ use crate::error::{ApplyError, RequestError, StateMachineError};
 use crate::kv::KvWriter;
 use crate::lease::{LeaseChange, Leases};
 use crate::members::{LogStart, LoggedEntry, MemberChange, MemberId, Members, go_json};
+use crate::operations::{AppliedOperation, KeyOperations};
 use crate::result::CommandResult;
 use crate::{kv, schema, txn};
 
@@ -82,31 +83,6 @@ pub struct StateMachineSettings {
     pub learners_max: usize,
 }
 
-/// The operations whose duration is measured.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AppliedOperation {
-    /// A put outside of a transaction.
-    Put,
-    /// A deletion outside of a transaction.
-    DeleteRange,
-    /// A transaction.
-    Txn,
-    /// A compaction.
-    Compaction,
-}
-
-impl AppliedOperation {
-    fn from_request(request: &Request) -> Option<AppliedOperation> {
-        match request {
-            Request::Put(_) => Some(AppliedOperation::Put),
-            Request::DeleteRange(_) => Some(AppliedOperation::DeleteRange),
-            Request::Txn(_) => Some(AppliedOperation::Txn),
-            Request::Compact(_) => Some(AppliedOperation::Compaction),
-            _ => None,
-        }
-    }
-}
-
 /// The result of applying an entry.
 #[derive(Debug)]
 pub struct AppliedEntry {
@@ -114,6 +90,8 @@ pub struct AppliedEntry {
     pub id: RequestId,
     /// The operation, if its duration is measured.
     pub operation: Option<AppliedOperation>,
+    /// What the entry did to the key space.
+    pub key_operations: KeyOperations,
     /// The result for the caller.
     pub result: Result<CommandResult, RequestError>,
     /// The store's revision after the entry was applied.
@@ -140,6 +118,8 @@ pub struct StateMachine {
     store: Store,
     /// Changes of keys since the last [`StateMachine::take_changes`].
     changes: Vec<RevisionEvents>,
+    /// The key operations of the entry that is being applied.
+    key_operations: KeyOperations,
     /// The users who changed keys since the last [`StateMachine::take_authors`].
     authors: Vec<AuthoredRevisions>,
     auth: Arc<Auth>,
@@ -201,6 +181,7 @@ impl StateMachine {
             settings,
             store,
             changes: Vec::new(),
+            key_operations: KeyOperations::default(),
             authors: Vec::new(),
             auth,
             auth_changes: Vec::new(),
@@ -369,6 +350,7 @@ impl StateMachine {
         Ok(Some(AppliedEntry {
             id: command.id,
             operation,
+            key_operations: std::mem::take(&mut self.key_operations),
             result,
             revision: self.store.revision(),
         }))
@@ -537,6 +519,7 @@ impl StateMachine {
         let mut writer = KvWriter {
             change: self.store.write_txn(),
             leases: &mut self.leases,
+            operations: &mut self.key_operations,
         };
         let result = body(&mut writer)?;
         self.changes.extend(writer.change.finish());

@@ -15,6 +15,7 @@ mod lease_clocks;
 mod members;
 mod new_cluster;
 mod non_utf8;
+mod operations;
 mod proto_field;
 mod result;
 pub mod schema;
@@ -23,8 +24,7 @@ mod txn_decode;
 
 pub use alarm::{Alarm, AlarmKind, Alarms};
 pub use apply::{
-    AppliedEntry, AppliedOperation, AuthoredRevisions, Downgrade, LogPosition, StateMachine, StateMachineSettings,
-    read_position,
+    AppliedEntry, AuthoredRevisions, Downgrade, LogPosition, StateMachine, StateMachineSettings, read_position,
 };
 pub use auth::{Auth, AuthChange, NewPassword, PasswordCheck, ROOT, Role, User};
 pub use command::{
@@ -38,6 +38,7 @@ pub use lease::{LEASE_TTL_MAX, Lease, LeaseChange, Leases};
 pub use lease_clocks::{LeaseClocks, LeaseRenewal};
 pub use members::{LogStart, LoggedEntry, Member, MemberChange, MemberId, Members, go_json, version_numbers};
 pub use new_cluster::NewCluster;
+pub use operations::{AppliedOperation, KeyOperations};
 pub use result::{CommandResult, DeleteRangeResult, OperationResult, PutResult, TXN_PAIRS_MAX, TxnResult};
 pub use txn::{precheck as precheck_txn, read as read_txn};
 pub use txn_decode::TXN_STACK_BYTES;

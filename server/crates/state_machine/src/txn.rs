@@ -129,7 +129,21 @@ pub fn precheck(view: &View, leases: &Leases, alarms: &Alarms, txn: &Txn) -> Res
 /// The operations that a transaction will execute.
 struct TxnPath<'t> {
     succeeded: bool,
+    /// The number of compares that were evaluated.
+    compares: u32,
     steps: Vec<TxnStep<'t>>,
+}
+
+impl TxnPath<'_> {
+    /// See [`KeyOperations::checks`](crate::KeyOperations::checks).
+    fn checks(&self) -> u32 {
+        let of_steps = self.steps.iter().map(|step| match step {
+            TxnStep::Txn(path) => path.checks(),
+            TxnStep::Plain(Operation::Put(put)) => u32::from(kv::reads_previous(put)),
+            TxnStep::Plain(_) => 0,
+        });
+        self.compares + of_steps.sum::<u32>()
+    }
 }
 
 enum TxnStep<'t> {
@@ -137,8 +151,8 @@ enum TxnStep<'t> {
     Txn(TxnPath<'t>),
 }
 
-/// Executes a read-only transaction on a view.
-pub fn read(view: &View, txn: &Txn) -> Result<TxnResult, ApplyError> {
+/// Executes a read-only transaction on a view. Also returns the number of its reads: evaluated compares and ranges.
+pub fn read(view: &View, txn: &Txn) -> Result<(TxnResult, u64), ApplyError> {
     let path = choose_path(view, txn)?;
     check(view, &path, &mut Vec::new())?;
     let mut operations = Vec::with_capacity(path.steps.len());
@@ -151,10 +165,9 @@ pub fn read(view: &View, txn: &Txn) -> Result<TxnResult, ApplyError> {
             _ => unreachable!("a read-only transaction has only reads"),
         }
     }
-    Ok(TxnResult {
-        succeeded: path.succeeded,
-        operations,
-    })
+    let reads = u64::from(path.compares) + operations.len() as u64;
+    let succeeded = path.succeeded;
+    Ok((TxnResult { succeeded, operations }, reads))
 }
 
 /// Executes a range. `pairs` counts the pairs that earlier ranges have returned.
@@ -170,13 +183,16 @@ fn read_range(state: &impl TxnReader, range: &TxnRange, pairs: &mut usize) -> Re
 /// Executes a transaction as part of `writer`.
 pub(crate) fn apply(writer: &mut KvWriter<'_>, txn: &Txn) -> Result<TxnResult, ApplyError> {
     let path = choose_path(writer, txn)?;
+    writer.operations.checks += path.checks();
     check(writer, &path, &mut Vec::new())?;
     execute(writer, path, &mut 0)
 }
 
 fn choose_path<'t>(state: &impl TxnReader, txn: &'t Txn) -> Result<TxnPath<'t>, ApplyError> {
     let mut succeeded = true;
+    let mut compares = 0;
     for compare in &txn.compares {
+        compares += 1;
         if !evaluate_compare(state, compare)? {
             succeeded = false;
             break;
@@ -190,7 +206,11 @@ fn choose_path<'t>(state: &impl TxnReader, txn: &'t Txn) -> Result<TxnPath<'t>, 
             plain => Ok(TxnStep::Plain(plain)),
         })
         .collect::<Result<_, _>>()?;
-    Ok(TxnPath { succeeded, steps })
+    Ok(TxnPath {
+        succeeded,
+        compares,
+        steps,
+    })
 }
 
 /// The effect that an operation has on keys. It is needed to check the later operations of the same transaction.
@@ -255,7 +275,10 @@ fn execute(writer: &mut KvWriter<'_>, path: TxnPath<'_>, pairs: &mut usize) -> R
     for step in path.steps {
         operations.push(match step {
             TxnStep::Txn(path) => OperationResult::Txn(execute(writer, path, pairs)?),
-            TxnStep::Plain(Operation::Range(range)) => read_range(writer, range, pairs)?,
+            TxnStep::Plain(Operation::Range(range)) => {
+                writer.operations.ranges += 1;
+                read_range(writer, range, pairs)?
+            }
             TxnStep::Plain(Operation::Put(put)) => {
                 let result = kv::put(writer, put)?;
                 OperationResult::Put(result, writer.change.revision())

@@ -127,7 +127,6 @@ impl KvService {
 
     async fn read_only_txn(&self, credentials: Credentials, request: TxnRequest) -> Result<UnaryResponse, Status> {
         request.check(self.member.limits.txn_operations)?;
-        TxnRequest::record_metric(&self.member.metrics.mvcc);
         let (txn, request) = (to_txn(&request)?, Arc::new(request));
         trace::with_current(|trace| trace.record_request(|| TracedRequest::Txn(request.clone())));
         let is_serializable =
@@ -148,11 +147,13 @@ impl KvService {
             let caller = member.caller_in(&state, &credentials)?;
             caller.require_txn(&state, &txn)?;
             charge_txn(budget, &state.view, &txn)?;
-            let result = read_txn(&state.view, &txn).map_err(|error| member.handle_read_error(error))?;
+            let (result, reads) = read_txn(&state.view, &txn).map_err(|error| member.handle_read_error(error))?;
             result.pairs().ok_or_else(write::too_many_pairs)?;
             let response = wire::txn(&result, member.header(state.view.revision()));
             let encoded = budget.encode(&response)?;
             trace::with_current(|trace| trace.record_result(result.succeeded.into()));
+            member.metrics.mvcc.range.inc_by(reads);
+            member.metrics.mvcc.txn.inc_by(u64::from(reads > 1));
             observe_success(member, Some(&response));
             Ok(encoded)
         };

@@ -84,9 +84,7 @@ impl RangeRead {
             }
             Err(error) => Err(member.handle_read_error(error).into()),
         };
-        member.metrics.mvcc.range.inc();
-        let duration = member.metrics.server.range_duration(result.is_ok());
-        duration.observe(ended - started);
+        member.metrics.record_range(result.is_ok(), ended - started);
         self.observe(member, ended, result.as_ref().ok().map(|(found, ..)| found));
         result
     }

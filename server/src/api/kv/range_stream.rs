@@ -14,6 +14,7 @@ use crate::api::check;
 use crate::handle::credentials::Credentials;
 use crate::http::UnaryResponse;
 use crate::rpc::wire;
+use crate::sys::clock;
 
 /// Number of keys in the first chunk, as in etcd. The size of each chunk determines the number of keys in the next
 /// chunk.
@@ -52,7 +53,6 @@ impl RangeCursor {
         }
         kv.await_readable(request.serializable).await?;
         kv.member.caller_in(&kv.member.state(), &credentials)?;
-        kv.member.metrics.mvcc.range.inc();
         Ok(RangeCursor {
             credentials: kv.member.pin_login(credentials),
             request,
@@ -84,10 +84,13 @@ impl RangeCursor {
             ..self.query.clone()
         };
         budget.charge_query(&state.view, &query)?;
-        let result = state
-            .view
-            .range(&query)
-            .map_err(|error| member.handle_read_error(error))?;
+        let started = clock::monotonic();
+        let result = state.view.range(&query);
+        let took = clock::monotonic() - started;
+        let result = result.map_err(|error| {
+            member.metrics.record_range(false, took);
+            member.handle_read_error(error)
+        })?;
         let left = limit - result.pairs.len();
         let is_last = !result.more || left == 0 || query.content == RangeContent::CountOnly;
         let mut response = wire::range(&result, None);
@@ -105,6 +108,7 @@ impl RangeCursor {
         let chunk = budget.encode(&RangeStreamResponse {
             range_response: Some(response),
         })?;
+        member.metrics.record_range(true, took);
         let rest = (!is_last).then(|| RangeCursor {
             query: RangeQuery {
                 keys: keys_after(&query.keys, &result),

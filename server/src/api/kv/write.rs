@@ -15,7 +15,6 @@ use crate::handle::status::{BadRequest, from_request_error};
 use crate::http::UnaryResponse;
 use crate::rpc::wire;
 use crate::space::Refusal;
-use crate::telemetry::metrics::MvccMetrics;
 use crate::telemetry::trace;
 use crate::threads::encoded_request::RaftRequestField;
 use crate::threads::views::AppliedState;
@@ -42,8 +41,6 @@ pub(in crate::api) trait WriteRequest: RaftRequestField + 'static {
     fn puts(&self) -> [Vec<&PutRequest>; 2] {
         Default::default()
     }
-
-    fn record_metric(metrics: &MvccMetrics);
 }
 
 /// Validates a write and identifies its caller. The caller's permissions are checked later, when the write is applied.
@@ -60,7 +57,6 @@ pub(in crate::api) fn admit<R: WriteRequest>(
             check_space(member, &state, &caller, &puts)?;
         }
     }
-    R::record_metric(&member.metrics.mvcc);
     Ok(caller)
 }
 
@@ -138,10 +134,6 @@ impl WriteRequest for PutRequest {
     fn puts(&self) -> [Vec<&PutRequest>; 2] {
         [vec![self], Vec::new()]
     }
-
-    fn record_metric(metrics: &MvccMetrics) {
-        metrics.put.inc();
-    }
 }
 
 impl WriteRequest for DeleteRangeRequest {
@@ -151,10 +143,6 @@ impl WriteRequest for DeleteRangeRequest {
 
     fn check(&self, _: usize) -> Result<(), BadRequest> {
         check::delete_range(self)
-    }
-
-    fn record_metric(metrics: &MvccMetrics) {
-        metrics.delete.inc();
     }
 }
 
@@ -193,10 +181,6 @@ impl WriteRequest for TxnRequest {
             }
             puts
         })
-    }
-
-    fn record_metric(metrics: &MvccMetrics) {
-        metrics.txn.inc();
     }
 }
 

@@ -28,6 +28,7 @@ use crate::rpc::response_memory::MemoryPermit;
 use crate::sys::clock;
 use crate::sys::memory_budget::Reservation;
 use crate::sys::random;
+use crate::telemetry::metrics::StreamApi;
 use crate::threads::requests::SubmitError;
 
 /// The measured memory of an idle stream, and of a watcher without its keys.
@@ -128,15 +129,7 @@ impl WatchSession {
                 None => break,
             };
         }
-        let metrics = &self.member.metrics().watch;
-        let seconds = (clock::monotonic() - started).as_secs_f64();
-        match responses.events {
-            0 => metrics.send_progress.observe(seconds),
-            events => {
-                metrics.send_events.observe(seconds);
-                metrics.send_per_event.observe(seconds / events as f64);
-            }
-        }
+        self.record_send(responses.events, started);
         self.update_slow_metric();
         Ok(true)
     }
@@ -159,8 +152,12 @@ impl WatchSession {
         self.permit = permit;
         let events = step.events() as u64;
         self.member.metrics().watch.events.inc_by(events);
+        let started = clock::monotonic();
         let mut responses = ResponseWriter::new(&self.member, &self.ids, sink);
         self.stream.apply_catch_up(step, &mut responses);
+        if responses.events > 0 {
+            self.record_send(responses.events, started);
+        }
         self.update_slow_metric();
         Ok(true)
     }
@@ -197,7 +194,7 @@ impl WatchSession {
     /// Counts a failure to read the stream's next request, and returns the status.
     pub(super) fn record_receive_error(&self, status: Status) -> Status {
         let network = &self.member.metrics().network;
-        network.count_stream_failure("receive", "watch");
+        network.count_receive_failure(StreamApi::Watch, &status);
         status
     }
 
@@ -295,6 +292,19 @@ impl WatchSession {
             ..Default::default()
         };
         frames::send(&response, sink);
+    }
+
+    /// Records the time spent sending this many events, or progress notifications if there were none.
+    fn record_send(&self, events: usize, started: std::time::Instant) {
+        let metrics = &self.member.metrics().watch;
+        let seconds = (clock::monotonic() - started).as_secs_f64();
+        match events {
+            0 => metrics.send_progress.observe(seconds),
+            _ => {
+                metrics.send_events.observe(seconds);
+                metrics.send_per_event.observe(seconds / events as f64);
+            }
+        }
     }
 
     /// Updates the metric of slow watchers.

@@ -230,7 +230,7 @@ mod tests {
         let text = exposition::text(&registry).expect("writes");
         let labels = "grpc_method=\"Defragment\",grpc_service=\"etcdserverpb.Maintenance\",\
                       grpc_type=\"unary\"";
-        for (bound, count) in [("0.25", 0), ("0.5", 1), ("10.0", 1)] {
+        for (bound, count) in [("0.25", 0), ("0.5", 1), ("10", 1)] {
             let line = format!("grpc_server_handling_seconds_bucket{{le=\"{bound}\",{labels}}} {count}");
             assert!(text.lines().any(|other| other == line), "{line} in {text}");
         }

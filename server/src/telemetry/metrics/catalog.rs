@@ -1,7 +1,8 @@
 //! The definitions of all metrics.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -9,6 +10,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 
 use state_machine::AppliedOperation;
+use tonic::{Code, Status};
 
 use super::calls::GrpcMetrics;
 use super::client_certificates::CertificateCollector;
@@ -95,6 +97,12 @@ impl Metrics {
         Metrics { registry, ..metrics }
     }
 
+    /// Records a read of a range outside of a transaction.
+    pub(crate) fn record_range(&self, success: bool, took: Duration) {
+        self.mvcc.range.inc();
+        self.server.range_duration[usize::from(success)].observe(took);
+    }
+
     /// All values in Prometheus' text format 0.0.4.
     pub(crate) fn text(&self) -> String {
         exposition::text(&self.registry).expect("writing to a String succeeds")
@@ -130,7 +138,11 @@ pub(crate) struct ServerMetrics {
     pub messages_refused: Counter,
     /// Requests that took longer to apply than they should.
     pub slow_apply: Counter,
-    /// Failed ReadIndex requests.
+    /// Heartbeats that this member sent late while it led.
+    pub heartbeat_send_failures: Counter,
+    /// ReadIndex requests without a timely response.
+    pub slow_read_indexes: Counter,
+    /// ReadIndex requests that a change of the leader interrupted.
     pub read_indexes_failed: Counter,
     /// The quota in bytes; negative for none.
     pub quota_backend_bytes: Gauge,
@@ -145,21 +157,15 @@ pub(crate) struct ServerMetrics {
     learner_promote_failures: Family<Labels, Counter>,
     alarms: Family<Labels, Gauge>,
     features: Family<Labels, Gauge>,
-    apply_duration: [[OperationDurations; 2]; APPLIED_OPERATIONS.len()],
+    apply_durations: DurationFamily,
+    /// Indexed by [`AppliedOperation`]. The histograms of an operation are created on first use.
+    apply_duration: [OnceLock<[OperationDurations; 2]>; AppliedOperation::COUNT],
     range_duration: [OperationDurations; 2],
     id: Family<Labels, Gauge>,
     cluster_version: Family<Labels, Gauge>,
     health_check: Family<Labels, Gauge>,
     health_checks: Family<Labels, Counter>,
 }
-
-/// The operations for which the apply duration is measured, with etcd's names for them.
-const APPLIED_OPERATIONS: [(AppliedOperation, &str); 4] = [
-    (AppliedOperation::Put, "Put"),
-    (AppliedOperation::DeleteRange, "DeleteRange"),
-    (AppliedOperation::Txn, "Txn"),
-    (AppliedOperation::Compaction, "Compaction"),
-];
 
 /// The HTTP endpoint that ran a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,16 +193,7 @@ impl ServerMetrics {
         version
             .get_or_create(&vec![("server_version", ETCD_VERSION.to_owned())])
             .set(1);
-        // These metrics are always 0. They exist because dashboards for etcd expect them.
-        r.counter(
-            "etcd_server_heartbeat_send_failures",
-            "Always 0; exists for dashboards that were made for etcd",
-        );
-        r.counter(
-            "etcd_server_slow_read_indexes",
-            "Always 0; exists for dashboards that were made for etcd",
-        );
-        ServerMetrics {
+        let metrics = ServerMetrics {
             has_leader: r.gauge("etcd_server_has_leader", "Whether a leader is known"),
             is_leader: r.gauge("etcd_server_is_leader", "Whether this member leads"),
             is_learner: r.gauge("etcd_server_is_learner", "Whether this member is a learner"),
@@ -207,13 +204,27 @@ impl ServerMetrics {
             ),
             proposals_applied: r.gauge("etcd_server_proposals_applied_total", "The applied index of the log"),
             proposals_pending: r.gauge("etcd_server_proposals_pending", "Pending proposals"),
-            proposals_failed: r.counter("etcd_server_proposals_failed", "Proposals that failed"),
+            proposals_failed: r.counter(
+                "etcd_server_proposals_failed",
+                "Proposals that were refused, timed out or were canceled",
+            ),
             messages_refused: r.counter(
                 "holdfast_peer_messages_refused",
                 "Rejected messages from other members, which no correct member sends",
             ),
             slow_apply: r.counter("etcd_server_slow_apply", "Requests that were slow to apply"),
-            read_indexes_failed: r.counter("etcd_server_read_indexes_failed", "Read index requests that failed"),
+            heartbeat_send_failures: r.counter(
+                "etcd_server_heartbeat_send_failures",
+                "Heartbeats that followed the previous one to the same member by more than two intervals",
+            ),
+            slow_read_indexes: r.counter(
+                "etcd_server_slow_read_indexes",
+                "Read index requests without a response after 500 ms",
+            ),
+            read_indexes_failed: r.counter(
+                "etcd_server_read_indexes_failed",
+                "Read index requests that a new leader interrupted; Holdfast repeats them",
+            ),
             quota_backend_bytes: r.gauge("etcd_server_quota_backend_bytes", "Quota of the database in bytes"),
             health_success: r.counter("etcd_server_health_success", "Healthy responses of /health"),
             health_failures: r.counter("etcd_server_health_failures", "Unhealthy responses of /health"),
@@ -231,7 +242,8 @@ impl ServerMetrics {
             ),
             alarms: r.family("etcd_debugging_server_alarms", "1 for each active alarm"),
             features: r.family("etcd_server_feature_enabled", "Whether a feature gate is enabled"),
-            apply_duration: apply_durations(r),
+            apply_durations: r.family("etcd_server_apply_duration_seconds", "Time to apply a request"),
+            apply_duration: Default::default(),
             range_duration: range_durations(r),
             id: r.family("etcd_server_id", "1, labelled with the id of this member"),
             cluster_version: r.family("etcd_cluster_version", "1, labelled with the cluster version"),
@@ -240,18 +252,26 @@ impl ServerMetrics {
                 "Whether the last run of a health check succeeded",
             ),
             health_checks: r.family("etcd_server_healthchecks", "Runs of health checks"),
+        };
+        // Prometheus sees no increase in the first sample of a series, and alerts depend on these operations.
+        for operation in [
+            AppliedOperation::Put,
+            AppliedOperation::DeleteRange,
+            AppliedOperation::Txn,
+            AppliedOperation::Compaction,
+        ] {
+            metrics.apply_duration(operation, true);
         }
+        metrics
     }
 
     /// The histogram of the time to apply an operation. Successes and failures have separate histograms.
     pub(crate) fn apply_duration(&self, operation: AppliedOperation, success: bool) -> &OperationDurations {
-        let index = APPLIED_OPERATIONS.iter().position(|(other, _)| *other == operation);
-        &self.apply_duration[index.expect("every operation is listed")][usize::from(success)]
-    }
-
-    /// The histogram of range request durations. Successes and failures have separate histograms.
-    pub(crate) fn range_duration(&self, success: bool) -> &OperationDurations {
-        &self.range_duration[usize::from(success)]
+        let histograms = self.apply_duration[operation as usize].get_or_init(|| {
+            let labels = vec![("version", "v3".to_owned()), ("op", format!("{operation:?}"))];
+            failure_and_success(&self.apply_durations, &labels)
+        });
+        &histograms[usize::from(success)]
     }
 
     /// Sets the id of this member.
@@ -354,10 +374,19 @@ impl MvccMetrics {
                 "The oldest revision that can be read",
             ),
             auth_revision: r.gauge("etcd_debugging_auth_revision", "Number of changes of users and roles"),
-            range: r.counter("etcd_mvcc_range", "Ranges seen by this member"),
-            put: r.counter("etcd_mvcc_put", "Puts seen by this member"),
-            delete: r.counter("etcd_mvcc_delete", "Deletes seen by this member"),
-            txn: r.counter("etcd_mvcc_txn", "Transactions seen by this member"),
+            range: r.counter(
+                "etcd_mvcc_range",
+                "Reads of a key or range: ranges, compares, and reads of previous values",
+            ),
+            put: r.counter("etcd_mvcc_put", "Puts applied by this member, also in transactions"),
+            delete: r.counter(
+                "etcd_mvcc_delete",
+                "Deletions of a key or range applied by this member, also in transactions and for leases",
+            ),
+            txn: r.counter(
+                "etcd_mvcc_txn",
+                "Storage transactions with more than one read, put or deletion; not the number of Txn calls",
+            ),
             total_put_size: r.gauge(
                 "etcd_debugging_mvcc_total_put_size_in_bytes",
                 "Bytes of the keys and values that were put",
@@ -556,28 +585,40 @@ pub(crate) struct NetworkMetrics {
     pub client_grpc_sent_bytes: Counter,
     /// Bytes of messages received from gRPC clients.
     pub client_grpc_received_bytes: Counter,
-    stream_failures: Family<Labels, Counter>,
+    /// Indexed by [`StreamApi`].
+    receive_failures: [Counter; 2],
+}
+
+/// The streams whose failures are counted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum StreamApi {
+    Watch,
+    LeaseKeepAlive,
 }
 
 impl NetworkMetrics {
     fn new(r: &mut Registry) -> NetworkMetrics {
+        let stream_failures = r.family::<Counter>(
+            "etcd_network_server_stream_failures",
+            "Streams that ended because a request could not be received",
+        );
         NetworkMetrics {
             client_grpc_sent_bytes: r.counter("etcd_network_client_grpc_sent_bytes", "Bytes sent to gRPC clients"),
             client_grpc_received_bytes: r.counter(
                 "etcd_network_client_grpc_received_bytes",
                 "Bytes received from gRPC clients",
             ),
-            stream_failures: r.family(
-                "etcd_network_server_stream_failures",
-                "Streams that failed on the server's side",
-            ),
+            receive_failures: ["watch", "lease-keepalive"].map(|api| {
+                stream_failures.get_or_create_owned(&vec![("Type", "receive".to_owned()), ("API", api.to_owned())])
+            }),
         }
     }
 
-    /// Counts a stream of the given API that failed while the server was receiving or sending.
-    pub(crate) fn count_stream_failure(&self, kind: &str, api: &str) {
-        let labels = vec![("Type", kind.to_owned()), ("API", api.to_owned())];
-        self.stream_failures.get_or_create(&labels).inc();
+    /// Counts a stream whose next request could not be received, unless its client has canceled it.
+    pub(crate) fn count_receive_failure(&self, api: StreamApi, status: &Status) {
+        if !matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) {
+            self.receive_failures[api as usize].inc();
+        }
     }
 }
 
@@ -622,15 +663,6 @@ fn failure_and_success(family: &DurationFamily, labels: &Labels) -> [OperationDu
     })
 }
 
-fn apply_durations(registry: &mut Registry) -> [[OperationDurations; 2]; APPLIED_OPERATIONS.len()] {
-    let name = "etcd_server_apply_duration_seconds";
-    let family = registry.family(name, "Time to apply a request");
-    APPLIED_OPERATIONS.map(|(_, operation)| {
-        let labels = vec![("version", "v3".to_owned()), ("op", operation.to_owned())];
-        failure_and_success(&family, &labels)
-    })
-}
-
 fn range_durations(registry: &mut Registry) -> [OperationDurations; 2] {
     let name = "etcd_server_range_duration_seconds";
     let family = registry.family(name, "Time to serve a range request");
@@ -640,7 +672,6 @@ fn range_durations(registry: &mut Registry) -> [OperationDurations; 2] {
 #[cfg(test)]
 pub(super) mod tests {
     use std::collections::BTreeMap;
-    use std::time::Duration;
 
     use super::*;
 
@@ -793,7 +824,9 @@ pub(super) mod tests {
         server.count_promote_failure("not ready");
         server.set_alarm("8e9e", "NOSPACE", true);
         server.set_feature("LeaseCheckpoint", "ALPHA", false);
-        metrics.network.count_stream_failure("receive", "watch");
+        metrics
+            .network
+            .count_receive_failure(StreamApi::Watch, &Status::internal("malformed"));
         metrics.requests.observe(metrics.requests.range(), true, Duration::ZERO);
         metrics
     }

@@ -12,8 +12,16 @@ use prometheus_client::registry::Registry;
 /// Content type of [`text`].
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// etcd's counters whose names do not end in `_total`.
-const BARE_COUNTERS: [&str; 4] = [
+/// The counters that are registered under their whole name: etcd's that do not end in `_total`, and their aliases.
+const BARE_COUNTERS: [&str; 12] = [
+    "etcd_network_snapshot_receive_failures",
+    "etcd_network_snapshot_receive_failures_total",
+    "etcd_network_snapshot_receive_success",
+    "etcd_network_snapshot_receive_success_total",
+    "etcd_network_snapshot_send_failures",
+    "etcd_network_snapshot_send_failures_total",
+    "etcd_network_snapshot_send_success",
+    "etcd_network_snapshot_send_success_total",
     "etcd_server_health_success",
     "etcd_server_health_failures",
     "etcd_server_learner_promote_failures",
@@ -57,8 +65,9 @@ fn push_sample(text: &mut String, line: &str, bare: Option<&str>) {
     if let (Some(name), Some(rest)) = (bare, after_bare) {
         text.push_str(name);
         text.push_str(rest);
-    } else if line.contains("le=\"") {
-        text.push_str(&line.replacen(".0\"}", "\"}", 1));
+    } else if line.contains("_bucket{le=\"") {
+        // The bound is the first label.
+        text.push_str(&line.replacen(".0\"", "\"", 1));
     } else {
         text.push_str(line);
     }

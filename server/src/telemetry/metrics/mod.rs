@@ -18,7 +18,7 @@ mod sharded;
 mod watch;
 
 pub(crate) use calls::{CallMetrics, code_name};
-pub(crate) use catalog::{HealthEndpoint, Metrics, MvccMetrics};
+pub(crate) use catalog::{HealthEndpoint, Metrics, MvccMetrics, StreamApi};
 pub(crate) use peer::{InFlightGuard, PeerMetrics};
 pub(crate) use prefixes::prefix_metrics;
 pub(crate) use requests::{RequestKind, RequestMetrics};

@@ -42,6 +42,12 @@ fn transfer_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.1, 2.0, 10))
 }
 
+/// Registers a counter under etcd's name, and also with the suffix `_total`, which earlier releases gave it.
+fn with_total_alias(registry: &mut Registry, name: &str, help: &str) -> Family<Labels, Counter> {
+    let family = registry.family::<Counter>(name, help);
+    registry.add(&format!("{name}_total"), &format!("An alias of {name}"), family)
+}
+
 impl PeerMetrics {
     pub(super) fn new(r: &mut Registry) -> PeerMetrics {
         PeerMetrics {
@@ -64,8 +70,13 @@ impl PeerMetrics {
                 "etcd_network_snapshot_send_inflights_total",
                 "Snapshots being sent to members",
             ),
-            snapshots_sent: r.family("etcd_network_snapshot_send_success", "Snapshots delivered to members"),
-            snapshot_send_failures: r.family(
+            snapshots_sent: with_total_alias(
+                r,
+                "etcd_network_snapshot_send_success",
+                "Snapshots delivered to members",
+            ),
+            snapshot_send_failures: with_total_alias(
+                r,
                 "etcd_network_snapshot_send_failures",
                 "Snapshots that could not be delivered to members",
             ),
@@ -78,8 +89,9 @@ impl PeerMetrics {
                 "etcd_network_snapshot_receive_inflights_total",
                 "Snapshots being received",
             ),
-            snapshots_received: r.family("etcd_network_snapshot_receive_success", "Snapshots received"),
-            snapshot_receive_failures: r.family(
+            snapshots_received: with_total_alias(r, "etcd_network_snapshot_receive_success", "Snapshots received"),
+            snapshot_receive_failures: with_total_alias(
+                r,
                 "etcd_network_snapshot_receive_failures",
                 "Snapshots that could not be received",
             ),
@@ -141,7 +153,9 @@ impl PeerMetrics {
             &self.snapshot_send_failures
         };
         counters.get_or_create(&peer_label("To", to)).inc();
-        observe(&self.snapshot_send_duration, &peer_label("To", to), took);
+        if success {
+            observe(&self.snapshot_send_duration, &peer_label("To", to), took);
+        }
     }
 
     /// Counts an incoming snapshot as in flight until the returned guard is dropped.
@@ -156,7 +170,9 @@ impl PeerMetrics {
             &self.snapshot_receive_failures
         };
         counters.get_or_create(&peer_label("From", from)).inc();
-        observe(&self.snapshot_receive_duration, &peer_label("From", from), took);
+        if success {
+            observe(&self.snapshot_receive_duration, &peer_label("From", from), took);
+        }
     }
 }
 

@@ -37,7 +37,7 @@ impl WatchMetrics {
         // This metric is always 0. It exists because dashboards for etcd expect it.
         let _: Gauge = r.gauge(
             "etcd_debugging_mvcc_pending_events_total",
-            "Events that wait to be sent",
+            "Always 0; exists for dashboards that were made for etcd",
         );
         WatchMetrics {
             send_events: loops(r, "watch_stream_duration", "Time to send events"),
