@@ -302,7 +302,9 @@ async fn errors_and_version_follow_the_cluster_level() {
     assert_eq!(stream, json!({"error": {"code": 3, "message": text}}));
     assert!(version["storage"].is_string(), "{version}");
 
-    member.set_level(EtcdVersion::V3_5, &["--user=root:pw"]).await;
+    member
+        .set_level(EtcdVersion::V3_5, &["--user=root:pw", "--command-timeout=1m"])
+        .await;
     let (unary, stream, version) = observe();
     assert_eq!(unary, json!({"code": 3, "message": text, "error": text}));
     let error = json!({"code": 3, "message": text, "grpc_code": 3, "http_code": 400, "http_status": "Bad Request"});
@@ -368,6 +370,30 @@ async fn watch_works_over_websocket() {
         post(&member, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
         let event = next().await;
         assert_eq!(event["result"]["events"][0]["kv"]["value"], "YmFy", "{product:?}");
+    }
+}
+
+/// [HT-8] The message has more requests than all queues between the socket and the service can hold.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_request_of_a_long_websocket_message_gets_its_response() {
+    use futures_util::{SinkExt, StreamExt};
+    use tokio_tungstenite::tungstenite::Message;
+    const RENEWALS: usize = 1000;
+    let member = FIXTURE.start(Product::Holdfast).await;
+    member.client().grant_lease(7, 600).await.expect("a lease");
+    let url = format!("ws://{}/v3/lease/keepalive", member.endpoint());
+    let stream = tokio::net::TcpStream::connect(member.endpoint()).await;
+    let opened = tokio_tungstenite::client_async(url, stream.expect("listens")).await;
+    let (mut socket, _) = opened.expect("a WebSocket");
+    let renewals = Message::text(r#"{"ID":7}"#.repeat(RENEWALS));
+    socket.send(renewals).await.expect("sent");
+    for _ in 0..RENEWALS {
+        let response = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
+        let response = response.expect("in time").expect("a response").expect("no error");
+        assert!(
+            response.to_text().expect("text").contains(r#""TTL":"600""#),
+            "{response}"
+        );
     }
 }
 

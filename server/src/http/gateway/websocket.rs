@@ -115,8 +115,9 @@ where
     response
 }
 
+/// Relays both directions independently, because a service stops reading requests while its responses are not read.
 async fn relay_messages<S>(
-    mut socket: WebSocketStream<S>,
+    socket: WebSocketStream<S>,
     method: &MethodDescriptor,
     errors: ErrorFormat,
     mut lines: mpsc::Receiver<Bytes>,
@@ -125,30 +126,44 @@ async fn relay_messages<S>(
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
 {
     use futures_util::{SinkExt, StreamExt};
-    let mut requests = Some(requests);
-    loop {
-        let line: Option<Bytes> = tokio::select! {
-            line = lines.recv() => line,
-            message = socket.next() => match message {
-                Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
-                    match send_requests(&message.into_data(), method, &mut requests).await {
-                        Ok(()) => continue,
-                        Err(text) => Some(errors.line(&Status::invalid_argument(text)).into()),
-                    }
-                }
+    let (mut outgoing, mut incoming) = socket.split();
+    let (error_sender, mut error_lines) = mpsc::channel::<Bytes>(BUFFERED_RESPONSES_MAX);
+    let receive = async {
+        let mut requests = Some(requests);
+        loop {
+            let json = match incoming.next().await {
+                Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => message.into_data(),
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                 Some(Ok(_)) => continue,
-            },
-        };
-        let Some(line) = line else {
-            // Closing fails if the client has already disconnected, which is harmless.
-            let _ = socket.close(None).await;
-            return;
-        };
-        let text = String::from_utf8_lossy(line.trim_ascii_end()).into_owned();
-        if socket.send(Message::text(text)).await.is_err() {
-            return;
+            };
+            if let Err(text) = send_requests(&json, method, &mut requests).await {
+                // The receiver lives as long as this future.
+                let _ = error_sender
+                    .send(errors.line(&Status::invalid_argument(text)).into())
+                    .await;
+            }
         }
+    };
+    let send = async {
+        loop {
+            let line = tokio::select! {
+                line = lines.recv() => line,
+                line = error_lines.recv() => line,
+            };
+            let Some(line) = line else {
+                // Closing fails if the client has already disconnected, which is harmless.
+                let _ = outgoing.close().await;
+                return;
+            };
+            let text = String::from_utf8_lossy(line.trim_ascii_end()).into_owned();
+            if outgoing.send(Message::text(text)).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = receive => {}
+        () = send => {}
     }
 }
 
