@@ -63,7 +63,12 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<RawSettings, ConfigError>
     };
     let documents: Vec<Entries> = serde_saphyr::from_multiple_with_options(text, options).map_err(parse_error)?;
     let mut documents = documents.into_iter().map(|Entries(entries)| entries);
-    let entries = documents.next().unwrap_or_default();
+    let first = if is_first_document_empty(text) {
+        None
+    } else {
+        documents.next()
+    };
+    let entries = first.unwrap_or_default();
     if let Some((key, value)) = documents.flatten().next() {
         return Err(ConfigError::new(format!(
             "{}:{}: {key} is in a second YAML document, which etcd ignores; remove that document, or the --- before it",
@@ -104,6 +109,15 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<RawSettings, ConfigError>
         }
     }
     Ok(reader.settings)
+}
+
+/// Whether a second `---` comes before any content. The parser skips such an empty document, but etcd reads only that one.
+fn is_first_document_empty(text: &str) -> bool {
+    let code = text
+        .lines()
+        .map(|line| line.split('#').next().unwrap_or_default().trim());
+    let before_content = code.take_while(|line| ["", "---", "..."].contains(line));
+    before_content.filter(|line| *line == "---").count() > 1
 }
 
 /// The flags that the keys of [`DISCOVERY`] stand for.

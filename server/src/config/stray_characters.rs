@@ -19,11 +19,13 @@ const STRICT: [&str; 4] = [
 /// Rejects stray characters in the [`STRICT`] settings, and returns a notice for each other setting that has them.
 pub(super) fn check(settings: &SettingMap) -> Result<Vec<Notice>, ConfigError> {
     let mut notes = Vec::new();
+    // The default data directory is named after the member.
+    let has_data_dir = settings.get(flags::DATA_DIR.name).is_some_and(|it| !it.text.is_empty());
     for (&name, RawSetting { text, source }) in settings {
         let Some(reason) = describe(name, text) else {
             continue;
         };
-        if STRICT.contains(&name) {
+        if STRICT.contains(&name) || (name == flags::NAME.name && !has_data_dir) {
             let shown = unsupported::display_value(name, text);
             return Err(ConfigError::invalid_value(source, name, &shown, reason));
         }

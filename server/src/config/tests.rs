@@ -1046,6 +1046,8 @@ fn stray_quotes_and_line_endings_in_directories_and_urls_are_rejected() {
     for quoted in ["\"/d\"", "'/d'"] {
         assert!(error(quoted).contains("quotation marks"), "{quoted}");
     }
+    assert_contains(&flags_error(&["--name=\"m\""]), "quotation marks");
+    assert_eq!(with_flags(&["--name=\"m\"", "--data-dir=d"]).name, "\"m\"");
     let cluster = [("ETCD_INITIAL_CLUSTER", "a=\"http://h:1\"")];
     let text = new_member_error(run(&[], &cluster, None));
     assert_contains(&text, "quotation marks");
@@ -1175,6 +1177,9 @@ fn only_the_first_yaml_document_may_have_settings() {
     }
     let error = file_error("name: m\n---\ndata-dir: d\n");
     assert_starts_with(&error, "3: data-dir is in a second YAML document");
+    let error = file_error("---\n# a header\n---\ndata-dir: d\n");
+    assert_starts_with(&error, "4: data-dir is in a second YAML document");
+    assert_eq!(with_file("# a header\n---\nname: m\n").name, "m");
 }
 
 #[test]

@@ -142,11 +142,20 @@ fn parse(path: &Path) -> Result<Map<String, Value>, String> {
     };
     let documents: Vec<Value> =
         serde_saphyr::from_multiple_with_options(&text, options).map_err(|error| error.to_string())?;
-    match documents.into_iter().next() {
+    match documents.into_iter().next().filter(|_| !is_first_document_empty(&text)) {
         Some(Value::Object(keys)) => Ok(keys),
         None | Some(Value::Null) => Ok(Map::new()),
         Some(_) => Err("it is not a mapping of settings".to_owned()),
     }
+}
+
+/// Whether a second `---` comes before any content. The parser skips such an empty document, but etcd reads only that one.
+fn is_first_document_empty(text: &str) -> bool {
+    let code = text
+        .lines()
+        .map(|line| line.split('#').next().unwrap_or_default().trim());
+    let before_content = code.take_while(|line| ["", "---", "..."].contains(line));
+    before_content.filter(|line| *line == "---").count() > 1
 }
 
 /// Whether the binary contains one of `texts`.
