@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use crate::backup::BackupError;
 use crate::client::contact::own_peer;
-use crate::client::{MemberAddress, MemberClient, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer};
+use crate::client::{
+    MemberAddress, MemberClient, PeerMember, ProbeResult, client_urls, parallel_map, peer_address, probe_peer,
+};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, MEMBERS_MAX, Spec, quorum};
 use crate::output::Output;
@@ -158,10 +160,7 @@ fn leader(spec: &Spec, peer: &str, cluster: u64, members: &[PeerMember]) -> Peer
     // A member that has never served has no client URL, so it counts as having no leader. A leader is still found,
     // because the members that it knows are queried too.
     let mut state = PeerState::NoLeader { cluster };
-    for url in own.flat_map(|member| &member.client_urls) {
-        let Ok(client) = url.parse::<HttpUrl>() else {
-            continue;
-        };
+    for client in own.flat_map(client_urls) {
         match MemberClient::status_at(&MemberAddress::new(spec, client)) {
             Ok(status) => {
                 return match status.leader_id {

@@ -88,8 +88,7 @@ pub(crate) fn contact(
             ProbeResult::Member { members, .. } => members
                 .iter()
                 .filter(|member| !member.is_learner && !member.peer_urls.contains(&own_peer))
-                .flat_map(|member| &member.client_urls)
-                .filter_map(|url| url.parse().ok())
+                .flat_map(super::client_urls)
                 .collect(),
             _ => vec![peer.clone()],
         };

@@ -72,7 +72,7 @@ pub(crate) fn reach_member(spec: &Spec, member: &PeerMember, timeout: Duration) 
 
 /// The URLs at which a member may respond. Many etcd members advertise `0.0.0.0` or `localhost`, which mean nothing on
 /// another host, so the host of the peer URL is tried for them.
-fn client_urls(member: &PeerMember) -> Vec<HttpUrl> {
+pub(crate) fn client_urls(member: &PeerMember) -> Vec<HttpUrl> {
     let peer: Option<HttpUrl> = member.peer_urls.first().and_then(|url| url.parse().ok());
     let mut urls: Vec<HttpUrl> = member.client_urls.iter().filter_map(|url| url.parse().ok()).collect();
     let is_local = |url: &HttpUrl| url.is_wildcard() || url.is_loopback();

@@ -11,7 +11,7 @@ use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage
 use crate::backup::commands::create::base_for_archive;
 use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupMeta};
-use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
+use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::StoragePrefix;
@@ -175,10 +175,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let spec = &self.archiver.configuration.spec;
         let (own, applied) = (self.member.status()?.member_id, self.member.position()?.applied_index);
         let others = self.member.members()?.into_iter().filter(|it| it.id != own);
-        for url in others
-            .flat_map(|other| other.client_urls)
-            .filter_map(|url| url.parse().ok())
-        {
+        for url in others.flat_map(|other| client_urls(&other)) {
             let fill = || {
                 let mut source = backup::connect(&MemberAddress::new(spec, url))?;
                 let head = writer.head();
