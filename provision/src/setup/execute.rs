@@ -62,6 +62,13 @@ pub(crate) struct PartlyDone {
     hint: &'static str,
 }
 
+impl PartlyDone {
+    /// The step that failed, and why.
+    pub(crate) fn failure(&self) -> String {
+        format!("cannot {}: {}", self.step, self.cause)
+    }
+}
+
 fn kept_suffix(kept: &[String]) -> String {
     if kept.is_empty() {
         String::new()

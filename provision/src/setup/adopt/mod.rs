@@ -23,6 +23,7 @@ mod stand_in;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod tmpfiles;
 mod values;
 
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
@@ -30,6 +31,7 @@ pub(crate) use dependents::{Dependents, UnitGraph};
 pub(crate) use effective::{effective_settings, tool_message};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
 pub(crate) use tls::FileToCopy;
+pub(crate) use tmpfiles::tmpfiles_problem;
 
 /// The flags with which etcd generates its own certificates. They are not carried over, because the new configuration
 /// uses certificate files.

@@ -9,6 +9,7 @@ use crate::command::CommandError;
 use crate::config::TimeSpan;
 use crate::host::{HostError, ServerTool};
 use crate::paths;
+use crate::setup::execute::ApplyError;
 
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArguments {
@@ -56,5 +57,10 @@ pub(super) fn major_minor(version: &str) -> Option<(u64, u64)> {
 
 /// Converts the error for the rolling operation.
 pub(super) fn to_rolling_error(error: &CommandError) -> RollingError {
-    HostError::NotServing(error.to_string()).into()
+    // The rollback outdates a plan's list of completed steps, and its advice how to resume.
+    let text = match error.downcast_ref() {
+        Some(ApplyError::PartlyDone(partly)) => partly.failure(),
+        _ => error.to_string(),
+    };
+    HostError::NotServing(text).into()
 }

@@ -6,7 +6,9 @@ use crate::backup::BackupError;
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::CommandError;
 use crate::config::{CLIENT_HTTP_URLS, Spec};
-use crate::setup::adopt::{Dependents, Derived, FileToCopy, RunningEtcd, Settings, effective_settings};
+use crate::setup::adopt::{
+    Dependents, Derived, FileToCopy, RunningEtcd, Settings, effective_settings, tmpfiles_problem,
+};
 use crate::setup::server_check;
 
 /// The etcd to take over, and the configuration derived from it.
@@ -49,6 +51,9 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
     }
     if let Some(why) = settings.peer_problem().filter(|_| login.members.len() > 1) {
         return Err(refused(why));
+    }
+    if let Some(why) = tmpfiles_problem(&spec)? {
+        return Err(BackupError::Refused(refusal(&why)).into());
     }
     let endpoint = MemberAddress::with_files(&spec, spec.local_client(), login.tls.as_ref());
     check_reachable(&spec, &endpoint, login.status.member_id).map_err(refused)?;

@@ -118,6 +118,12 @@ impl AdoptionRecord {
             }
         }
         prepared.host.reload_manager()?;
+        // At the next boot, systemd-tmpfiles would give the data directory back to holdfast. A later plan restores the file.
+        for file in &prepared.desired.files {
+            if file.path.ends_with("/tmpfiles.d/holdfast.conf") && Path::new(&file.path).exists() {
+                prepared.host.remove_file(&file.path)?;
+            }
+        }
         for dir in &self.folders {
             dir.restore()?;
         }
