@@ -376,7 +376,7 @@ fn write_secret(path: &Path, content: &[u8]) -> io::Result<()> {
 pub(crate) fn load_trusted_cas(ca_file: Option<&Path>) -> Result<TrustStore, TlsError> {
     let Some(path) = ca_file else {
         return TrustStore::from_system().map_err(|cause| {
-            let flags = "--trusted-ca-file, or --peer-trusted-ca-file for members";
+            let flags = "--trusted-ca-file, or --peer-trusted-ca-file for members, or --cacert for a tool";
             TlsError::Settings(format!("{cause}; set {flags}"))
         });
     };
