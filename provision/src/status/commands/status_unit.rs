@@ -1,6 +1,8 @@
 //! `provision status --describe-unit`: appends pending changes to the description of the server's unit, which is the
 //! first line of `systemctl status`. Unlike the server's own status text, this works with a stopped or an older server.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use provision_base::subprocess::Subprocess;
@@ -13,30 +15,84 @@ use crate::host::facts::recorded_state;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::render::{DesiredState, FileRole};
 use crate::host::state::{Sha256Hex, State};
-use crate::host::{HostError, RealHost, ServerBinary, read_only_usr};
-use crate::paths::SERVER_UNIT;
+use crate::host::{HostError, RealHost, ServerBinary, read_only_usr, systemd};
+use crate::paths::{self, SERVER_UNIT};
 
 /// Separates the unit's own description from the notices.
 const SEPARATOR: &str = " - PENDING: ";
-/// Editors and dpkg replace a file in several steps, and a path unit misses changes while its service runs.
+/// Editors and dpkg replace a file in several steps.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
+/// The paths that `holdfast-pending.path` watches.
+const WATCHED: [&str; 3] = [paths::CONFIG_FILE, paths::CONFIG_LAYERS, paths::SERVER_BINARY];
 
 pub(super) fn run(global: &GlobalArguments) -> Result<Exit, CommandError> {
-    let show = Subprocess::new("systemctl").args(["show", "--property=Description", "--value", SERVER_UNIT]);
-    let mut shown = show.run().map_err(HostError::from)?.text();
-    loop {
+    // A path unit misses the changes that happen while its service runs, and hashing the binaries can take seconds.
+    let inputs = || {
+        let server = systemd::main_pid(SERVER_UNIT).ok().flatten();
+        (server, FileVersion::of_all(&WATCHED.map(Path::new)))
+    };
+    repeat_until_unchanged(inputs, || {
         std::thread::sleep(SETTLE_TIME);
-        let wanted = describe(&shown, &notices(global));
-        if wanted == shown {
-            return Ok(Exit::Done);
+        show(&notices(global))
+    })?;
+    Ok(Exit::Done)
+}
+
+/// Runs `work` again whenever its `inputs` have changed while it ran.
+fn repeat_until_unchanged<T: PartialEq>(
+    inputs: impl Fn() -> T,
+    mut work: impl FnMut() -> Result<(), HostError>,
+) -> Result<(), HostError> {
+    loop {
+        let before = inputs();
+        work()?;
+        if inputs() == before {
+            return Ok(());
         }
+    }
+}
+
+/// Changes when a file is written or replaced.
+#[derive(PartialEq)]
+struct FileVersion {
+    path: PathBuf,
+    inode: u64,
+    size: u64,
+    change_time: (i64, i64),
+}
+
+impl FileVersion {
+    /// The versions of those `paths` that exist, and of the entries of the directories among them.
+    fn of_all(paths: &[&Path]) -> Vec<FileVersion> {
+        let entries = paths.iter().flat_map(std::fs::read_dir).flatten().flatten();
+        let mut all: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+        all.extend(paths.iter().map(PathBuf::from));
+        all.sort();
+        all.into_iter().filter_map(FileVersion::of).collect()
+    }
+
+    fn of(path: PathBuf) -> Option<FileVersion> {
+        let metadata = path.metadata().ok()?;
+        Some(FileVersion {
+            path,
+            inode: metadata.ino(),
+            size: metadata.size(),
+            change_time: (metadata.ctime(), metadata.ctime_nsec()),
+        })
+    }
+}
+
+fn show(notices: &[String]) -> Result<(), HostError> {
+    let query = Subprocess::new("systemctl").args(["show", "--property=Description", "--value", SERVER_UNIT]);
+    let shown = query.run()?.text();
+    let wanted = describe(&shown, notices);
+    if wanted != shown {
         Subprocess::new("systemctl")
             .args(["set-property", "--runtime", SERVER_UNIT])
             .arg(format!("Description={wanted}"))
-            .run()
-            .map_err(HostError::from)?;
-        shown = wanted;
+            .run()?;
     }
+    Ok(())
 }
 
 fn describe(shown: &str, notices: &[String]) -> String {
@@ -91,6 +147,30 @@ mod tests {
         assert_eq!(first, "Our store - PENDING: a; b");
         assert_eq!(describe(&first, &["b".to_owned()]), "Our store - PENDING: b");
         assert_eq!(describe(&first, &[]), "Our store");
+    }
+
+    #[test]
+    fn change_during_a_run_causes_another_run() {
+        let dir = tempfile::tempdir().unwrap();
+        let [binary, new, drop_ins] = ["binary", "new", "drop-ins"].map(|name| dir.path().join(name));
+        let drop_in = drop_ins.join("a.toml");
+        std::fs::write(&binary, "old").unwrap();
+        std::fs::write(&new, "new").unwrap();
+        let mut runs = 0;
+        let work = || {
+            runs += 1;
+            match runs {
+                1 => std::fs::rename(&new, &binary).unwrap(),
+                2 => std::fs::create_dir(&drop_ins).unwrap(),
+                3 => std::fs::write(&drop_in, "a").unwrap(),
+                4 => std::fs::write(&drop_in, "ab").unwrap(),
+                5 => std::fs::remove_file(&drop_in).unwrap(),
+                _ => {}
+            }
+            Ok(())
+        };
+        repeat_until_unchanged(|| FileVersion::of_all(&[&binary, &drop_ins]), work).unwrap();
+        assert_eq!(runs, 6);
     }
 
     #[test]
