@@ -109,6 +109,14 @@ pub(crate) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -
     Ok(())
 }
 
+/// Stops a unit that is about to start again. A plain stop would also stop the units that require it, and the start would
+/// not bring them back.
+pub(crate) fn stop_without_dependents(name: &str) -> Result<(), HostError> {
+    let arguments = ["stop", "--job-mode=ignore-requirements", name];
+    systemctl(&Target::Live).args(arguments).run()?;
+    Ok(())
+}
+
 pub(crate) fn reload() -> Result<(), HostError> {
     systemctl(&Target::Live).arg("daemon-reload").run()?;
     Ok(())

@@ -22,7 +22,7 @@ use crate::host::arguments::{GlobalArguments, reject_root_flag};
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::host::render::{ARCHIVE_UNIT, PKI_UNIT};
-use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except};
+use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except, systemd};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::version;
@@ -299,9 +299,10 @@ fn start(
     timeout: Duration,
 ) -> Result<(), HostError> {
     let mut host = RealHost::open(None)?;
-    // Stop and start instead of restarting: systemd refuses a restart after too many failures.
-    host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
+    // Before the stop, because an application that restarts in between starts the server through its dependency.
     choose()?;
+    // Stop and start instead of restarting: systemd refuses a restart after too many failures.
+    systemd::stop_without_dependents(SERVER_UNIT)?;
     host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
     host.wait_until_serving(endpoint, timeout)
 }
