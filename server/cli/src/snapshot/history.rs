@@ -13,7 +13,7 @@ use storage::disk::real::RealDisk;
 
 use super::log::{Replay, ReplaySources, ScratchDatabase};
 use crate::keys::{KeySelector, history};
-use crate::output_format::TextOrJson;
+use crate::output_format::{TextOrJson, pluralize};
 use crate::{CommandError, time_format};
 
 /// Show the changes of a key since a backup, newest first, including those that were compacted later.
@@ -62,7 +62,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
             let last = replay.second.map(time_format::format_utc);
             let end = last.map_or_else(String::new, |last| format!(", up to {last}"));
             let lines = history::format_lines(&found, arguments.prefix);
-            format!("{lines}{} changes in the log after the backup{end}\n", found.len())
+            let count = pluralize(found.len(), "change");
+            format!("{lines}{count} in the log after the backup{end}\n")
         }
         TextOrJson::Json => {
             let output = json!({ "last": replay.second, "changes": history::json_objects(&found) });

@@ -149,6 +149,7 @@ impl<'a> ClusterDefrag<'a> {
     }
 
     fn show_plan(&self, view: &ClusterView) -> Exit {
+        const NOTHING: &str = "nothing to do";
         let decisions = self.decisions(view);
         for (id, decision) in &decisions {
             let Some(member) = view.member(*id) else {
@@ -163,14 +164,18 @@ impl<'a> ClusterDefrag<'a> {
         // Show only the first step, because each later step depends on the state at that time.
         let map = decisions.iter().cloned().collect();
         let first = match rolling::next_step(view, &map, &Default::default()) {
-            DefragStep::Finished => "nothing to do".to_owned(),
-            step => describe(view, &step),
+            DefragStep::Finished => None,
+            step => Some(describe(view, &step)),
         };
         let blockers = find_blockers(view, GateStep::HealthCheck);
         for why in &blockers {
             self.log(StepStatus::Warning, &format!("not now: {why}"));
         }
-        self.log(StepStatus::Pending, &format!("first: {first}"));
+        match &first {
+            Some(step) => self.log(StepStatus::Pending, &format!("the first step would be: {step}")),
+            None => self.log(StepStatus::Ok, NOTHING),
+        }
+        let first = first.as_deref().unwrap_or(NOTHING);
         self.output.result(json!({ "first": first, "against": blockers }));
         Exit::Done
     }
