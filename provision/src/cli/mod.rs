@@ -7,7 +7,9 @@ mod manual;
 mod reference_tests;
 
 use std::ffi::OsString;
+use std::path::Path;
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
 
@@ -175,6 +177,25 @@ pub(crate) fn definition() -> clap::Command {
     help::with_grouped_commands(CommandLine::command())
 }
 
+/// Replaces the error of a command that was given `--cluster FILE`, but runs only on a host. On some of those commands,
+/// `--cluster` is the earlier spelling of `--from-cluster ID`.
+fn explain_cluster_flag(error: clap::Error) -> clap::Error {
+    let context = |kind| error.get(kind).map(ContextValue::to_string).unwrap_or_default();
+    let (flag, value) = (context(ContextKind::InvalidArg), context(ContextKind::InvalidValue));
+    let is_cluster_file = match error.kind() {
+        ErrorKind::UnknownArgument => flag == "--cluster",
+        ErrorKind::ValueValidation => {
+            flag.starts_with("--from-cluster") && Path::new(&value).extension().is_some_and(|end| end == "toml")
+        }
+        _ => false,
+    };
+    if !is_cluster_file {
+        return error;
+    }
+    let text = "this command does not take a cluster's file. Run it without --cluster, on one of the hosts\n";
+    clap::Error::raw(ErrorKind::UnknownArgument, text)
+}
+
 /// Runs the command in `arguments`; the first argument is the program's name.
 pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
@@ -183,7 +204,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         .and_then(|matches| CommandLine::from_arg_matches(&matches));
     let line = match parsed {
         Ok(line) => line,
-        Err(error) => return print_clap_error(&error),
+        Err(error) => return print_clap_error(&explain_cluster_flag(error)),
     };
     if nix::unistd::geteuid().is_root() && !line.command.writes_for_caller() {
         // The service user must be able to use what root and its child processes create, also on a host with umask 027.
@@ -259,4 +280,23 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         error.exit()
     });
     output.final_exit(exit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_for_one_host_explains_that_it_takes_no_cluster_file() {
+        let is_explained = |line: &str| {
+            let error = definition().try_get_matches_from(line.split(' ')).unwrap_err();
+            let text = explain_cluster_flag(error).to_string();
+            text.contains("does not take a cluster's file")
+        };
+        for command in ["backup drill", "backup verify", "backup undo /a --to 1m", "restore", "plan"] {
+            assert!(is_explained(&format!("provision {command} --cluster cluster.toml")), "{command}");
+        }
+        assert!(!is_explained("provision restore --cluster no-id"));
+        assert!(!is_explained("provision backup drill --clutter"));
+    }
 }

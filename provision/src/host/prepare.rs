@@ -60,6 +60,7 @@ pub(crate) fn configuration(
         Err(source) => {
             let hint = match source.kind() {
                 std::io::ErrorKind::NotFound => "; write one with: provision init-config",
+                std::io::ErrorKind::PermissionDenied => "; run this command with sudo, on a host of the cluster",
                 _ => "",
             };
             return Err(CommandError::ConfigUnreadable {

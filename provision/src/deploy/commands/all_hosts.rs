@@ -86,12 +86,14 @@ pub(crate) fn status(
         .collect();
     let history = History::newest(copies.iter().flatten(), &context.file);
     let deployed = history.last().map(|last| {
-        let version = if last.entries == context.file.entries {
-            "this"
-        } else {
-            "another version of the"
-        };
-        format!("Last deployed {last}, from {version} file.")
+        if last.entries == context.file.entries {
+            return format!("Last deployed {last}, from this file.");
+        }
+        format!(
+            "Last deployed {last}, from another version of the file.\n\
+             To see what differs on the hosts, run: provision deploy {} --plan",
+            context.file_argument()
+        )
     });
     Ok(ClusterStatus {
         advice: advice::for_cluster(&conditions, &context.file_argument()),
