@@ -127,6 +127,7 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
          change   /changed  old  (written TIME)\n\
          restore  /deleted  gone  (deleted TIME)\n\
          Total: 1 to restore, 1 to change, 1 to delete, 1 excluded\n\
+         To bring back the deleted keys and keep all later writes, add --only-deleted.\n\
          Nothing was written. To execute this plan, run:\n\
          holdfast undo '' --prefix --to-revision 3 --exclude '/it'\\''' --endpoints {} --plan-revision 7 --yes\n",
         member.endpoint()
@@ -267,6 +268,28 @@ async fn undo_that_would_exceed_the_quota_is_refused() {
     )
     .success();
     assert_eq!(keys(&client).await.len(), 7);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_of_deleted_keys_keeps_later_writes() {
+    let member = PRODUCTION.start(Product::subject()).await;
+    let client = member.client();
+    put(&client, "/lost", "old").await;
+    let before = put(&client, "/rewritten", "old").await;
+    delete_all(&client).await;
+    put(&client, "/rewritten", "new").await;
+    put(&client, "/added", "new").await;
+    let target = format!("--to-revision={before}");
+    let plan = run_tool(&member, &["undo", "/", "--prefix", &target, "--only-deleted"]).success();
+    assert_contains(&plan, "Total: 1 to restore, 0 to change, 0 to delete, 2 excluded\n");
+    put(&client, "/added", "newer").await;
+    let result = run_suggested_command(&plan).success();
+    assert!(!result.contains("/added"), "{result}");
+    let expected = [("/added", "newer"), ("/lost", "old"), ("/rewritten", "new")];
+    assert_eq!(
+        content(&client).await,
+        expected.map(|(key, value)| (key.into(), value.into())).into()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -293,8 +293,17 @@ mod tests {
             let text = explain_cluster_flag(error).to_string();
             text.contains("does not take a cluster's file")
         };
-        for command in ["backup drill", "backup verify", "backup undo /a --to 1m", "restore", "plan"] {
-            assert!(is_explained(&format!("provision {command} --cluster cluster.toml")), "{command}");
+        for command in [
+            "backup drill",
+            "backup verify",
+            "backup undo /a --to 1m",
+            "restore",
+            "plan",
+        ] {
+            assert!(
+                is_explained(&format!("provision {command} --cluster cluster.toml")),
+                "{command}"
+            );
         }
         assert!(!is_explained("provision restore --cluster no-id"));
         assert!(!is_explained("provision backup drill --clutter"));

@@ -28,6 +28,9 @@ pub(crate) struct UndoArguments {
     /// Exclude keys with this prefix; may be repeated
     #[arg(long, value_name = "PREFIX")]
     exclude: Vec<String>,
+    /// Only bring back the keys that are missing; keys that exist stay as they are
+    #[arg(long)]
+    only_deleted: bool,
     /// Also undo keys that had or have a lease
     #[arg(long)]
     include_leased: bool,
@@ -78,6 +81,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     ];
     let switches = [
         (arguments.prefix, "--prefix"),
+        (arguments.only_deleted, "--only-deleted"),
         (arguments.include_leased, "--include-leased"),
         (arguments.yes, "--yes"),
         (output.is_json(), "--write-out=json"),

@@ -42,6 +42,9 @@ pub(crate) struct Arguments {
     /// Leave out the keys that begin with PREFIX; can be repeated.
     #[arg(long, value_name = "PREFIX", value_parser = OsStringValueParser::new().try_map(non_empty))]
     pub(super) exclude: Vec<OsString>,
+    /// Only bring back the keys that are missing; keys that exist stay as they are.
+    #[arg(long)]
+    pub(super) only_deleted: bool,
     /// Also undo keys that had or have a lease, such as locks. A key gets its lease back; if that has ended, the key is
     /// skipped.
     #[arg(long)]
@@ -86,6 +89,9 @@ impl Arguments {
             None => format!("--to-revision {to_revision}"),
         });
         words.extend(self.exclude.iter().map(|prefix| flag("exclude", prefix)));
+        if self.only_deleted {
+            words.push("--only-deleted".to_owned());
+        }
         if self.include_leased {
             words.push("--include-leased".to_owned());
         }

@@ -14,7 +14,7 @@ pub(super) struct Plan {
     pub(super) revision: i64,
     /// The steps, in key order.
     pub(super) steps: Vec<Step>,
-    /// The number of keys that differ but match --exclude.
+    /// The number of keys that differ but that --exclude or --only-deleted leaves out.
     pub(super) excluded: usize,
     /// Keys that needed no step, but were written after the plan revision.
     pub(super) written_later: BTreeSet<Bytes>,
@@ -86,7 +86,7 @@ impl Plan {
             if is_same(desired.as_ref(), seen.as_ref()) {
                 continue;
             }
-            if arguments.excludes(&key) {
+            if arguments.excludes(&key) || (arguments.only_deleted && seen.is_some()) {
                 excluded += 1;
                 continue;
             }
@@ -153,6 +153,10 @@ impl Plan {
             if is_written && step.state == State::Pending {
                 step.state = step.state_after_write(current);
             }
+        }
+        if arguments.only_deleted {
+            // No key that exists is a candidate, so writes to such keys are not worth a line.
+            self.written_later.retain(|key| !current.contains_key(key));
         }
     }
 }

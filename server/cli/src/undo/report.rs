@@ -74,6 +74,9 @@ impl<'a> Report<'a> {
                 let _ = write!(text, ", {count} {what}");
             }
         }
+        if restore > 0 && change + delete > 0 {
+            text += "\nTo bring back the deleted keys and keep all later writes, add --only-deleted.";
+        }
         if plan.count(State::Leased) > 0 {
             text += "\nKeys with a lease are usually locks or registrations; --include-leased undoes them too.";
         }
