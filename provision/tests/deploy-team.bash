@@ -120,7 +120,7 @@ total_loss_brings_back_the_data_and_the_current_ca() {
 restore_that_a_colleague_has_finished_is_not_repeated() {
     local restore="provision deploy cluster.toml --restore latest --confirm $CLUSTER_NAME"
     kill_once_restored /root "$restore"
-    operate 0 "finished an interrupted run: restore latest" "cd job && provision deploy cluster.toml"
+    operate 0 "finished an earlier run: restore latest" "cd job && provision deploy cluster.toml"
     operate 8 "add --again" "$restore"
     operate 4 "start as a cluster of one" "$restore --again --plan"
 }

@@ -220,7 +220,7 @@ impl<'a> Context<'a> {
         };
         if !self.remotes.is_empty() && failures.iter().all(|(remote, _)| is_dispensable(remote)) {
             for (remote, error) in failures {
-                self.warn("connect", &format!("{error}. This run does without it"));
+                self.warn("connect", &format!("{error}. Continuing without this host"));
                 self.absent.push(remote.name().to_owned());
             }
             return Ok(());

@@ -207,7 +207,12 @@ impl Rotator<'_> {
                 Ok(_) => self.report(signer, "made a backup that records the new CA"),
                 Err(_) => self.context.warn(
                     PHASE,
-                    "no backup records the new CA yet, so a restore could bring back the old one; make a backup soon",
+                    &format!(
+                        "the backup on {} failed (see there: journalctl -u holdfast-backup). Until a backup records the \
+                         new CA, a restore could bring back the old one. Run: provision backup create --cluster {}",
+                        signer.name(),
+                        self.context.file_argument()
+                    ),
                 ),
             }
         }

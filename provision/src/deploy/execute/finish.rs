@@ -84,7 +84,7 @@ pub(crate) fn finish_recovery_of_another_run(context: &Context<'_>, hosts: &[Hos
         if let Some(mut record) = host.recovery.clone().filter(|record| !record.is_finished) {
             record.is_finished = true;
             host.remote.write_record(RecoveryRecord::PATH, &record)?;
-            let text = format!("finished an interrupted run: {}", record.request);
+            let text = format!("finished an earlier run: {}", record.request);
             context.show(StepStatus::Ok, host.name(), "recover", &text);
         }
     }
@@ -212,7 +212,7 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         client_env.display()
     ));
     if issued.for_applications > 0 {
-        output.line("For a new application, one without a timer, or after a new CA: copy each directory to its host, and run there: provision pki renew-client DIR --install");
+        output.line("Unless an application already renews its certificate with this CA, copy its directory to its host, and run there: provision pki renew-client DIR --install");
     }
     if context.file.tls.mode == TlsMode::Files {
         output.line("Also set ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY to files from your CA.");

@@ -24,7 +24,8 @@ pub(crate) fn retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: 
         Err(error) => (
             StepStatus::Warning,
             format!(
-                "its host keeps its keys, and the CA if it had it ({error}). Repeat --remove when it is reachable, destroy its disk, or run provision pki rotate-ca --cluster"
+                "its keys are still on its host, and so is the CA's key if that host had it. Repeat --remove when the \
+                 host is reachable, destroy its disk, or run provision pki rotate-ca --cluster. The cause: {error}"
             ),
         ),
     };

@@ -361,7 +361,12 @@ fn show_member(spec: &Spec, output: &Output) -> bool {
     } else {
         format!("{url} {}; {}", describe(&status), health.problem())
     };
-    let facts = json!({ "healthy": healthy, "role": role(&status), "revision": status.revision });
+    let facts = json!({
+        "healthy": healthy,
+        "only_out_of_space": !healthy && health.is_serving(),
+        "role": role(&status),
+        "revision": status.revision,
+    });
     show(output, healthy, "member", &text, facts);
     show_database(spec, &status, output);
     healthy

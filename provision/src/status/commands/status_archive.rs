@@ -43,7 +43,9 @@ pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
     let bucket = next(TIMEOUT);
     let archive = spec.backup.archive.enabled.then(|| match bucket {
         Ok(_) => next(LISTING_TIMEOUT),
-        Err(_) => Err("nothing is archived or restorable without the bucket".to_owned()),
+        Err(_) => {
+            Err("changes cannot be archived, and the archive cannot be read, until the bucket works again".to_owned())
+        }
     });
     spec.backup
         .remote

@@ -22,6 +22,8 @@ pub(super) const TIME_LIMIT: Duration = Duration::from_secs(120);
 #[derive(Deserialize)]
 struct Facts {
     healthy: Option<bool>,
+    #[serde(default)]
+    only_out_of_space: bool,
     role: Option<String>,
     revision: Option<i64>,
     size: Option<u64>,
@@ -33,15 +35,15 @@ struct Facts {
 pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Result<Exit, CommandError> {
     let status = all_hosts::status(global, file, TIME_LIMIT, output)?;
     let exit = worst(status.hosts.iter().map(|((_, reply), _)| exit_of(reply)));
-    output.line(&render(&status, exit));
+    output.line(&render(&status, exit, file));
     Ok(exit)
 }
 
-fn render(status: &ClusterStatus, exit: Exit) -> String {
+fn render(status: &ClusterStatus, exit: Exit, file: &Path) -> String {
     let mut table = vec![["NAME", "STATE", "ROLE", "VERSION", "REVISION", "DATABASE", "IMAGE"].map(str::to_owned)];
     let mut failures = Vec::new();
     let mut warnings: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    let (mut serving, mut unknown) = (0, 0);
+    let (mut serving, mut unknown, mut full) = (0, 0, 0);
     // Those of the serving members. The provision of release 0.1.0 reports none.
     let mut versions = BTreeSet::new();
     for ((name, reply), condition) in &status.hosts {
@@ -49,7 +51,8 @@ fn render(status: &ClusterStatus, exit: Exit) -> String {
         let rows: Vec<StepEvent<Facts>> = lines.flat_map(serde_json::from_str).collect();
         // The advice names the cause, of which the host's own rows would list the symptoms.
         let is_explained = matches!(condition, Condition::Empty | Condition::Damaged(_));
-        for row in rows.iter().filter(|row| row.status != StepStatus::Ok && !is_explained) {
+        let is_warning = |row: &&StepEvent<Facts>| row.status != StepStatus::Ok && !row.facts.only_out_of_space;
+        for row in rows.iter().filter(is_warning).filter(|_| !is_explained) {
             warnings
                 .entry(format!("{}: {}", row.phase, row.detail))
                 .or_default()
@@ -81,6 +84,10 @@ fn render(status: &ClusterStatus, exit: Exit) -> String {
                 unknown += 1;
                 "unknown"
             }
+            (Ok(_), Some(false)) if member.is_some_and(|it| it.only_out_of_space) => {
+                full += 1;
+                "out of space"
+            }
             (Ok(_), Some(false)) => "unhealthy",
             (Ok(_), Some(true)) => {
                 serving += 1;
@@ -105,6 +112,13 @@ fn render(status: &ClusterStatus, exit: Exit) -> String {
     if table[1..].iter().all(|[.., image]| image == "-") {
         table.iter_mut().for_each(|[.., image]| image.clear());
     }
+    if full > 0 {
+        failures.push(format!(
+            "ALARM NOSPACE: the cluster serves reads and deletions, but rejects other writes.\n\
+             To recover, run: provision defrag --recover-space --cluster {}",
+            file.display()
+        ));
+    }
     if versions.len() > 1 {
         failures.push("The members run different versions. To finish an upgrade, run: provision deploy".to_owned());
     }
@@ -124,14 +138,15 @@ fn render(status: &ClusterStatus, exit: Exit) -> String {
         .filter(|it| !it.is_empty())
         .map(|it| it.join("\n"))
         .collect();
-    let unknown = if unknown > 0 {
-        format!(", {unknown} unknown")
-    } else {
-        String::new()
-    };
+    let mut counts = vec![format!(
+        "{serving} of {} serving",
+        pluralize(status.hosts.len(), "member")
+    )];
+    counts.extend((full > 0).then(|| format!("{full} out of space")));
+    counts.extend((unknown > 0).then(|| format!("{unknown} unknown")));
     let text = format!(
-        "{verdict}: {serving} of {} serving{unknown}.\n\n{}\n\n{}",
-        pluralize(status.hosts.len(), "member"),
+        "{verdict}: {}.\n\n{}\n\n{}",
+        counts.join(", "),
         align_columns(&table),
         sections.join("\n\n")
     );
@@ -162,7 +177,7 @@ mod tests {
             advice: Vec::new(),
             deployed: None,
         };
-        render(&status, exit)
+        render(&status, exit, Path::new("cluster.toml"))
     }
 
     #[test]
@@ -191,7 +206,7 @@ b     empty    -     -        -         -
 Restore a backup.
 
 Last deployed by ann.";
-        assert_eq!(render(&status, Exit::Unhealthy), expected);
+        assert_eq!(render(&status, Exit::Unhealthy, Path::new("cluster.toml")), expected);
     }
 
     fn reply(name: &str, stdout: &str, stderr: &str) -> HostReply {
@@ -215,6 +230,24 @@ Last deployed by ann.";
             let same = screen(&[reply("a", &rows, ""), reply("b", &rows, "")], Exit::Done);
             assert!(same.starts_with("Healthy: 2 of 2"), "{same}");
         }
+    }
+
+    #[test]
+    fn full_cluster_gets_one_message_with_the_command_that_recovers_it() {
+        let member = json!({
+            "phase": "member", "status": StepStatus::Warning, "detail": "…", "healthy": false, "only_out_of_space": true,
+        });
+        let replies = ["a", "b"].map(|name| reply(name, &member.to_string(), ""));
+        let expected = "\
+Needs attention: 0 of 2 members serving, 2 out of space.
+
+NAME  STATE         ROLE  VERSION  REVISION  DATABASE
+a     out of space  -     -        -         -
+b     out of space  -     -        -         -
+
+ALARM NOSPACE: the cluster serves reads and deletions, but rejects other writes.
+To recover, run: provision defrag --recover-space --cluster cluster.toml";
+        assert_eq!(screen(&replies, Exit::Unhealthy), expected);
     }
 
     #[test]

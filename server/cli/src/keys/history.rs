@@ -102,7 +102,9 @@ fn footer(found: &KeyHistory, since: i64, left_out: usize) -> String {
     if left_out > 0 {
         format!("{} not shown\n", pluralize(left_out, "older change"))
     } else if compacted > since {
-        format!("versions replaced before revision {compacted} were compacted\n")
+        format!(
+            "versions replaced before revision {compacted} were compacted; with a log archive, see: provision backup history\n"
+        )
     } else if since > 0 {
         let count = pluralize(found.changes.len(), "change");
         format!("{count} after revision {since}\n")

@@ -177,16 +177,17 @@ fn still_full_advice(view: &ClusterView, quota: &dyn Fn(&MemberStatus) -> ByteSi
         let status = member.status.as_ref().ok()?;
         let quota = quota(status);
         let is_full = !has_headroom(status.size, quota);
-        is_full.then(|| (member.name(), describe_usage(member, status, quota)))
+        is_full.then(|| describe_usage(member, status, quota))
     });
-    let (names, usages): (Vec<String>, Vec<String>) = full.unzip();
-    if names.is_empty() {
+    let usages: Vec<String> = full.collect();
+    if usages.is_empty() {
         return "the NOSPACE alarm stays: not every member reported its size; see: provision members".to_owned();
     }
     format!(
-        "the NOSPACE alarm stays: {}, more than {HEADROOM_THRESHOLD_PERCENT} % of it, and no more space can be reclaimed. Delete keys and run this again; or raise storage.quota on the host of {}, run provision apply --now there, and then run this again",
-        usages.join("; "),
-        names.join(" and ")
+        "the NOSPACE alarm stays, because the data takes more than {HEADROOM_THRESHOLD_PERCENT} % of the quota: {}. \
+         Delete keys, or raise storage.quota, and run this again. To raise the quota, change the cluster's file and run \
+         provision deploy; without such a file, run provision apply --now on each host",
+        usages.join("; ")
     )
 }
 
