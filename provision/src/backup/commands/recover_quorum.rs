@@ -273,7 +273,7 @@ fn show_plan(spec: &Spec, member: &LocalMember<'_>, copies: &str, output: &Outpu
         member.data_dir().display()
     ));
     steps.push(
-        "start the server once on loopback with --force-new-cluster: it removes all other members and continues with its own data, which may be less than the others had"
+        "start the server once on loopback with --force-new-cluster: it removes all other members and continues with its own data"
             .to_owned(),
     );
     steps.push("raise the revision and mark all earlier ones as compacted, so that clients start over".to_owned());
@@ -283,5 +283,20 @@ fn show_plan(spec: &Spec, member: &LocalMember<'_>, copies: &str, output: &Outpu
     steps.push("the other hosts join again, as new members with empty data directories".to_owned());
     for step in steps {
         output.log(StepStatus::Pending, PHASE, &step, json!({}));
+    }
+    output.log(StepStatus::Warning, PHASE, &loss_warning(spec), json!({}));
+}
+
+/// Tells the operator what a recovery can lose. The comparison with the archive is left to the operator, so that the
+/// timeouts of a bucket cannot prolong the outage.
+pub(crate) fn loss_warning(spec: &Spec) -> String {
+    let loss = "writes that this member has not received are lost, even acknowledged ones";
+    if spec.backup.archive.enabled {
+        format!(
+            "{loss}. The log archive may have them; to compare its revision, run on this member's host: \
+             provision restore --at latest --plan"
+        )
+    } else {
+        loss.to_owned()
     }
 }

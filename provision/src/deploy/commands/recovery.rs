@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use crate::backup::BackupName;
-use crate::backup::commands::recover_quorum::{RecoverArguments, SurvivorState};
+use crate::backup::commands::recover_quorum::{RecoverArguments, SurvivorState, loss_warning};
 use crate::backup::commands::restore::RestorePreview;
 use crate::client::parallel_map;
 use crate::clock;
@@ -228,8 +228,9 @@ fn recover(context: &Context<'_>, run: &mut Run, request: &RecoverArguments) -> 
     }
     let plan = plan::before_recovery(&hosts, &run.intent(context)?)?;
     let best = best_survivor(context, &hosts)?;
-    let text = "continue with this member's data, which is the newest";
+    let text = "continue with this member's data, the newest on the hosts that respond";
     context.show(StepStatus::Pending, best.name(), RECOVER, text);
+    context.show(StepStatus::Warning, best.name(), RECOVER, &loss_warning(best.spec()));
     if request.look {
         context.output.result(json!({ "best": best.name() }));
         return Ok(Exit::Done);
