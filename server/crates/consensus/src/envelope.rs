@@ -9,7 +9,7 @@ use thiserror::Error;
 use crate::conversion::RaftConversion;
 use crate::log::{INDEX_MAX, hide_conf_change, reveal_conf_change};
 use crate::members::ConfigurationChange;
-use crate::node::ENTRY_BYTES_MAX;
+use crate::node::{ENTRY_BYTES_MAX, SnapshotMark};
 
 /// Maximum size of the entries in a message, in bytes; etcd's value.
 pub(crate) const APPEND_BYTES_MAX: usize = 1024 * 1024;
@@ -18,6 +18,19 @@ pub(crate) const APPEND_BYTES_MAX: usize = 1024 * 1024;
 fn entry_size(entry: &eraftpb::Entry) -> usize {
     const HEADER_BYTES: usize = 24;
     HEADER_BYTES + entry.data.len()
+}
+
+/// The kind of a message, which determines the stream that carries it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EnvelopeKind {
+    /// Entries from the leader, possibly none.
+    Append,
+    /// The response to an append message.
+    AppendResponse,
+    /// A snapshot, sent instead of entries that the leader no longer has.
+    Snapshot,
+    /// Any other message.
+    Other,
 }
 
 /// A message from one member to another.
@@ -33,6 +46,57 @@ impl Envelope {
     /// The recipient.
     pub fn to(&self) -> NodeId {
         NodeId(self.0.to)
+    }
+
+    /// Whether this is an append message, which an [`crate::AppendWriter`] can encode.
+    pub fn is_append(&self) -> bool {
+        self.kind() == EnvelopeKind::Append
+    }
+
+    /// Whether this is a proposal that another member has forwarded.
+    pub fn is_proposal(&self) -> bool {
+        self.message().msg_type == MessageType::MsgPropose
+    }
+
+    /// The kind of the message.
+    pub fn kind(&self) -> EnvelopeKind {
+        match self.message().msg_type {
+            MessageType::MsgAppend => EnvelopeKind::Append,
+            MessageType::MsgAppendResponse => EnvelopeKind::AppendResponse,
+            MessageType::MsgSnapshot => EnvelopeKind::Snapshot,
+            _ => EnvelopeKind::Other,
+        }
+    }
+
+    /// The index of the snapshot in the message, if there is a snapshot.
+    pub fn snapshot_index(&self) -> Option<Index> {
+        let snapshot = self.message().snapshot.as_ref()?;
+        Some(Index(snapshot.get_metadata().index))
+    }
+
+    /// Replaces the snapshot in the message. This is needed because the snapshot is created when the message is sent,
+    /// not when the node decides to send it. `data` is opaque to this crate; in etcd it is the v2 store as JSON.
+    pub fn with_snapshot(mut self, mark: &SnapshotMark, data: Bytes) -> Envelope {
+        let mut snapshot = eraftpb::Snapshot {
+            data,
+            ..Default::default()
+        };
+        let metadata = snapshot.mut_metadata();
+        metadata.index = mark.index.0;
+        metadata.term = mark.term.0;
+        metadata.set_conf_state(mark.conf_state.to_raft());
+        self.message_mut().set_snapshot(snapshot);
+        self
+    }
+
+    /// The size of the message's entries in bytes.
+    pub fn entry_bytes(&self) -> usize {
+        self.message().entries.iter().map(|entry| entry.data.len()).sum()
+    }
+
+    /// The sender's term; 0 in proposals and read requests.
+    pub fn term(&self) -> Term {
+        Term(self.message().term)
     }
 
     /// Whether both messages acknowledge entries to the same leader, and this one at least as many as `earlier`.
@@ -322,7 +386,7 @@ mod tests {
     use raft::eraftpb::MessageType::*;
 
     use super::*;
-    use crate::node::{InitialState, Node, Options, SnapshotMark};
+    use crate::node::{InitialState, Node, Options};
     use crate::wire::kind_from_wire;
     use raft_types::Entry;
     use raft_types::EntryKind;

@@ -26,7 +26,7 @@ mod reads;
 mod wire;
 mod work;
 
-pub use envelope::{Envelope, EnvelopeError};
+pub use envelope::{Envelope, EnvelopeError, EnvelopeKind};
 pub use error::{ConsensusError, ProposeError, ReadError};
 pub use limits::Limits;
 pub use log::INDEX_MAX;
@@ -37,7 +37,7 @@ pub use node::{
 };
 pub use raft_types::{ConfState, Entry, EntryKind, HardState, Index, NodeId, Term};
 pub use wire::{
-    AppendReader, AppendWriter, EnvelopeKind, Frame, MESSAGE_BYTES_MAX, MalformedMessage, read_length_prefixed,
+    AppendReader, AppendWriter, Frame, MESSAGE_BYTES_MAX, MalformedMessage, read_length_prefixed,
     write_length_prefixed, write_length_prefixed_heartbeat,
 };
 pub use work::{Progress, ReadContext, ReadReady, Role, SnapshotReceived, Status, Work, WorkNumber};
