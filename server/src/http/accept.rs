@@ -20,7 +20,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::call_metrics::RemoteAddress;
 use super::cancel_throttle::CancelThrottle;
 use super::client_certificate::ClientCertificate;
 use super::connection_workers::{ConnectionWorkers, WorkerSlot};
@@ -32,6 +31,7 @@ use super::http2::{self, Http2Server};
 use super::listener::{Connection, Listener};
 use super::pending_connections::PendingConnections;
 use super::protocol_detection::SniffedStream;
+use super::remote_address::RemoteAddress;
 use super::request_body::RequestBody;
 use super::tls::Tls;
 use super::upgrade::UpgradeTask;

@@ -1,7 +1,9 @@
 //! HTTP listeners that serve gRPC, the JSON gateway, health checks and metrics.
 
 mod accept;
+mod call_body;
 mod call_metrics;
+mod call_timeouts;
 mod cancel_throttle;
 mod client_certificate;
 mod connection_workers;
@@ -12,10 +14,12 @@ mod half_close;
 mod head_timer;
 mod http2;
 mod listener;
+mod message_framing;
 mod name_verifier;
 mod peer_address_check;
 mod pending_connections;
 mod protocol_detection;
+mod remote_address;
 mod request_body;
 mod serve;
 pub(crate) mod sockets;
@@ -31,7 +35,7 @@ use http_body_util::{BodyExt, Full};
 
 pub(crate) use self::trusted_client::Distrust;
 pub(crate) use accept::{ConnectionLimits, Encryption, ListenerConfig, accept_all};
-pub(crate) use call_metrics::{CallBody, PREFIX_BYTES, remote_address};
+pub(crate) use call_body::CallBody;
 pub(crate) use client_certificate::ClientCertificate;
 pub(crate) use connection_workers::ConnectionWorkers;
 pub(crate) use connections::{ConnectionBudget, ConnectionSlots};
@@ -43,6 +47,8 @@ pub(crate) use http2::Disconnect;
 pub(crate) use http2::inline_stream::{ResponseSink, StreamHandler, StreamSetup};
 pub(crate) use http2::unary::{CallHead, FastPathService, UnaryHandler, UnaryReply, UnaryRequest, UnaryResponse};
 pub(crate) use listener::{Connection, Listener, dial, reregister, set_nodelay_and_keepalive};
+pub(crate) use message_framing::PREFIX_BYTES;
+pub(crate) use remote_address::remote_address;
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::{HttpPolicy, Protocols, serve, serve_metrics};
 pub(crate) use tls::{Tls, load_trusted_cas, self_signed};

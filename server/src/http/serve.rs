@@ -17,11 +17,13 @@ use tonic::Status;
 use tower_service::Service;
 
 use super::accept::{Encrypted, ListenerConfig, accept_all, calls_runtime};
-use super::call_metrics::{self, BodySource, CallBody, CallOrigin, CallResponse};
+use super::call_body::{self, BodySource, CallBody, CallResponse};
+use super::call_metrics::CallOrigin;
 use super::endpoints::{self, ListenerKind, StatusProvider};
 use super::gateway;
 use super::half_close::HalfClose;
 use super::http2::unary::{FastPath, FastPathService};
+use super::remote_address::remote_address;
 use super::request_body::RequestBody;
 use super::status_page;
 use super::{BoxBody, BoxError};
@@ -133,8 +135,8 @@ where
     if let Some(rejection) = malformed_call(&request) {
         return rejection.map(ResponseBody::Page);
     }
-    let remote = call_metrics::remote_address(request.extensions());
-    let (request, started) = call_metrics::start(request.map(BodySource::Client), remote, &*provider);
+    let remote = remote_address(request.extensions());
+    let (request, started) = call_body::start(request.map(BodySource::Client), remote, &*provider);
     let Ok(()) = std::future::poll_fn(|context| grpc.poll_ready(context)).await;
     let Ok(response) = started.traced(grpc.call(request)).await;
     started.wrap_response(response).map(ResponseBody::Call)

@@ -27,9 +27,11 @@ use tower_service::Service;
 
 use self::errors::{ErrorFormat, http_status};
 use self::value_ends::ValueEnds;
-use super::call_metrics::{self, BodySource, CallBody};
+use super::call_body::{self, BodySource, CallBody};
+use super::call_timeouts::{MESSAGE_TIMEOUT, parse_timeout};
 use super::client_certificate::ClientCertificate;
 use super::endpoints::StatusProvider;
+use super::remote_address::remote_address;
 use super::request_body::RequestBody;
 use super::{BoxBody, BoxError, full_body};
 use crate::rpc::methods;
@@ -183,7 +185,7 @@ async fn read_body(mut body: RequestBody, bytes_max: usize, memory: &mut Reserva
         }
         Ok(json.freeze())
     };
-    let read = tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, reading).await;
+    let read = tokio::time::timeout(MESSAGE_TIMEOUT, reading).await;
     read.map_err(|_| Status::deadline_exceeded(TIMEOUT_MESSAGE))?
 }
 
@@ -217,7 +219,7 @@ pub fn gateway_frame(service: &str, method: &str, json: &[u8], is_eof: bool) -> 
 /// A call that was started but has no response yet.
 struct PreparedCall {
     request: Request<CallBody>,
-    started: call_metrics::StartedCall,
+    started: call_body::StartedCall,
 }
 
 impl PreparedCall {
@@ -255,8 +257,8 @@ impl GatewayCall {
             timeout: head
                 .headers
                 .get("grpc-timeout")
-                .and_then(|value| call_metrics::parse_timeout(value.as_bytes())),
-            remote: call_metrics::remote_address(&head.extensions),
+                .and_then(|value| parse_timeout(value.as_bytes())),
+            remote: remote_address(&head.extensions),
             certificate: named_certificate(&head.extensions)
                 .filter(|_| !head.headers.contains_key(ORIGIN))
                 .cloned(),
@@ -278,7 +280,7 @@ impl GatewayCall {
             request.headers_mut().remove("grpcgateway-accept");
             request.extensions_mut().insert(certificate.clone());
         }
-        let (request, started) = call_metrics::start(request, self.remote, provider);
+        let (request, started) = call_body::start(request, self.remote, provider);
         PreparedCall { request, started }
     }
 
@@ -345,7 +347,7 @@ impl GatewayCall {
 
 /// The messages of a response, followed by the status if the call failed.
 struct ResponseReader<B> {
-    body: call_metrics::CallResponse<B>,
+    body: call_body::CallResponse<B>,
     frames: FrameDecoder,
     /// The status from the response headers, if the call was rejected immediately.
     early_status: Option<Status>,
@@ -470,7 +472,7 @@ async fn next_chunk(body: &mut RequestBody, is_between: bool) -> Result<Option<B
     let next = if is_between {
         body.frame().await
     } else {
-        let next = tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, body.frame()).await;
+        let next = tokio::time::timeout(MESSAGE_TIMEOUT, body.frame()).await;
         next.map_err(|_| Status::deadline_exceeded(TIMEOUT_MESSAGE))?
     };
     match next {
@@ -576,7 +578,7 @@ mod tests {
         assert_eq!(forwarded["hasleader"], "true");
         assert_eq!(forwarded["grpcgateway-accept"], "*/*");
         assert_eq!(forwarded.len(), 3);
-        let of = |text: &str| call_metrics::parse_timeout(text.as_bytes());
+        let of = |text: &str| parse_timeout(text.as_bytes());
         assert_eq!(of("5S"), Some(Duration::from_secs(5)));
         assert_eq!(of("10m"), Some(Duration::from_millis(10)));
         assert_eq!((of(""), of("S"), of("5")), (None, None, None));

@@ -8,7 +8,7 @@ use http::{HeaderName, HeaderValue, Method, Request, Uri, Version};
 use tonic::Status;
 use transport::RequestHead;
 
-use crate::http::call_metrics::parse_timeout;
+use crate::http::call_timeouts::parse_timeout;
 use crate::rpc::methods;
 
 pub(super) fn field<'h>(head: &'h RequestHead, name: &str) -> Option<&'h Bytes> {

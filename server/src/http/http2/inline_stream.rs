@@ -16,7 +16,9 @@ use transport::{Connection, StreamId};
 
 use super::fields;
 use super::mailbox::{Command, Mailbox};
-use crate::http::call_metrics::{MESSAGE_TIMEOUT, PREFIX_BYTES, StreamCall};
+use crate::http::call_metrics::StreamCall;
+use crate::http::call_timeouts::MESSAGE_TIMEOUT;
+use crate::http::message_framing::PREFIX_BYTES;
 
 /// A stream stops producing responses when it has this many bytes queued (backpressure). The queues of other streams do
 /// not count, so a large response on one stream cannot delay keepalives and events on another.

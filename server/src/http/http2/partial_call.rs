@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use transport::RequestHead;
 
-use crate::http::call_metrics::PREFIX_BYTES;
+use crate::http::message_framing::PREFIX_BYTES;
 use crate::rpc::methods::RpcMethod;
 
 /// A partial message of up to this size is buffered in the connection task. A call with a larger message gets a task of

@@ -15,8 +15,9 @@ use transport::{HeaderField, RequestHead, StreamId};
 
 use super::head::{field, is_grpc};
 use super::inline_stream::StreamSetup;
-use crate::http::call_metrics::{CallOrigin, PREFIX_BYTES, StreamCall, UnaryCall};
+use crate::http::call_metrics::{CallOrigin, StreamCall, UnaryCall};
 use crate::http::client_certificate::ClientCertificate;
+use crate::http::message_framing::PREFIX_BYTES;
 use crate::rpc::methods::RpcMethod;
 use crate::rpc::response_memory::MemoryPermit;
 use crate::telemetry::trace::{self, Trace};
