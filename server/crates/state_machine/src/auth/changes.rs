@@ -1,0 +1,269 @@
+//! Applies the requests that change users, roles and tokens.
+
+use bytes::Bytes;
+use storage::Batch;
+
+use super::records::stored_name;
+use super::{Auth, AuthChange, ROOT, Role};
+use crate::command::{AuthRequest, Permission};
+use crate::error::RequestError;
+use crate::schema;
+
+/// The bcrypt cost for plain-text passwords, which etcd before 3.5 writes to the log.
+const LEGACY_COST: u32 = 10;
+
+impl Auth {
+    /// Authenticates a user. `index` is the index of the request's entry and becomes part of the token.
+    pub(crate) fn authenticate(&self, user: String, token: String, index: u64) -> Result<AuthChange, RequestError> {
+        if !self.enabled {
+            return Err(RequestError::AuthNotEnabled);
+        }
+        if !self.users.contains_key(&user) {
+            return Err(RequestError::AuthFailed);
+        }
+        let token = if token.is_empty() {
+            token
+        } else {
+            format!("{token}.{index}")
+        };
+        Ok(AuthChange::TokenIssued { user, token })
+    }
+
+    /// Executes a request. `index` is the index of its entry. Adds changes of tokens to `changes`.
+    pub(crate) fn apply(
+        &mut self,
+        request: AuthRequest,
+        index: u64,
+        batch: &mut Batch,
+        changes: &mut Vec<AuthChange>,
+    ) -> Result<(), RequestError> {
+        match request {
+            AuthRequest::Enable => self.enable(batch),
+            AuthRequest::Disable => {
+                if self.enabled {
+                    self.enabled = false;
+                    self.store_enabled(batch);
+                    changes.push(AuthChange::AllTokensRevoked);
+                    self.bump_revision(batch);
+                }
+                Ok(())
+            }
+            AuthRequest::Authenticate { name, token } => {
+                changes.push(self.authenticate(name, token, index)?);
+                Ok(())
+            }
+            AuthRequest::UserAdd {
+                name,
+                hash,
+                no_password,
+            } => {
+                if name.is_empty() {
+                    return Err(RequestError::UserEmpty);
+                }
+                if self.users.contains_key(&name) {
+                    return Err(RequestError::UserExists);
+                }
+                let hash = hash.into_hash(index)?;
+                let user = self.build_user(hash, no_password, Vec::new());
+                self.password_revisions.insert(name.clone(), self.revision + 1);
+                self.store_user(name, user, batch);
+                self.bump_revision(batch);
+                Ok(())
+            }
+            AuthRequest::UserDelete(name) => {
+                self.protect_root(name == ROOT)?;
+                self.users.remove(&name).ok_or(RequestError::UserNotFound)?;
+                self.password_revisions.remove(&name);
+                batch.delete(schema::AUTH_USERS, stored_name(&name));
+                changes.push(AuthChange::UserTokensRevoked(name));
+                self.bump_revision(batch);
+                Ok(())
+            }
+            AuthRequest::UserChangePassword { name, hash } => {
+                let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
+                let (roles, no_password) = (user.roles.clone(), user.no_password);
+                let hash = if no_password {
+                    Bytes::new()
+                } else {
+                    hash.into_hash(index)?
+                };
+                let user = self.build_user(hash, no_password, roles);
+                self.store_user(name.clone(), user, batch);
+                self.password_revisions.insert(name.clone(), self.revision + 1);
+                changes.push(AuthChange::UserTokensRevoked(name));
+                self.bump_revision(batch);
+                Ok(())
+            }
+            AuthRequest::UserGrantRole { name, role } => self.grant_role(name, role, batch),
+            AuthRequest::UserRevokeRole { name, role } => self.revoke_role(name, &role, batch),
+            AuthRequest::RoleAdd(name) => {
+                if name.is_empty() {
+                    return Err(RequestError::RoleEmpty);
+                }
+                if self.roles.contains_key(&name) {
+                    return Err(RequestError::RoleExists);
+                }
+                self.store_role(&name, Role::default(), batch);
+                self.bump_revision(batch);
+                Ok(())
+            }
+            AuthRequest::RoleDelete(name) => self.delete_role(&name, batch),
+            AuthRequest::RoleGrantPermission { role, permission } => self.grant_permission(&role, permission, batch),
+            AuthRequest::RoleRevokePermission { role, key, range_end } => {
+                let mut changed = self.clone_role(&role)?;
+                let before = changed.permissions.len();
+                let is_this = |granted: &Permission| granted.key == key && granted.range_end == range_end;
+                changed.permissions.retain(|granted| !is_this(granted));
+                if changed.permissions.len() == before {
+                    return Err(RequestError::PermissionNotGranted);
+                }
+                self.store_role(&role, changed, batch);
+                self.bump_revision(batch);
+                Ok(())
+            }
+        }
+    }
+
+    fn enable(&mut self, batch: &mut Batch) -> Result<(), RequestError> {
+        if self.enabled {
+            return Ok(());
+        }
+        let root = self.users.get(ROOT).ok_or(RequestError::NoRootUser)?;
+        if !root.is_root {
+            return Err(RequestError::NoRootRole);
+        }
+        self.enabled = true;
+        self.store_enabled(batch);
+        Ok(())
+    }
+
+    fn grant_role(&mut self, name: String, role: String, batch: &mut Batch) -> Result<(), RequestError> {
+        let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
+        if role != ROOT && !self.roles.contains_key(&role) {
+            return Err(RequestError::RoleNotFound);
+        }
+        let Err(index) = user.roles.binary_search(&role) else {
+            return Ok(());
+        };
+        let mut roles = user.roles.clone();
+        roles.insert(index, role);
+        let user = self.build_user(user.hash.clone(), user.no_password, roles);
+        self.store_user(name, user, batch);
+        self.bump_revision(batch);
+        Ok(())
+    }
+
+    fn revoke_role(&mut self, name: String, role: &str, batch: &mut Batch) -> Result<(), RequestError> {
+        self.protect_root(name == ROOT && role == ROOT)?;
+        let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
+        let mut roles = user.roles.clone();
+        roles.retain(|granted| granted != role);
+        if roles.len() == user.roles.len() {
+            return Err(RequestError::RoleNotGranted);
+        }
+        let user = self.build_user(user.hash.clone(), user.no_password, roles);
+        self.store_user(name, user, batch);
+        self.bump_revision(batch);
+        Ok(())
+    }
+
+    fn delete_role(&mut self, name: &str, batch: &mut Batch) -> Result<(), RequestError> {
+        self.protect_root(name == ROOT)?;
+        self.roles.remove(name).ok_or(RequestError::RoleNotFound)?;
+        batch.delete(schema::AUTH_ROLES, stored_name(name));
+        for holder in self.users_with_role(name) {
+            let user = &self.users[&holder];
+            let mut roles = user.roles.clone();
+            roles.retain(|granted| granted != name);
+            let user = self.build_user(user.hash.clone(), user.no_password, roles);
+            self.store_user(holder, user, batch);
+        }
+        self.bump_revision(batch);
+        Ok(())
+    }
+
+    fn grant_permission(
+        &mut self,
+        role: &str,
+        permission: Option<Permission>,
+        batch: &mut Batch,
+    ) -> Result<(), RequestError> {
+        let permission = permission.ok_or(RequestError::PermissionNotGiven)?;
+        if !permission.is_valid() {
+            return Err(RequestError::InvalidAuthMgmt);
+        }
+        // Copy the keys, because slices would keep the whole buffer of the log entry in memory.
+        let permission = Permission {
+            kind: permission.kind,
+            key: Bytes::copy_from_slice(&permission.key),
+            range_end: Bytes::copy_from_slice(&permission.range_end),
+        };
+        let mut changed = self.clone_role(role)?;
+        let permissions = &mut changed.permissions;
+        let index = permissions.partition_point(|granted| granted.key < permission.key);
+        match permissions.get_mut(index) {
+            Some(granted) if granted.key == permission.key && granted.range_end == permission.range_end => {
+                granted.kind = permission.kind;
+            }
+            _ => {
+                // Insert after existing permissions of the same key.
+                let same = permissions[index..]
+                    .iter()
+                    .take_while(|granted| granted.key == permission.key)
+                    .count();
+                permissions.insert(index + same, permission);
+            }
+        }
+        self.store_role(role, changed, batch);
+        self.bump_revision(batch);
+        Ok(())
+    }
+
+    fn clone_role(&self, name: &str) -> Result<Role, RequestError> {
+        let role = self.roles.get(name).ok_or(RequestError::RoleNotFound)?;
+        Ok(Role::clone(role))
+    }
+
+    /// Refuses a change that affects the root user or role while authorization is enabled. Without them, authorization
+    /// could not be disabled again.
+    fn protect_root(&self, is_about_root: bool) -> Result<(), RequestError> {
+        if self.enabled && is_about_root {
+            Err(RequestError::InvalidAuthMgmt)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// A new password to store.
+#[derive(Clone, PartialEq, Eq)]
+pub enum NewPassword {
+    /// A bcrypt hash, or empty.
+    Hash(Bytes),
+    /// Another member wrote a hash to the raft log that is not valid base64.
+    InvalidBase64,
+    /// Plain text, as in the log of etcd before 3.5.
+    Plain(String),
+}
+
+impl std::fmt::Debug for NewPassword {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("NewPassword(..)")
+    }
+}
+
+impl NewPassword {
+    /// Hashes a plain-text password. The salt is the entry's index, which is unique and the same on all members.
+    fn into_hash(self, index: u64) -> Result<Bytes, RequestError> {
+        match self {
+            NewPassword::Hash(hash) => Ok(hash),
+            NewPassword::InvalidBase64 => Err(RequestError::NoPasswordUser),
+            NewPassword::Plain(password) => {
+                let mut salt = [0; 16];
+                salt[..8].copy_from_slice(&index.to_be_bytes());
+                let hash = bcrypt::hash_with_salt(password, LEGACY_COST, salt).expect("the cost is valid for bcrypt");
+                Ok(hash.format_for_version(bcrypt::Version::TwoA).into())
+            }
+        }
+    }
+}
