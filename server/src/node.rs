@@ -11,8 +11,9 @@
 //! | `watch`         | which watcher gets which events             | no thread       |
 //! | the runtimes    | one connection or call each, nothing shared | all             |
 
-use std::io;
-use std::panic::AssertUnwindSafe;
+mod settings;
+mod thread_starter;
+
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Sender, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -20,23 +21,23 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use consensus::{ConfState, Node as Consensus, NodeId};
-use member::{
-    ApplyLoop, ApplyOptions, CheckpointFile, CopyMarker, DamageMarker, Journal, RaftLoop, ReadBatcher, RetentionOptions,
-};
+use member::{ApplyLoop, ApplyOptions, CheckpointFile, CopyMarker, DamageMarker, Journal, RaftLoop, ReadBatcher};
 use state_machine::StateMachine;
 use storage::DAMAGE_ADVICE;
 use storage::disk::Disk;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
+use self::settings::{kept_files, limits, transport_settings};
+use self::thread_starter::{ThreadStarter, cannot_start_thread};
 use crate::api::peer_handler::PeerHandler;
 use crate::auth::TokenProvider;
+use crate::config::Config;
 use crate::config::identity::NodeIdentity;
-use crate::config::{Config, KeepFiles, Quota};
-use crate::handle::local_member::{LocalMember, MemberLimits, ScrubState, WalLocation};
-use crate::peer::{self, Transport};
+use crate::handle::local_member::{LocalMember, ScrubState, WalLocation};
+use crate::peer::Transport;
 use crate::revision_log::stamp::Stamper;
 use crate::revision_log::{RecoveredPosition, RevisionLog};
 use crate::rpc::response_memory::ResponseMemory;
@@ -67,10 +68,6 @@ use crate::threads::watch::WatchHub;
 
 /// How long a request may take, in addition to two election timeouts; etcd's value.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Timeout for sending a snapshot. It is long because the receiver responds only after it has written the whole
-/// database to disk.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A member whose threads are running.
 pub(crate) struct Node {
@@ -443,104 +440,4 @@ fn start_consensus(
         let what = format!("its log is inconsistent: {error}; {DAMAGE_ADVICE}");
         StartError::refused(&data_paths(config).wal, what)
     })
-}
-
-fn transport_settings(
-    config: &Config,
-    identity: NodeIdentity,
-    disk: &Arc<dyn Disk>,
-    metrics: &Arc<Metrics>,
-) -> peer::TransportSettings {
-    let advertised = config.initial_advertise_peer_urls.iter();
-    peer::TransportSettings {
-        id: identity.node(),
-        cluster: identity.cluster.0,
-        peer_urls: advertised.map(ToString::to_string).collect(),
-        tls: config.peer_tls.clone(),
-        local_address: config.peer_local_address,
-        dial_timeout: dial_timeout(config),
-        snapshot_timeout: SNAPSHOT_TIMEOUT,
-        snapshot_dir: data_paths(config).snap,
-        disk: disk.clone(),
-        metrics: metrics.clone(),
-    }
-}
-
-/// The timeout for connecting to a peer, computed as in etcd.
-fn dial_timeout(config: &Config) -> Duration {
-    Duration::from_secs(1) + config.election_timeout
-}
-
-fn limits(config: &Config) -> MemberLimits {
-    MemberLimits {
-        quota: match config.quota {
-            Quota::Bytes(bytes) => Some(bytes),
-            Quota::Unlimited => None,
-        },
-        request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
-        txn_operations: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX),
-        bcrypt_cost: config.bcrypt_cost,
-        strict_reconfiguration: config.strict_reconfig_check,
-        election_timeout: config.election_timeout,
-        slow_request: config.warning_unary_request_duration,
-        slow_apply: config.warning_apply_duration,
-        progress_interval: config.watch_progress_notify_interval,
-    }
-}
-
-fn kept_files(config: &Config, disk: &Arc<dyn Disk>) -> RetentionOptions {
-    let count = |keep: KeepFiles| match keep {
-        KeepFiles::All => 0,
-        KeepFiles::Newest(count) => usize::try_from(count.get()).unwrap_or(usize::MAX),
-    };
-    RetentionOptions {
-        disk: disk.clone(),
-        snapshot_dir: data_paths(config).snap,
-        segments_max: count(config.max_wals),
-        entries_kept: config.snapshot_catchup_entries,
-        snapshots_max: count(config.max_snapshots),
-    }
-}
-
-/// Starts the threads of a member.
-struct ThreadStarter {
-    failures: UnboundedSender<NodeFailure>,
-    apply: Sender<ApplyInput>,
-}
-
-impl ThreadStarter {
-    /// If the thread fails or panics, that is reported, and `apply_thread` is stopped. Its callers would otherwise wait
-    /// for a commit that never ends.
-    fn spawn(
-        &self,
-        name: &'static str,
-        work: impl FnOnce() -> Result<(), NodeFailure> + Send + 'static,
-    ) -> Result<JoinHandle<()>, StartError> {
-        let (failures, apply) = (self.failures.clone(), self.apply.clone());
-        let run = move || {
-            // The thread's state is not used again after a panic, so `AssertUnwindSafe` is correct.
-            let result = std::panic::catch_unwind(AssertUnwindSafe(work));
-            let failure = match result {
-                Ok(Ok(())) => return,
-                Ok(Err(failure)) => failure,
-                Err(_) => NodeFailure::Panic { thread: name },
-            };
-            // The shutdown may wait for the same disk, so the cause is logged first.
-            tracing::error!(thread = name, error = %failure, "a thread has failed; stopping");
-            // A receiver is gone only if it has stopped, so send errors can be ignored.
-            let _ = failures.send(failure);
-            let _ = apply.send(ApplyInput::Stop);
-        };
-        std::thread::Builder::new()
-            .name(name.to_owned())
-            // A large stack is cheap, because only the pages that are touched use memory.
-            .stack_size(state_machine::TXN_STACK_BYTES)
-            .spawn(run)
-            .map_err(cannot_start_thread)
-    }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
-fn cannot_start_thread(source: io::Error) -> StartError {
-    StartError::Setting(format!("cannot start a thread: {source}"))
 }
