@@ -13,7 +13,7 @@ use self::new_pages::NewPages;
 pub use self::open::open_read_only;
 use crate::StorageError;
 use crate::batch::Batch;
-use crate::defrag::{DefragPass, compact_end_page};
+use crate::defrag::DefragPass;
 use crate::disk::map::Map;
 use crate::disk::{Disk, File, parent_dir, remove_if_exists, rename, sync_dir};
 use crate::free_list::FreeList;
@@ -146,17 +146,7 @@ impl Store {
         self.free.release_pending(transaction, &readers);
         let previous = self.committed.clone();
         let old = previous.state.meta;
-        let mut pages = NewPages {
-            free: &mut self.free,
-            transaction,
-            high_water: old.high_water.0,
-            compact_end_page: compact_end_page(&previous),
-            page_size: u64::from(old.page_size),
-            written: BTreeMap::new(),
-            slack: 0,
-            flips: Vec::new(),
-            is_defrag: false,
-        };
+        let mut pages = NewPages::new(&mut self.free, &previous, transaction);
         let root = prepare(&previous, &mut pages)?;
         if self.checkpoint.is_some() {
             pages.record_in(&mut self.page_map);

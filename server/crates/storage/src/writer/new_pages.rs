@@ -2,28 +2,46 @@
 
 use std::collections::BTreeMap;
 
+use crate::defrag::compact_end_page;
 use crate::free_list::FreeList;
 use crate::page::PageNumber;
 use crate::page_map::PageMap;
+use crate::reader::Committed;
 use crate::rewrite::PageAllocator;
 
 /// The pages of a commit that is being prepared.
 pub(super) struct NewPages<'s> {
-    pub(super) free: &'s mut FreeList,
-    pub(super) transaction: u64,
+    free: &'s mut FreeList,
+    transaction: u64,
     pub(super) high_water: u64,
     /// New pages are allocated below this page number if possible, so that the end of the file becomes free.
-    pub(super) compact_end_page: u64,
-    pub(super) page_size: u64,
+    compact_end_page: u64,
+    page_size: u64,
     pub(super) written: BTreeMap<PageNumber, Vec<u8>>,
     /// Change in the number of unused bytes in leaves.
     pub(super) slack: i64,
     /// The first page of each run that was allocated or released, and the page after its last.
-    pub(super) flips: Vec<u64>,
+    flips: Vec<u64>,
     pub(super) is_defrag: bool,
 }
 
-impl NewPages<'_> {
+impl<'s> NewPages<'s> {
+    /// Starts the commit that follows the state `previous`.
+    pub(super) fn new(free: &'s mut FreeList, previous: &Committed, transaction: u64) -> NewPages<'s> {
+        let old = previous.state.meta;
+        NewPages {
+            free,
+            transaction,
+            high_water: old.high_water.0,
+            compact_end_page: compact_end_page(previous),
+            page_size: u64::from(old.page_size),
+            written: BTreeMap::new(),
+            slack: 0,
+            flips: Vec::new(),
+            is_defrag: false,
+        }
+    }
+
     /// Adds this commit to the page map, or replaces the map with one that describes the whole new state.
     pub(super) fn record_in(&mut self, map: &mut PageMap) {
         let mut flips = std::mem::take(&mut self.flips);
