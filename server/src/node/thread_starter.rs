@@ -2,14 +2,43 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::mpsc::Sender;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender};
 use std::thread::JoinHandle;
 
+use consensus::LogRead;
+use member::LogReader;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::startup::start_error::StartError;
+use crate::threads::apply_thread::ApplyThread;
+use crate::threads::checkpoints::CheckpointThread;
+use crate::threads::commit_thread::CommitThread;
+use crate::threads::compaction_thread::CompactionThread;
 use crate::threads::failure::NodeFailure;
 use crate::threads::inputs::ApplyInput;
+use crate::threads::log_reader;
+use crate::threads::log_writer::LogWriter;
+use crate::threads::raft_queue::RaftSender;
+use crate::threads::raft_thread::{RaftThread, StandbyThread};
+use crate::threads::watch::WatchHub;
+
+/// The apply thread and the threads that work for it, before they run.
+pub(super) struct ApplyThreads {
+    pub(super) apply: ApplyThread,
+    pub(super) compaction: CompactionThread,
+    pub(super) commit: CommitThread,
+    pub(super) checkpoint: CheckpointThread,
+}
+
+/// The threads of consensus and the parts of the log reader's thread, before they run.
+pub(super) struct RaftThreads {
+    pub(super) standby: StandbyThread,
+    pub(super) raft: RaftThread,
+    pub(super) read_results: RaftSender,
+    pub(super) reader: LogReader,
+    pub(super) log_read_inbox: Receiver<LogRead>,
+}
 
 /// Starts the threads of a member.
 pub(super) struct ThreadStarter {
@@ -18,9 +47,51 @@ pub(super) struct ThreadStarter {
 }
 
 impl ThreadStarter {
+    /// Starts all threads. The first handle is that of the raft thread, which [`super::Node::stop`] joins first.
+    pub(super) fn spawn_all(
+        &self,
+        apply_threads: ApplyThreads,
+        raft_threads: RaftThreads,
+        writer: LogWriter,
+        watches: Arc<WatchHub>,
+    ) -> Result<Vec<JoinHandle<()>>, StartError> {
+        Ok(vec![
+            self.spawn("raft", move || Ok(raft_threads.raft.run(writer)?))?,
+            self.spawn("raft-standby", move || {
+                raft_threads.standby.run();
+                Ok(())
+            })?,
+            self.spawn("log-reader", move || {
+                log_reader::run(
+                    raft_threads.reader,
+                    &raft_threads.log_read_inbox,
+                    &raft_threads.read_results,
+                );
+                Ok(())
+            })?,
+            self.spawn("apply", move || Ok(apply_threads.apply.run()?))?,
+            self.spawn("commit", move || {
+                apply_threads.commit.run();
+                Ok(())
+            })?,
+            self.spawn("compaction", move || {
+                apply_threads.compaction.run();
+                Ok(())
+            })?,
+            self.spawn("checkpoint", move || {
+                apply_threads.checkpoint.run();
+                Ok(())
+            })?,
+            self.spawn("watch", move || {
+                watches.run();
+                Ok(())
+            })?,
+        ])
+    }
+
     /// If the thread fails or panics, that is reported, and `apply_thread` is stopped. Its callers would otherwise wait
     /// for a commit that never ends.
-    pub(super) fn spawn(
+    fn spawn(
         &self,
         name: &'static str,
         work: impl FnOnce() -> Result<(), NodeFailure> + Send + 'static,
