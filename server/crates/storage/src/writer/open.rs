@@ -181,8 +181,7 @@ fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, StorageError> 
     .ok_or_else(|| {
         StorageError::damaged(
             path,
-            "neither of its two meta pages is valid, so it is not a database file; \
-             {DAMAGE_ADVICE}",
+            "neither of its two meta pages is valid, so it is not a database file",
         )
     })?;
     let pages = meta.high_water.0.checked_mul(u64::from(meta.page_size));
