@@ -3,7 +3,6 @@
 use std::process::Command;
 
 use bytes::Bytes;
-use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::curl::curl;
 use holdfast_tests::etcdctl::etcdctl;
@@ -11,7 +10,7 @@ use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
-use holdfast_tests::requests;
+use holdfast_tests::requests::{self, with_token};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use prerequisites::require;

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{CORRUPTION_CHECKS, ClusterOptions, retry};
 use holdfast_tests::fixture::{FAST_ELECTIONS, PRODUCTION};
@@ -24,7 +23,7 @@ use holdfast_tests::linearizable::{is_linearizable, operations};
 use holdfast_tests::member::Product;
 use holdfast_tests::network::Network;
 use holdfast_tests::proxy::Proxy;
-use holdfast_tests::requests;
+use holdfast_tests::requests::{self, with_token};
 use holdfast_tests::rng;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::has;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_tests::calls::{call, with_token};
+use holdfast_tests::calls::call;
 use holdfast_tests::client::Client;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::requests::with_token;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};

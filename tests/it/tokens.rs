@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::Product;
 use holdfast_tests::pki::Identity;
+use holdfast_tests::requests::with_token;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use holdfast_tests::{http, offline_tool, requests};

@@ -5,11 +5,12 @@ use std::sync::LazyLock;
 use bytes::{Buf, BufMut, Bytes};
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::Value;
+use tonic::Status;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::{Request, Status};
 
 use crate::client::Client;
+use crate::requests::with_token;
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("the descriptors were built with this code"));
@@ -24,19 +25,6 @@ pub async fn call(client: &Client, path: &str, message: Bytes, token: &str) -> R
     let full_path = format!("/{path}").parse().expect("a path");
     let response = grpc.unary(with_token(message, token), full_path, RawCodec).await?;
     Ok(to_json(response.into_inner(), &output_of(path)))
-}
-
-/// Adds a token to a request, unless the token is empty.
-///
-/// # Panics
-/// If the token is not ASCII.
-pub fn with_token<T>(message: T, token: &str) -> Request<T> {
-    let mut request = Request::new(message);
-    if !token.is_empty() {
-        let token = token.parse().expect("a token is ASCII");
-        request.metadata_mut().insert("token", token);
-    }
-    request
 }
 
 fn output_of(path: &str) -> MessageDescriptor {

@@ -10,7 +10,6 @@ use proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::calls::with_token;
 use crate::client::Client;
 use crate::clocks::FakeClocks;
 use crate::fixture::Security;
@@ -18,6 +17,7 @@ use crate::member::{Member, NetworkHost, Product, now};
 use crate::member_dir::MemberDir;
 use crate::network::Network;
 use crate::proxy::Proxy;
+use crate::requests::with_token;
 
 /// On a loaded machine, an election, catching up or a change may take this long.
 const SETTLE_SECONDS_MAX: u64 = 120;

@@ -1,8 +1,9 @@
-//! Common KV requests and transaction operations, with all options at their defaults.
+//! Common KV requests and transaction operations, with all options at their defaults, and the token of a request.
 
 use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use tonic::Request;
 
 pub fn get(key: impl Into<Bytes>) -> RangeRequest {
     range(key, "")
@@ -57,4 +58,17 @@ pub fn op_range(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> RequestOp
 
 pub fn op_delete(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> RequestOp {
     op(Operation::RequestDeleteRange(delete(key, range_end)))
+}
+
+/// Adds a token to a request, unless the token is empty.
+///
+/// # Panics
+/// If the token is not ASCII.
+pub fn with_token<T>(message: T, token: &str) -> Request<T> {
+    let mut request = Request::new(message);
+    if !token.is_empty() {
+        let token = token.parse().expect("a token is ASCII");
+        request.metadata_mut().insert("token", token);
+    }
+    request
 }

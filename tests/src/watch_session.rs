@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::calls::with_token;
 use crate::client::Client;
+use crate::requests::with_token;
 
 /// If a response takes longer than this, the server is considered hung.
 const RESPONSE_SECONDS_MAX: u64 = 30;

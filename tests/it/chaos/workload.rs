@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::history::{Action, Call, CallResult, Condition, Keys, Pair, Step};
-use holdfast_tests::requests;
+use holdfast_tests::requests::{self, with_token};
 use holdfast_tests::rng::Rng;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;

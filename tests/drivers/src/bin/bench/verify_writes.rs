@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
+use holdfast_tests::requests::with_token;
 use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
 
