@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_tests::calls::call;
-use holdfast_tests::client::Client;
+use holdfast_tests::client::{CALL_TIMEOUT, Client};
+use holdfast_tests::dynamic_client::DynamicClient;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests::with_token;
@@ -63,10 +63,26 @@ impl CallResponse {
     }
 }
 
+/// The clients of one server.
+pub(crate) struct Clients {
+    pub(crate) typed: Client,
+    /// For [`Request::Call`].
+    dynamic: DynamicClient,
+}
+
+impl Clients {
+    pub(crate) async fn connect(member: &Member) -> Clients {
+        Clients {
+            typed: member.client(),
+            dynamic: DynamicClient::connect(&member.endpoint()).await,
+        }
+    }
+}
+
 impl Request {
     /// Sends this request to one server.
-    pub(crate) async fn send(&self, client: &Client, token: &str) -> CallResponse {
-        let mut kv = client.kv.clone();
+    pub(crate) async fn send(&self, clients: &Clients, token: &str) -> CallResponse {
+        let mut kv = clients.typed.kv.clone();
         let response = match self.clone() {
             Request::Range(request) => kv
                 .range(with_token(request, token))
@@ -90,10 +106,13 @@ impl Request {
                 .map(|a| CallResponse::Compact(a.into_inner())),
             Request::HashKv(revision) => {
                 let request = with_token(HashKvRequest { revision }, token);
-                let response = client.maintenance.clone().hash_kv(request).await;
+                let response = clients.typed.maintenance.clone().hash_kv(request).await;
                 response.map(|a| CallResponse::HashKv(a.into_inner()))
             }
-            Request::Call(path, message) => call(client, path, message, token).await.map(CallResponse::Json),
+            Request::Call(path, message) => {
+                let response = tokio::time::timeout(CALL_TIMEOUT, clients.dynamic.call_encoded(path, &message, token));
+                response.await.expect("the server responds").map(CallResponse::Json)
+            }
         };
         response.unwrap_or_else(|status| error_response(&status))
     }
@@ -111,8 +130,8 @@ pub(crate) struct ServerPair {
     ours: Member,
     theirs: Member,
     release: EtcdVersion,
-    our_client: Client,
-    their_client: Client,
+    our_clients: Clients,
+    their_clients: Clients,
     /// The tokens of each user on both servers.
     tokens: HashMap<String, [String; 2]>,
     /// The watch stream on each server.
@@ -136,8 +155,8 @@ impl ServerPair {
         let theirs = Product::Etcd(release);
         let theirs = FIXTURE.start_with(theirs, &flags).await;
         ServerPair {
-            our_client: ours.client(),
-            their_client: theirs.client(),
+            our_clients: Clients::connect(&ours).await,
+            their_clients: Clients::connect(&theirs).await,
             ours,
             theirs,
             release,
@@ -156,8 +175,8 @@ impl ServerPair {
     pub(crate) async fn send_to_both_as(&mut self, user: &str, request: &Request) -> Result<CallResponse, String> {
         let tokens = self.tokens.get(user).cloned().unwrap_or_default();
         let (ours, theirs) = tokio::join!(
-            request.send(&self.our_client, &tokens[0]),
-            request.send(&self.their_client, &tokens[1])
+            request.send(&self.our_clients, &tokens[0]),
+            request.send(&self.their_clients, &tokens[1])
         );
         let own_token = |response: &CallResponse| match response {
             CallResponse::Json(json) => json.get("token").and_then(Value::as_str).map(str::to_owned),
@@ -211,14 +230,14 @@ impl ServerPair {
         self.transcript.clear();
         let (ours, theirs) = self.revisions().await;
         let behind = if ours < theirs {
-            &self.our_client
+            &self.our_clients.typed
         } else {
-            &self.their_client
+            &self.their_clients.typed
         };
         for _ in 0..ours.abs_diff(theirs) {
             behind.put("step", "").await.expect("a put");
         }
-        for client in [&self.our_client, &self.their_client] {
+        for client in [&self.our_clients.typed, &self.their_clients.typed] {
             client.put("step", "").await.expect("a put");
             let zero = Bytes::from_static(b"\0");
             client.delete(zero.clone(), zero).await.expect("a delete");
@@ -227,8 +246,8 @@ impl ServerPair {
 
     async fn revisions(&self) -> (i64, i64) {
         let of = |found: RangeResponse| found.header.map_or(0, |header| header.revision);
-        let ours = of(self.our_client.all_keys().await);
-        let theirs = of(self.their_client.all_keys().await);
+        let ours = of(self.our_clients.typed.all_keys().await);
+        let theirs = of(self.their_clients.typed.all_keys().await);
         (ours, theirs)
     }
 }
@@ -501,8 +520,8 @@ impl ServerPair {
     /// Opens a watch stream on each server, before authentication is enabled.
     pub(crate) async fn open_watch_streams(&mut self) {
         let (ours, theirs) = tokio::join!(
-            WatchRecorder::open(&self.our_client),
-            WatchRecorder::open(&self.their_client)
+            WatchRecorder::open(&self.our_clients.typed),
+            WatchRecorder::open(&self.their_clients.typed)
         );
         self.watching = Some([ours, theirs]);
     }
@@ -561,7 +580,10 @@ impl ServerPair {
     pub(crate) async fn wait_for_lease_expiry(&self, id: i64, user: &str) -> Result<(), String> {
         let tokens = self.tokens.get(user).cloned().unwrap_or_default();
         let started = tokio::time::Instant::now();
-        for (client, token) in [&self.our_client, &self.their_client].into_iter().zip(tokens) {
+        for (client, token) in [&self.our_clients.typed, &self.their_clients.typed]
+            .into_iter()
+            .zip(tokens)
+        {
             loop {
                 let request = LeaseTimeToLiveRequest { id, keys: false };
                 let mut lease = client.lease.clone();

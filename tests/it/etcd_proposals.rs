@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use holdfast_tests::client::Client;
+use futures_util::future::join_all;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::rng::{self, Rng};
@@ -11,7 +11,7 @@ use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::TxnRequest;
 use proto::etcdserverpb::request_op::Request as Operation;
 
-use crate::differential::{CallResponse, Request, normalize};
+use crate::differential::{CallResponse, Clients, Request, normalize};
 use crate::random_requests::{any_change, contains_delete, revision_of};
 
 /// The number of requests sent through each etcd release. The members are compared every `COMPARED_EVERY` requests.
@@ -33,7 +33,7 @@ async fn entries_proposed_by_etcd_apply_identically() {
         let flags = ["--unsafe-no-fsync", "--bcrypt-cost", "4"];
         let products = [Product::Etcd(release), Product::Holdfast, Product::Holdfast];
         let cluster = PRODUCTION.cluster(&products, &flags).await;
-        let clients = cluster.clients();
+        let clients = join_all(cluster.members.iter().map(Clients::connect)).await;
         let mut rng = Rng::new(rng::seed(20_261_221));
         // At these revisions etcd must not compact; see `random_requests`.
         let mut uncompactable = HashSet::from([0]);
@@ -62,13 +62,13 @@ async fn entries_proposed_by_etcd_apply_identically() {
     }
 }
 
-async fn compare(clients: &[Client], last: &Request) {
+async fn compare(clients: &[Clients], last: &Request) {
     for path in SHARED {
         let request = Request::Call(path, Bytes::new());
         let mut responses: Vec<CallResponse> = Vec::new();
         for client in clients {
             // A linearizable read waits until all committed entries are applied.
-            client.all_keys().await;
+            client.typed.all_keys().await;
             responses.push(normalize(&request, request.send(client, "").await));
         }
         let first = &responses[0];

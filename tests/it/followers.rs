@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use holdfast_tests::client::Client;
+use futures_util::future::join_all;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
@@ -21,7 +21,7 @@ use proto::etcdserverpb::{
     AuthenticateRequest, LeaseKeepAliveRequest, PutRequest, TxnRequest,
 };
 
-use crate::differential::{CallResponse, Request, normalize};
+use crate::differential::{CallResponse, Clients, Request, normalize};
 use crate::random_requests::{
     any_auth_call, any_key, any_lease_call, any_request, contains_delete, encoded, revision_of,
 };
@@ -35,8 +35,8 @@ const AUTHENTICATE: &str = "etcdserverpb.Auth/Authenticate";
 /// Our cluster and etcd, at the same revision.
 struct Servers {
     cluster: Cluster,
-    clients: Vec<Client>,
-    etcd: Client,
+    clients: Vec<Clients>,
+    etcd: Clients,
     /// The tokens of each user: ours and etcd's.
     tokens: HashMap<String, [String; 2]>,
     sent: usize,
@@ -210,9 +210,9 @@ async fn round_robin_requests_to_three_members_match_etcd() {
             .start_with(Product::Etcd(EtcdVersion::V3_7), &flags)
     );
     let mut servers = Servers {
-        clients: cluster.clients(),
+        clients: join_all(cluster.members.iter().map(Clients::connect)).await,
         cluster,
-        etcd: etcd.client(),
+        etcd: Clients::connect(&etcd).await,
         tokens: HashMap::new(),
         sent: 0,
     };

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_tests::calls::call;
 use holdfast_tests::client::Client;
+use holdfast_tests::dynamic_client::DynamicClient;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Product, both_products};
 use holdfast_tests::requests;
@@ -224,7 +224,8 @@ async fn status_reports_member_state() {
         let errors = client.status().await.errors;
         assert_eq!(errors.len(), 1, "{product:?}");
         assert_eq!(errors[0].trim_end(), "memberID:5 alarm:NOSPACE", "{product:?}");
-        let response = call(&client, "etcdserverpb.Maintenance/Defragment", bytes::Bytes::new(), "");
+        let dynamic = DynamicClient::connect(&member.endpoint()).await;
+        let response = dynamic.call_encoded("etcdserverpb.Maintenance/Defragment", &[], "");
         assert_eq!(
             response.await.expect("done"),
             serde_json::json!({}),
@@ -238,9 +239,10 @@ async fn status_reports_member_state() {
 async fn response_headers_carry_the_revision() {
     for product in both_products() {
         let member = PRODUCTION.start(product).await;
-        let client = member.client();
+        let dynamic = DynamicClient::connect(&member.endpoint()).await;
         let revision = async |path: &str, message: Vec<u8>| {
-            let response = call(&client, path, message.into(), "")
+            let response = dynamic
+                .call_encoded(path, &message, "")
                 .await
                 .unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
             let header = &response["header"];
@@ -299,11 +301,11 @@ async fn health_service_rejects_named_services() {
     use proto::grpc::health::v1::HealthCheckRequest;
     for product in both_products() {
         let member = PRODUCTION.start(product).await;
-        let client = member.client();
+        let dynamic = DynamicClient::connect(&member.endpoint()).await;
         let check_health = async |service: &str| {
             let service = service.to_owned();
             let request = HealthCheckRequest { service }.encode_to_vec();
-            call(&client, "grpc.health.v1.Health/Check", request.into(), "").await
+            dynamic.call_encoded("grpc.health.v1.Health/Check", &request, "").await
         };
         assert_eq!(
             check_health("").await.expect("healthy")["status"],

@@ -2,7 +2,7 @@
 //! requests.
 
 use bytes::Bytes;
-use holdfast_tests::calls::call;
+use holdfast_tests::dynamic_client::DynamicClient;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::noncanonical::rewrite;
@@ -176,7 +176,9 @@ fn log_entry_decodes_to_same_request_for_every_encoding() {
 
 /// The response without the ids of member and cluster, or the error.
 async fn send(member: &Member, method: &str, request: &Bytes) -> Result<Value, (i32, String)> {
-    let mut response = call(&member.client(), method, request.clone(), "")
+    let client = DynamicClient::connect(&member.endpoint()).await;
+    let mut response = client
+        .call_encoded(method, request, "")
         .await
         .map_err(|status| (status.code() as i32, status.message().into()))?;
     response["header"] = response["header"]["revision"].clone();

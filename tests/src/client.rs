@@ -29,7 +29,7 @@ use crate::pki::{self, Identity};
 use crate::requests;
 
 /// If a call takes longer than this, the server is considered hung.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Larger than any response in the tests.
 const MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 

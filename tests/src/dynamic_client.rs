@@ -1,4 +1,5 @@
-//! Calls any method of any service by its name, with a request in JSON, over gRPC or through the gateway.
+//! Calls any method of any service by its name, over gRPC or through the gateway. The request is JSON, or an encoded
+//! message.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -8,10 +9,11 @@ use bytes::{Bytes, BytesMut};
 use dialer::Connector;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, Request, Response};
+use http::{Request, Response};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
 use serde_json::Value;
+use tonic::{Code, Status};
 use tower_service::Service;
 
 use crate::pki::{self, Identity};
@@ -127,12 +129,17 @@ impl<'a> Call<'a> {
         found.map(|(_, path)| format!("/v3/{path}"))
     }
 
-    fn descriptor(&self) -> MethodDescriptor {
-        let (service, method) = self.method.split_once('/').expect("service/method");
-        let service = POOL.get_service_by_name(service).expect("a service");
-        let found = service.methods().find(|other| other.name() == method);
-        found.expect("a method of the service")
+    fn encoded_request(&self) -> Vec<u8> {
+        let request = DynamicMessage::deserialize(descriptor(self.method).input(), self.request);
+        request.expect("a request that fits the method").encode_to_vec()
     }
+}
+
+fn descriptor(method: &str) -> MethodDescriptor {
+    let (service, method) = method.split_once('/').expect("service/method");
+    let service = POOL.get_service_by_name(service).expect("a service");
+    let found = service.methods().find(|other| other.name() == method);
+    found.expect("a method of the service")
 }
 
 /// The result of a call: the first message of a stream, or the error.
@@ -182,34 +189,55 @@ impl DynamicClient {
     }
 
     async fn call_grpc(&self, call: &Call<'_>) -> CallOutcome {
-        let method = call.descriptor();
-        let (head, mut body) = self.start_call(call).await.into_parts();
+        match self
+            .call_encoded(call.method, &call.encoded_request(), call.token)
+            .await
+        {
+            Ok(response) => CallOutcome {
+                is_ok: true,
+                text: response.to_string(),
+            },
+            Err(status) => CallOutcome {
+                is_ok: false,
+                text: format!("{}: {}", status.code() as i32, status.message()),
+            },
+        }
+    }
+
+    /// Calls `service/method` over gRPC with these bytes as the request, and returns the response as JSON. A stream is
+    /// cancelled after its first message. An empty token is not sent.
+    ///
+    /// # Errors
+    /// The call's status, if the call fails or returns no message.
+    ///
+    /// # Panics
+    /// If there is no such method, or no response.
+    pub async fn call_encoded(&self, method: &str, request: &[u8], token: &str) -> Result<Value, Status> {
+        let descriptor = descriptor(method);
+        let (head, mut body) = self.start_grpc(method, request, token).await.into_parts();
+        // A response without messages may have its status in the headers.
+        if let Some(status) = Status::from_header_map(&head.headers) {
+            return Err(status);
+        }
         let mut received = BytesMut::new();
-        let mut headers = head.headers;
-        while !headers.contains_key("grpc-status") {
-            if !read_more(&mut body, &mut received).await {
-                let trailers = body.trailers().await.expect("the trailers of a response");
-                headers = trailers.expect("trailers");
-            }
-            if method.is_server_streaming() && first_message(&received).is_some() {
-                break;
+        while read_more(&mut body, &mut received).await {
+            if descriptor.is_server_streaming()
+                && let Some(message) = first_message(&received)
+            {
+                return Ok(to_json(&descriptor, message));
             }
         }
+        let trailers = body.trailers().await.expect("the trailers of a response");
+        let status = Status::from_header_map(&trailers.expect("trailers")).expect("a status");
         match first_message(&received) {
-            Some(message) => CallOutcome {
-                is_ok: true,
-                text: to_json(&method, message),
-            },
-            None => CallOutcome {
-                is_ok: false,
-                text: error_text(&headers),
-            },
+            Some(message) if status.code() == Code::Ok => Ok(to_json(&descriptor, message)),
+            _ => Err(status),
         }
     }
 
     async fn call_json(&self, call: &Call<'_>) -> CallOutcome {
         let (head, mut body) = self.start_call(call).await.into_parts();
-        let is_stream = call.descriptor().is_server_streaming();
+        let is_stream = descriptor(call.method).is_server_streaming();
         let mut received = BytesMut::new();
         while read_more(&mut body, &mut received).await {
             if is_stream && received.contains(&b'\n') {
@@ -229,15 +257,7 @@ impl DynamicClient {
     pub async fn start_call(&self, call: &Call<'_>) -> Response<RecvStream> {
         let token = call.token;
         match call.protocol {
-            CallProtocol::Grpc => {
-                let input = call.descriptor().input();
-                let request = DynamicMessage::deserialize(input, call.request);
-                let message = request.expect("a request that fits the method").encode_to_vec();
-                let mut headers = vec![("content-type", "application/grpc"), ("te", "trailers")];
-                headers.extend((!token.is_empty()).then_some(("token", token)));
-                let path = format!("/{}", call.method);
-                self.send(&path, &headers, framed(0, &message)).await
-            }
+            CallProtocol::Grpc => self.start_grpc(call.method, &call.encoded_request(), token).await,
             CallProtocol::Json => {
                 let path = call.path().expect("the gateway serves the method");
                 let mut headers = vec![("content-type", "application/json")];
@@ -245,6 +265,12 @@ impl DynamicClient {
                 self.send(&path, &headers, call.request.to_string().into()).await
             }
         }
+    }
+
+    async fn start_grpc(&self, method: &str, request: &[u8], token: &str) -> Response<RecvStream> {
+        let mut headers = vec![("content-type", "application/grpc"), ("te", "trailers")];
+        headers.extend((!token.is_empty()).then_some(("token", token)));
+        self.send(&format!("/{method}"), &headers, framed(0, request)).await
     }
 
     async fn send(&self, path: &str, headers: &[(&str, &str)], body: Bytes) -> Response<RecvStream> {
@@ -378,25 +404,9 @@ fn first_message(received: &[u8]) -> Option<&[u8]> {
     received.get(PREFIX_BYTES..PREFIX_BYTES + length as usize)
 }
 
-fn to_json(method: &MethodDescriptor, message: &[u8]) -> String {
-    let message = DynamicMessage::decode(method.output(), message).expect("an answer");
+fn to_json(method: &MethodDescriptor, message: &[u8]) -> Value {
+    let message = DynamicMessage::decode(method.output(), message).expect("a response of this type");
     let options = SerializeOptions::new().use_proto_field_name(true);
-    let mut text = Vec::new();
-    let mut serializer = serde_json::Serializer::new(&mut text);
-    let written = message.serialize_with_options(&mut serializer, &options);
-    written.expect("a response converts to JSON");
-    String::from_utf8(text).expect("JSON is text")
-}
-
-/// The code and text of an error.
-fn error_text(headers: &HeaderMap) -> String {
-    let text = |name| {
-        headers
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or("")
-            .to_owned()
-    };
-    let message = text("grpc-message").replace("%20", " ").replace("%22", "\"");
-    format!("{}: {message}", text("grpc-status"))
+    let json = message.serialize_with_options(serde_json::value::Serializer, &options);
+    json.expect("a response converts to JSON")
 }

@@ -6,7 +6,6 @@
 
 pub mod acknowledged;
 pub mod assertions;
-pub mod calls;
 pub mod client;
 pub mod clocks;
 pub mod cluster;
