@@ -95,8 +95,8 @@ pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> 
     }
     page.set_integer("holdfast_metrics_written_seconds", sources.now);
     CollectedMetrics {
-        text: page.text(),
         samples: page.samples(),
+        text: page.into_text(),
         errors,
     }
 }

@@ -1,7 +1,16 @@
 //! Prometheus' text format for the text-file collector of node exporter, which does not allow timestamps.
+//!
+//! `prometheus-client` writes OpenMetrics. For gauges, that format differs only in its last line, `# EOF`, which is
+//! omitted here.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
+use std::fmt;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 
 /// All host metrics with their help texts. All are gauges; times are in seconds since 1970.
 pub(crate) const METRICS: &[(&str, &str)] = &[
@@ -126,7 +135,13 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
 /// Samples of the metrics in [`METRICS`].
 #[derive(Debug, Default)]
 pub(super) struct MetricsPage {
-    families: BTreeMap<&'static str, Vec<String>>,
+    families: BTreeMap<&'static str, Vec<Sample>>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    labels: Vec<(&'static str, String)>,
+    value: f64,
 }
 
 impl MetricsPage {
@@ -141,23 +156,13 @@ impl MetricsPage {
     }
 
     /// Adds a sample with labels, which are given as pairs of name and value.
-    pub(super) fn set_labelled(&mut self, name: &'static str, labels: &[(&str, &str)], value: f64) {
+    pub(super) fn set_labelled(&mut self, name: &'static str, labels: &[(&'static str, &str)], value: f64) {
         assert!(
             METRICS.iter().any(|(known, _)| *known == name),
             "{name} is not a declared metric"
         );
-        let labels = labels
-            .iter()
-            .map(|(label, value)| format!("{label}=\"{}\"", escape_label(value)))
-            .collect::<Vec<_>>()
-            .join(",");
-        let labels = if labels.is_empty() {
-            labels
-        } else {
-            format!("{{{labels}}}")
-        };
-        let samples = self.families.entry(name).or_default();
-        samples.push(format!("{name}{labels} {value}"));
+        let labels = labels.iter().map(|&(label, text)| (label, text.to_owned())).collect();
+        self.families.entry(name).or_default().push(Sample { labels, value });
     }
 
     /// The number of samples.
@@ -166,24 +171,43 @@ impl MetricsPage {
     }
 
     /// Formats the whole file.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn into_text(self) -> String {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
         let mut text = String::new();
-        for (name, help) in METRICS {
-            let Some(samples) = self.families.get(name) else {
-                continue;
-            };
-            writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge").expect("writing to a String succeeds");
-            for sample in samples {
-                text.push_str(sample);
-                text.push('\n');
-            }
-        }
+        encode_registry(&mut text, &registry).expect("writing to a String succeeds");
         text
     }
 }
 
-fn escape_label(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+/// Unlike registered metrics, a collector keeps the order of its samples, and its help texts get no full stop.
+impl Collector for MetricsPage {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for (name, help) in METRICS {
+            let Some(samples) = self.families.get(name) else {
+                continue;
+            };
+            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for Sample { labels, value } in samples {
+                if labels.is_empty() {
+                    encode_value(&mut metric, *value)?;
+                } else {
+                    encode_value(&mut metric.encode_family(labels)?, *value)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Writes a whole number as `1` rather than `1.0`, because scripts compare the lines of `provision metrics --stdout`.
+fn encode_value(encoder: &mut MetricEncoder<'_>, value: f64) -> fmt::Result {
+    let whole = value as i64;
+    if whole as f64 == value {
+        encoder.encode_gauge(&whole)
+    } else {
+        encoder.encode_gauge(&value)
+    }
 }
 
 #[cfg(test)]
@@ -196,8 +220,9 @@ mod tests {
         page.set("holdfast_metrics_written_seconds", 1_769_824_800.0);
         page.set("holdfast_clock_offset_seconds", -0.000_25);
         page.set_labelled("holdfast_cert_readable", &[("file", "/a \"b\\c\nd")], 0.0);
+        assert_eq!(page.samples(), 3);
         assert_eq!(
-            page.text(),
+            page.into_text(),
             "# HELP holdfast_cert_readable Whether the file contains certificates\n\
              # TYPE holdfast_cert_readable gauge\n\
              holdfast_cert_readable{file=\"/a \\\"b\\\\c\\nd\"} 0\n\
@@ -208,6 +233,5 @@ mod tests {
              # TYPE holdfast_metrics_written_seconds gauge\n\
              holdfast_metrics_written_seconds 1769824800\n"
         );
-        assert_eq!(page.samples(), 3);
     }
 }
