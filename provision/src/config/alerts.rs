@@ -7,7 +7,7 @@ use toml::Spanned;
 
 use super::load::Validator;
 use super::raw::spanned_or;
-use super::validated::check_service_dir;
+use super::service_dir::check_service_dir;
 use super::{AbsolutePath, ByteSize, TimeSpan};
 
 /// The maximum length of an environment, role or pattern. The limit keeps label values readable.

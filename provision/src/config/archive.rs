@@ -5,7 +5,7 @@ use toml::Spanned;
 
 use super::TimeSpan;
 use super::load::Validator;
-use super::validated::at_least_a_second;
+use super::time_span::at_least_a_second;
 
 const INTERVAL_SECONDS: u64 = 10;
 const KEEP_SECONDS: u64 = 7 * 24 * 3600;

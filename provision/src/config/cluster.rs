@@ -5,10 +5,11 @@ use std::fmt;
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::listen::{AdvertisedUrl, Listen};
 use super::load::Validator;
 use super::raw::RawSpec;
 use super::tls::{Tls, UrlKind};
-use super::validated::{AdvertisedUrl, Listen, Spec};
+use super::validated::Spec;
 use super::{ClusterToken, HttpUrl, MemberName};
 use crate::config::{ClusterRecord, Stage};
 

@@ -4,7 +4,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::load::Validator;
-use super::validated::at_least_a_second;
+use super::time_span::at_least_a_second;
 use super::{Calendar, TimeSpan};
 
 /// The time limit for a drill. It is enough to restore, check and read a database of the largest recommended size on a

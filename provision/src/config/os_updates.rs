@@ -7,7 +7,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::load::Validator;
-use super::validated::at_least_a_second;
+use super::time_span::at_least_a_second;
 use super::{Calendar, TimeSpan};
 
 /// The default length of the window: enough for five hosts whose firmware needs ten minutes to boot.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
@@ -255,6 +256,11 @@ pub(crate) struct RawSkip {
 /// The configured value, or `default`.
 pub(super) fn spanned_or<T: Copy>(value: Option<&Spanned<T>>, default: T) -> T {
     value.map_or(default, |value| *value.get_ref())
+}
+
+/// The position of the configured value in the file.
+pub(super) fn span_of<T>(value: Option<&Spanned<T>>) -> Option<Range<usize>> {
+    value.map(Spanned::span)
 }
 
 impl fmt::Display for Profile {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::load::Validator;
 use super::raw::RawStorage;
-use super::validated::at_least_a_second;
+use super::time_span::at_least_a_second;
 use super::{ByteSize, TimeSpan};
 
 /// What kube-apiserver keeps at least.

@@ -6,6 +6,10 @@ use std::time::Duration;
 
 use provision_base::text::from_text;
 use serde::{Deserialize, Deserializer};
+use toml::Spanned;
+
+use super::load::Validator;
+use super::raw::{span_of, spanned_or};
 
 /// A duration in whole milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -141,6 +145,19 @@ impl TryFrom<String> for TimeSpan {
     fn try_from(text: String) -> Result<TimeSpan, String> {
         TimeSpan::parse_with_units(&text)
     }
+}
+
+pub(super) fn at_least_a_second(
+    key: &str,
+    given: Option<&Spanned<TimeSpan>>,
+    default_seconds: u64,
+    validator: &mut Validator<'_>,
+) -> TimeSpan {
+    let span = spanned_or(given, TimeSpan::from_secs(default_seconds));
+    if span < TimeSpan::from_secs(1) {
+        validator.reject(span_of(given), format!("{key} = \"{span}\" must be at least 1s"));
+    }
+    span
 }
 
 #[cfg(test)]
