@@ -11,6 +11,7 @@ use super::point_in_time::Recovery;
 use super::selection::{SelectedSnapshot, SourceArguments, record_lineage};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::local_member::{LocalMember, OwnUrls, ServiceArguments};
+use crate::backup::recovery::RestoreOutcome;
 use crate::backup::revision::{BUMP_MIN, highest_saved_revision, next_revision};
 use crate::backup::{self, BackupError, NewMember, RemoteBackups, split_brain_check};
 use crate::clock;
@@ -73,70 +74,72 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    let own = OwnUrls::from_spec(&spec)?;
-    let initial_cluster = arguments
-        .initial_cluster
-        .clone()
-        .unwrap_or_else(|| own.initial_cluster());
-    let alone = initial_cluster
-        .split(',')
-        .all(|entry| entry.split_once('=').is_some_and(|(name, _)| name == own.name));
-    if !alone {
-        arguments.source.require_same_on_all_hosts()?;
-    }
-    let member = LocalMember::new(&spec, &arguments.service)?;
-    let _host = if arguments.plan { None } else { member.lock(global)? };
-    let running = member.describe_if_has_leader().map(|description| {
-        BackupError::Refused(format!(
-            "the server answers at {} ({description}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
-            spec.local_client()
-        ))
-    });
-    let running = match running {
-        Some(refusal) if !arguments.plan => return Err(refusal.into()),
-        running => running,
-    };
-    let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
-    let deadline = Deadline::within(RESTORE_TIMEOUT);
-    if !arguments.plan {
-        member.attach_disk()?;
-    }
-    let tool = arguments.test_paths.tool();
-    let reachable = without_failing_bucket(&spec, arguments, output);
-    let recovery = Recovery::open(
-        &reachable,
-        arguments.backup_dir.dir(&spec),
-        member.data_dir(),
-        &arguments.test_paths,
-        output,
-    )?;
-    let selected = arguments.source.select(&spec, &recovery, &tool, deadline)?;
-    let mut peers = member
-        .known_peers(&tool)
-        // Unreadable data may be the reason for the restore, so on an error fall back to the peers in the
-        // configuration.
-        .unwrap_or_else(|_| spec.cluster.listed().iter().map(|it| it.peer.to_string()).collect());
-    let listed = initial_cluster.split(',').filter_map(|entry| entry.split_once('='));
-    peers.extend(listed.map(|(_, peer)| peer.to_owned()));
-    let is_other = |peer: &String| !own.advertised.split(',').any(|own| own == peer);
-    let had_others = peers.iter().any(is_other);
-    let new = split_brain_check::NewCluster {
-        id: cluster_id_from_flags(
-            &initial_cluster,
-            &new_token(&spec, &selected, arguments.bump_revision.unwrap_or(BUMP_MIN)),
-        ),
-        own: &own.advertised,
-    };
-    let allowed = match running {
-        Some(refusal) => Err(refusal.into()),
-        None => split_brain_check::refuse_if_cluster_is_running(&spec, peers, Some(&new), output),
-    };
-    let obstacle = match allowed {
-        Err(refusal) if !arguments.plan => return Err(refusal),
-        allowed => allowed.err().map(|refusal| refusal.to_string()),
-    };
-    show_plan(&spec, arguments, &member, &selected, &initial_cluster, output);
+    let restore = Restore::new(&spec, arguments, output)?;
     if arguments.plan {
+        restore.preview()
+    } else {
+        restore.execute(global)
+    }
+}
+
+/// A restore of this host's member, which is either previewed or executed.
+struct Restore<'a> {
+    spec: &'a Spec,
+    arguments: &'a RestoreArguments,
+    output: &'a Output,
+    member: LocalMember<'a>,
+    tool: ServerTool,
+    own: OwnUrls,
+    /// The members of the new cluster, as `NAME=URL,...`.
+    initial_cluster: String,
+    /// Whether this member is the only one of the new cluster.
+    is_alone: bool,
+}
+
+impl<'a> Restore<'a> {
+    fn new(spec: &'a Spec, arguments: &'a RestoreArguments, output: &'a Output) -> Result<Restore<'a>, CommandError> {
+        let own = OwnUrls::from_spec(spec)?;
+        let initial_cluster = arguments
+            .initial_cluster
+            .clone()
+            .unwrap_or_else(|| own.initial_cluster());
+        let is_alone = initial_cluster
+            .split(',')
+            .all(|entry| entry.split_once('=').is_some_and(|(name, _)| name == own.name));
+        if !is_alone {
+            arguments.source.require_same_on_all_hosts()?;
+        }
+        Ok(Restore {
+            spec,
+            arguments,
+            output,
+            member: LocalMember::new(spec, &arguments.service)?,
+            tool: arguments.test_paths.tool(),
+            own,
+            initial_cluster,
+            is_alone,
+        })
+    }
+
+    /// Shows the plan. A running cluster, which [`Self::execute`] refuses, is only reported.
+    fn preview(&self) -> Result<Exit, CommandError> {
+        let Restore {
+            spec,
+            arguments,
+            output,
+            ..
+        } = *self;
+        let server_check = self.refuse_if_server_is_running();
+        let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
+        let deadline = Deadline::within(RESTORE_TIMEOUT);
+        let reachable = without_failing_bucket(spec, arguments, output);
+        let recovery = self.open_recovery(&reachable)?;
+        let selected = arguments.source.select(spec, &recovery, &self.tool, deadline)?;
+        let obstacle = server_check
+            .and_then(|()| self.refuse_if_cluster_is_running(self.peers(), &selected))
+            .err()
+            .map(|refusal| refusal.to_string());
+        self.show_plan(&selected);
         if let Some(obstacle) = &obstacle {
             let text = format!("this would be refused now: {obstacle}");
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
@@ -148,71 +151,193 @@ pub(crate) fn run(
             revision: selected.revision,
             obstacle
         }));
-        return Ok(Exit::ChangesPending);
+        Ok(Exit::ChangesPending)
     }
 
-    let given = arguments.confirm.as_deref();
-    confirm(spec.token.as_str(), given, "the restore", output)?;
+    /// Shows the plan, and executes it once the operator has confirmed it.
+    fn execute(&self, global: &GlobalArguments) -> Result<Exit, CommandError> {
+        let Restore {
+            spec,
+            arguments,
+            output,
+            ..
+        } = *self;
+        let _host = self.member.lock(global)?;
+        self.refuse_if_server_is_running()?;
+        let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
+        let deadline = Deadline::within(RESTORE_TIMEOUT);
+        self.member.attach_disk()?;
+        let reachable = without_failing_bucket(spec, arguments, output);
+        let recovery = self.open_recovery(&reachable)?;
+        let selected = arguments.source.select(spec, &recovery, &self.tool, deadline)?;
+        let peers = self.peers();
+        let had_others = peers
+            .iter()
+            .any(|peer| !self.own.advertised.split(',').any(|own| own == peer));
+        self.refuse_if_cluster_is_running(peers, &selected)?;
+        self.show_plan(&selected);
+        confirm(spec.token.as_str(), arguments.confirm.as_deref(), "the restore", output)?;
 
-    member.stop()?;
-    let bump = match arguments.bump_revision {
-        Some(bump) => bump,
-        None => default_bump(
-            selected.revision,
-            highest_revision(&spec, &recovery, &member, &tool, deadline),
-            alone,
-        )?,
-    };
-    let token = new_token(&spec, &selected, bump);
-    if let Err(error) = record_lineage(&spec, &recovery, &selected, &arguments.test_paths.state_dir) {
-        let text = format!("another restore of the previous cluster may need --from-cluster: {error}");
-        output.log(StepStatus::Warning, PHASE, &text, json!({}));
-    }
-    let dirs = member.dirs();
-    let new = NewMember {
-        name: &own.name,
-        initial_cluster: &initial_cluster,
-        advertised: &own.advertised,
-        token: &token,
-        bump: (bump > 0).then_some(bump),
-    };
-    let bar = output.bar(PHASE);
-    bar.message("restoring the backup");
-    let replaced = backup::restore_from_backup(dirs, &selected.snapshot, &new, &tool, deadline)?;
-    bar.clear();
-    let text = format!(
-        "{} is restored: {}, revision {}",
-        selected.description,
-        pluralize(replaced.keys as usize, "key"),
-        replaced.revision
-    );
-    let facts = json!({ "revision": replaced.revision });
-    output.log(StepStatus::Changed, PHASE, &text, facts);
-    for kept in &replaced.kept {
-        let text = format!("the previous data is kept in {}", kept.display());
-        output.log(StepStatus::Ok, PHASE, &text, json!({ "kept": kept }));
-    }
-    member.record(&new)?;
-    member.start(alone)?;
-    let next = match (alone, member.has_service()) {
-        (true, true) => "The member is running. Restart the clients that watch; then: provision backup create",
-        (true, false) => "Start the server, then restart the clients that watch; then: provision backup create",
-        (false, _) => {
-            "Run the same command on the other hosts, with the same backup and --initial-cluster; the cluster is available once a majority of them have started. To see whether it is: provision members"
+        self.member.stop()?;
+        let bump = match arguments.bump_revision {
+            Some(bump) => bump,
+            None => default_bump(
+                selected.revision,
+                highest_revision(spec, &recovery, &self.member, &self.tool, deadline),
+                self.is_alone,
+            )?,
+        };
+        let token = new_token(spec, &selected, bump);
+        if let Err(error) = record_lineage(spec, &recovery, &selected, &arguments.test_paths.state_dir) {
+            let text = format!("another restore of the previous cluster may need --from-cluster: {error}");
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
-    };
-    output.progress(next);
-    if alone && had_others {
-        output.progress("Do not start any other member with its old data: they would form a second cluster. On each of the other hosts, first: systemctl disable --now holdfast.service, then provision replace NAME");
+        let new = NewMember {
+            name: &self.own.name,
+            initial_cluster: &self.initial_cluster,
+            advertised: &self.own.advertised,
+            token: &token,
+            bump: (bump > 0).then_some(bump),
+        };
+        let replaced = self.replace_data(&selected, &new, deadline)?;
+        self.member.record(&new)?;
+        self.member.start(self.is_alone)?;
+
+        output.progress(self.next_step());
+        if self.is_alone && had_others {
+            output.progress("Do not start any other member with its old data: they would form a second cluster. On each of the other hosts, first: systemctl disable --now holdfast.service, then provision replace NAME");
+        }
+        output.result(json!({
+            "backup": selected.description,
+            "revision": replaced.revision,
+            "keys": replaced.keys,
+            "kept": replaced.kept,
+            "token": token,
+        }));
+        Ok(Exit::Done)
     }
-    output.result(json!({
-        "backup": selected.description,
-        "revision": replaced.revision,
-        "keys": replaced.keys,
-        "kept": replaced.kept,
-        "token": token,
-    }));
-    Ok(Exit::Done)
+
+    fn refuse_if_server_is_running(&self) -> Result<(), CommandError> {
+        let Some(description) = self.member.describe_if_has_leader() else {
+            return Ok(());
+        };
+        let refusal = BackupError::Refused(format!(
+            "the server answers at {} ({description}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
+            self.spec.local_client()
+        ));
+        Err(refusal.into())
+    }
+
+    fn open_recovery<'b>(&'b self, reachable: &'b Spec) -> Result<Recovery<'b>, BackupError> {
+        Recovery::open(
+            reachable,
+            self.arguments.backup_dir.dir(self.spec),
+            self.member.data_dir(),
+            &self.arguments.test_paths,
+            self.output,
+        )
+    }
+
+    /// The peer URLs of the previous cluster and of the new one.
+    fn peers(&self) -> Vec<String> {
+        let mut peers = self
+            .member
+            .known_peers(&self.tool)
+            // Unreadable data may be the reason for the restore, so on an error fall back to the peers in the
+            // configuration.
+            .unwrap_or_else(|_| {
+                self.spec
+                    .cluster
+                    .listed()
+                    .iter()
+                    .map(|it| it.peer.to_string())
+                    .collect()
+            });
+        let listed = self
+            .initial_cluster
+            .split(',')
+            .filter_map(|entry| entry.split_once('='));
+        peers.extend(listed.map(|(_, peer)| peer.to_owned()));
+        peers
+    }
+
+    /// Refuses if one of `peers` has a leader, except in the cluster that this restore creates.
+    fn refuse_if_cluster_is_running(
+        &self,
+        peers: Vec<String>,
+        selected: &SelectedSnapshot,
+    ) -> Result<(), CommandError> {
+        let token = new_token(self.spec, selected, self.arguments.bump_revision.unwrap_or(BUMP_MIN));
+        let new = split_brain_check::NewCluster {
+            id: cluster_id_from_flags(&self.initial_cluster, &token),
+            own: &self.own.advertised,
+        };
+        split_brain_check::refuse_if_cluster_is_running(self.spec, peers, Some(&new), self.output)
+    }
+
+    fn show_plan(&self, selected: &SelectedSnapshot) {
+        let data = self.member.data_dir().display();
+        let mut steps = vec![format!("restore {}", summary(selected))];
+        if self.member.is_active() {
+            steps.push("stop holdfast.service".to_owned());
+        }
+        steps.push(format!(
+            "create a member of a new cluster from it, next to the data in {data}: {}",
+            self.initial_cluster
+        ));
+        steps.push(match self.arguments.bump_revision {
+            None => "raise the revision and mark all earlier ones as compacted, so that clients start over".to_owned(),
+            Some(0) => "keep the revision: clients that have seen later revisions will miss changes".to_owned(),
+            Some(bump) => format!(
+                "raise the revision by {bump} and mark all earlier ones as compacted, so that clients that have seen later revisions start over"
+            ),
+        });
+        steps.push(format!(
+            "switch to the new data in one step; the present content of {data} is kept there under another name"
+        ));
+        if self.member.has_service() {
+            steps.push(format!("start holdfast.service, serving {}", self.spec.local_client()));
+        }
+        for step in steps {
+            self.output.log(StepStatus::Pending, PHASE, &step, json!({}));
+        }
+    }
+
+    fn replace_data(
+        &self,
+        selected: &SelectedSnapshot,
+        new: &NewMember<'_>,
+        deadline: Deadline,
+    ) -> Result<RestoreOutcome, BackupError> {
+        let bar = self.output.bar(PHASE);
+        bar.message("restoring the backup");
+        let replaced = backup::restore_from_backup(self.member.dirs(), &selected.snapshot, new, &self.tool, deadline)?;
+        bar.clear();
+        let text = format!(
+            "{} is restored: {}, revision {}",
+            selected.description,
+            pluralize(replaced.keys as usize, "key"),
+            replaced.revision
+        );
+        let facts = json!({ "revision": replaced.revision });
+        self.output.log(StepStatus::Changed, PHASE, &text, facts);
+        for kept in &replaced.kept {
+            let text = format!("the previous data is kept in {}", kept.display());
+            self.output.log(StepStatus::Ok, PHASE, &text, json!({ "kept": kept }));
+        }
+        Ok(replaced)
+    }
+
+    /// What the operator has to do after the restore.
+    fn next_step(&self) -> &'static str {
+        match (self.is_alone, self.member.has_service()) {
+            (true, true) => "The member is running. Restart the clients that watch; then: provision backup create",
+            (true, false) => "Start the server, then restart the clients that watch; then: provision backup create",
+            (false, _) => {
+                "Run the same command on the other hosts, with the same backup and --initial-cluster; the cluster is available once a majority of them have started. To see whether it is: provision members"
+            }
+        }
+    }
 }
 
 /// The configuration, without its bucket if that fails and the restore can do without it.
@@ -278,38 +403,4 @@ fn summary(selected: &SelectedSnapshot) -> String {
     facts.extend(selected.keys.map(|keys| pluralize(keys as usize, "key")));
     facts.push(format!("revision {}", selected.revision));
     format!("{} ({})", selected.description, facts.join(", "))
-}
-
-fn show_plan(
-    spec: &Spec,
-    arguments: &RestoreArguments,
-    member: &LocalMember<'_>,
-    selected: &SelectedSnapshot,
-    initial_cluster: &str,
-    output: &Output,
-) {
-    let data = member.data_dir().display();
-    let mut steps = vec![format!("restore {}", summary(selected))];
-    if member.is_active() {
-        steps.push("stop holdfast.service".to_owned());
-    }
-    steps.push(format!(
-        "create a member of a new cluster from it, next to the data in {data}: {initial_cluster}"
-    ));
-    steps.push(match arguments.bump_revision {
-        None => "raise the revision and mark all earlier ones as compacted, so that clients start over".to_owned(),
-        Some(0) => "keep the revision: clients that have seen later revisions will miss changes".to_owned(),
-        Some(bump) => format!(
-            "raise the revision by {bump} and mark all earlier ones as compacted, so that clients that have seen later revisions start over"
-        ),
-    });
-    steps.push(format!(
-        "switch to the new data in one step; the present content of {data} is kept there under another name"
-    ));
-    if member.has_service() {
-        steps.push(format!("start holdfast.service, serving {}", spec.local_client()));
-    }
-    for step in steps {
-        output.log(StepStatus::Pending, PHASE, &step, json!({}));
-    }
 }
