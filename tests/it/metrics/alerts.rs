@@ -30,7 +30,7 @@ use tonic::Status;
 use super::scrape::{Scrape, Series, wait_for};
 
 /// The rules with default thresholds. A test of `provision` keeps this file equal to what it renders.
-const RULES: &str = "provision/tests/golden/dev/tree/usr/share/holdfast/alerts.yml";
+const RULES: &str = "provision/tests/golden/prod/tree/usr/share/holdfast/alerts.yml";
 const SINGLE: Fixture = PRODUCTION.single_member("the alerts concern one member");
 /// The election timeout is longer than the pauses of a loaded machine, so that such a pause causes no election.
 const STEADY: [&str; 1] = ["--election-timeout=3000"];

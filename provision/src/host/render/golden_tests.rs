@@ -1,5 +1,9 @@
 //! Compares whole rendered trees with `provision/tests/golden`, and verifies every unit with systemd.
 //!
+//! Only the base case has a whole tree. The directory of another case has the files that differ from the base.
+//! `provision/tests/golden-differences` lists the files that a case lacks, and those that it shares with an earlier
+//! case other than the base. No expected file is therefore stored twice.
+//!
 //! After an intended change: `UPDATE_GOLDEN=1 cargo test -p provision golden`, then read the diff.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +20,10 @@ use crate::host::fake::FakeHost;
 use crate::paths;
 use crate::setup::plan::{Goal, PlanOptions, plan};
 
-const CASES: [&str; 5] = ["prod", "dev", "full", "tls", "tls-files"];
-/// Cases whose trees contain only the files that differ from `prod`.
+/// The case that the others are compared with. It must be the first one.
+const BASE: &str = "prod";
+const CASES: [&str; 5] = [BASE, "dev", "full", "tls", "tls-files"];
+/// Further cases, whose sandboxes are not rated.
 const CLUSTER_CASES: [&str; 12] = [
     "fleet",
     "join",
@@ -84,40 +90,71 @@ fn tree(dir: &Path) -> BTreeMap<String, String> {
     files
 }
 
-#[test]
-fn rendered_trees_match_golden() {
-    let baseline: BTreeMap<String, String> = render("prod")
+/// The rendered files of a case and its plan for a fresh host, by their paths in the case's directory.
+fn outputs(case: &str) -> BTreeMap<String, String> {
+    let desired = render(case);
+    let facts = Facts::gather(&FakeHost::fresh(Target::Live), &desired).expect("facts");
+    let steps: Vec<String> = plan(&desired, &facts, &PlanOptions::for_test(Goal::Serving))
+        .steps
+        .iter()
+        .map(|step| format!("{:<8} {step}\n", step.phase().name(false)))
+        .collect();
+    desired
         .files
         .into_iter()
-        .map(|file| (file.path, file.content))
-        .collect();
+        .filter(|file| file.role != FileRole::Configuration)
+        // The dashboard is identical to its template, so it needs no golden file.
+        .filter(|file| file.path != paths::DASHBOARD_FILE)
+        .map(|file| (format!("tree{}", file.path), file.content))
+        .chain([("plan".to_owned(), steps.concat())])
+        .collect()
+}
+
+/// The distinct outputs of all cases, by their paths below the golden directory, and the list of the other differences
+/// from the base.
+fn outputs_as_differences() -> (BTreeMap<String, String>, String) {
+    let base = outputs(BASE);
+    let mut files = BTreeMap::new();
+    let mut first_case_with = BTreeMap::new();
+    let mut differences = String::new();
     for case in all_cases() {
-        let rendered: BTreeMap<String, String> = render(case)
-            .files
-            .into_iter()
-            .filter(|file| file.role != FileRole::Configuration)
-            // The dashboard is identical to its template, so it needs no golden file.
-            .filter(|file| file.path != paths::DASHBOARD_FILE)
-            .map(|file| (file.path, file.content))
-            .filter(|(path, content)| CASES.contains(&case) || baseline.get(path) != Some(content))
-            .collect();
-        let dir = golden().join(case).join("tree");
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            // The directory does not exist before the first update, so an error is ignored.
-            let _ = std::fs::remove_dir_all(&dir);
-            for (path, content) in &rendered {
-                let path = dir.join(path.trim_start_matches('/'));
-                std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
-                std::fs::write(path, content).expect("file");
+        let outputs = outputs(case);
+        for path in base.keys().filter(|path| !outputs.contains_key(*path)) {
+            differences += &format!("{case}/{path}: absent\n");
+        }
+        for (path, content) in outputs {
+            let first = *first_case_with.entry((path.clone(), content.clone())).or_insert(case);
+            if first == case {
+                files.insert(format!("/{case}/{path}"), content);
+            } else if first != BASE {
+                differences += &format!("{case}/{path}: as in {first}\n");
             }
         }
-        let expected = tree(&dir);
-        let names = |files: &BTreeMap<String, String>| files.keys().cloned().collect::<Vec<_>>();
-        assert_eq!(names(&rendered), names(&expected), "{case}: UPDATE_GOLDEN=1 updates");
+    }
+    (files, differences)
+}
+
+#[test]
+fn rendered_trees_and_plans_match_golden() {
+    let (rendered, differences) = outputs_as_differences();
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        // A case may have no tree or no plan of its own, so errors are ignored.
+        for case in all_cases() {
+            let _ = std::fs::remove_dir_all(golden().join(case).join("tree"));
+            let _ = std::fs::remove_file(golden().join(case).join("plan"));
+        }
         for (path, content) in &rendered {
-            assert_eq!(*content, expected[path], "{case}{path}: UPDATE_GOLDEN=1 updates");
+            let path = golden().join(path.trim_start_matches('/'));
+            std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
+            std::fs::write(path, content).expect("file");
         }
     }
+    let mut stored = tree(&golden());
+    stored.retain(|path, _| path.contains("/tree/") || path.ends_with("/plan"));
+    for path in rendered.keys().chain(stored.keys()) {
+        assert_eq!(rendered.get(path), stored.get(path), "{path}: UPDATE_GOLDEN=1 updates");
+    }
+    check_golden(&golden().join("../golden-differences"), &differences);
 }
 
 #[test]
@@ -138,22 +175,6 @@ fn rendered_flags_are_those_of_the_table() {
         .map(str::to_owned)
         .collect();
     assert_eq!(rendered, listed);
-}
-
-#[test]
-fn fresh_host_plans_match_golden() {
-    for case in all_cases() {
-        let host = FakeHost::fresh(Target::Live);
-        let desired = render(case);
-        let facts = Facts::gather(&host, &desired).expect("facts");
-        let plan = plan(&desired, &facts, &PlanOptions::for_test(Goal::Serving));
-        let lines: Vec<String> = plan
-            .steps
-            .iter()
-            .map(|step| format!("{:<8} {step}\n", step.phase().name(false)))
-            .collect();
-        check_golden(&golden().join(case).join("plan"), &lines.concat());
-    }
 }
 
 #[test]
