@@ -479,6 +479,18 @@ fn documented_configurations_are_accepted() {
 }
 
 #[test]
+fn block_in_a_list_item_is_found_without_the_indentation_of_its_fence() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let text = "1. Run:\n\n   ```sh\n   x `y` \\\n     --z\n\n   w\n   ```\n```toml\n  v = 1\n```\n";
+    fs::write(dir.path().join("page.md"), text).expect("written");
+    let page = Page::read(dir.path(), Path::new("page.md"));
+    let blocks = page.blocks.iter().map(|it| (&it.language[..], it.line, &it.text[..]));
+    let expected = [("sh", 4, "x `y` \\\n  --z\n\nw\n"), ("toml", 10, "  v = 1\n")];
+    assert_eq!(blocks.collect::<Vec<_>>(), expected);
+    assert!(page.spans.is_empty(), "{:?}", page.spans);
+}
+
+#[test]
 fn every_code_block_has_a_known_language() {
     for page in pages() {
         for block in &page.blocks {

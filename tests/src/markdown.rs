@@ -48,14 +48,19 @@ impl Page {
             anchors: Vec::new(),
         };
         let mut open: Option<Block> = None;
+        // In a list item, the fences and the content of a block have the indentation of the item's text.
+        let mut fence_indentation = 0;
         for (number, line) in (1..).zip(text.lines()) {
-            match (&mut open, line.strip_prefix("```")) {
+            let unindented = line.trim_start_matches(' ');
+            let indentation = line.len() - unindented.len();
+            match (&mut open, unindented.strip_prefix("```")) {
                 (Some(_), Some(_)) => page.blocks.extend(open.take()),
                 (Some(block), None) => {
-                    block.text.push_str(line);
+                    block.text.push_str(&line[indentation.min(fence_indentation)..]);
                     block.text.push('\n');
                 }
                 (None, Some(language)) => {
+                    fence_indentation = indentation;
                     open = Some(Block {
                         language: language.to_owned(),
                         line: number + 1,
