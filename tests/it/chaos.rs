@@ -23,8 +23,8 @@ use holdfast_tests::linearizable::{is_linearizable, operations};
 use holdfast_tests::member::Product;
 use holdfast_tests::network::Network;
 use holdfast_tests::proxy::Proxy;
+use holdfast_tests::random;
 use holdfast_tests::requests::{self, with_token};
-use holdfast_tests::rng;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::has;
 use proto::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, LeaseLeasesRequest};
@@ -62,6 +62,7 @@ struct ChaosPlan<'p> {
     products: &'p [Product],
     /// The etcd release that temporarily runs on the members' directories, or replaces the members.
     other: Option<EtcdVersion>,
+    /// A test has time for about five faults, so a good seed starts with five of different kinds.
     seed: u64,
     /// The possible faults. A fault that is listed more than once is chosen more often.
     faults: &'p [InjectedFault],
@@ -91,7 +92,7 @@ const DEFAULT_PLAN: ChaosPlan<'static> = ChaosPlan {
 fn three_members_stay_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
-        seed: 1,
+        seed: 31,
         uses_token: true,
         ..DEFAULT_PLAN
     });
@@ -101,7 +102,7 @@ fn three_members_stay_consistent_under_faults() {
 fn mixed_cluster_stays_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, ETCD_3_7, HOLDFAST],
-        seed: 2,
+        seed: 68,
         ..DEFAULT_PLAN
     });
 }
@@ -132,7 +133,7 @@ fn cluster_stays_consistent_under_replacements() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
         other: Some(EtcdVersion::reference()),
-        seed: 5,
+        seed: 37,
         faults: &[
             InjectedFault::Replace,
             InjectedFault::RollingRestart,
@@ -168,7 +169,7 @@ fn run_in_namespace(plan: &ChaosPlan<'_>) {
     if !plan.products.iter().chain(&other).copied().all(has) {
         return;
     }
-    let seed = rng::seed(plan.seed);
+    let seed = random::seed(plan.seed);
     let Some(network) = Network::new(plan.products.len()) else {
         return;
     };

@@ -8,8 +8,8 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Product, both_products};
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::requests;
-use holdfast_tests::rng::Rng;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{Compare, LeaseTimeToLiveRequest, TxnRequest};
@@ -269,12 +269,12 @@ async fn fenced_write_succeeds_only_for_the_lock_holder() {
     for number in 0..CLIENTS {
         let client = member.client();
         clients.spawn(async move {
-            let mut rng = Rng::new(number as u64);
+            let mut rng = random::generator(number as u64);
             let mut granted = Vec::new();
             let (mut expired, mut late) = (0, 0);
             for round in 0..ROUNDS {
                 let lease = 1 + number * ROUNDS + round;
-                let (id, ttl) = (lease, rng.between(1, 3));
+                let (id, ttl) = (lease, rng.i64(1..=3));
                 let granted_lease = client.grant_lease(id, ttl).await;
                 granted_lease.expect("granted");
                 let Ok(response) = lock(&client, "l", lease).await else {

@@ -1,13 +1,14 @@
 //! A data directory that holdfast and real etcd open in turn: keys, revisions and hashes must stay the same.
 
 use bytes::Bytes;
+use fastrand::Rng;
 use holdfast_tests::client::Client;
 use holdfast_tests::etcdctl::{etcdctl, etcdutl, snapshot_status};
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::requests;
-use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -70,7 +71,7 @@ async fn opens_etcd_3_4_data_after_kill() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_dir_survives_alternating_servers() {
     require!(EtcdVersion::reference());
-    let mut rng = Rng::new(3);
+    let mut rng = random::generator(3);
     let mut dir = MemberDir::new();
     let mut before: Option<StoreState> = None;
     for round in 0..ROUNDS {
@@ -109,7 +110,7 @@ async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
         let writer = FIXTURE.start_with(from, &flags).await;
         writer.lower_for_reference_etcd().await;
         let client = writer.client();
-        write(&client, &mut Rng::new(6)).await;
+        write(&client, &mut random::generator(6)).await;
         let newest = client
             .put("newest", "")
             .await
@@ -163,7 +164,7 @@ async fn etcd_tools_read_our_database_file() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
-    write(&client, &mut Rng::new(4)).await;
+    write(&client, &mut random::generator(4)).await;
     let state = StoreState::capture(&client).await;
     let dir = member.stop();
     let status = snapshot_status(&dir.database());
@@ -178,7 +179,7 @@ async fn etcdutl_restores_our_snapshot() {
     let member = FIXTURE.start(Product::subject()).await;
     member.lower_for_reference_etcd().await;
     let client = member.client();
-    write(&client, &mut Rng::new(5)).await;
+    write(&client, &mut random::generator(5)).await;
     let state = StoreState::capture(&client).await;
     let backup = member.dir().sibling_path("backup");
     let path = backup.to_str().expect("a temporary path is text");
@@ -202,7 +203,7 @@ async fn check_handover(from: Product, to: Product, end: Shutdown) {
         writer.lower_for_reference_etcd().await;
     }
     let client = writer.client();
-    write(&client, &mut Rng::new(1)).await;
+    write(&client, &mut random::generator(1)).await;
     let before = StoreState::capture(&client).await;
     let dir = match end {
         Shutdown::Stopped => writer.stop(),
@@ -220,7 +221,7 @@ async fn check_handover(from: Product, to: Product, end: Shutdown) {
         "{from:?} to {to:?}, {end:?}"
     );
     // The other server can write, and reads its own writes.
-    write(&client, &mut Rng::new(2)).await;
+    write(&client, &mut random::generator(2)).await;
     let after = StoreState::capture(&client).await;
     assert!(after.revision > before.revision);
     let again = FIXTURE.start_on(to, reader.kill(), &[]).await;
@@ -275,12 +276,12 @@ impl StoreState {
 async fn write(client: &Client, rng: &mut Rng) {
     let mut kv = client.kv.clone();
     for number in 0..WRITES {
-        let key = Bytes::from(format!("key/{:02}", rng.below(60)));
-        let value = Bytes::from(vec![b'a' + (number % 26) as u8; rng.below(2_000) as usize]);
+        let key = Bytes::from(format!("key/{:02}", rng.u64(..60)));
+        let value = Bytes::from(vec![b'a' + (number % 26) as u8; rng.usize(..2_000)]);
         let put = requests::put(key.clone(), value);
-        let range_end = Bytes::from(format!("key/{:02}", rng.below(60)));
+        let range_end = Bytes::from(format!("key/{:02}", rng.u64(..60)));
         let delete = requests::delete(key, range_end);
-        match rng.below(10) {
+        match rng.u64(..10) {
             0 => drop(kv.delete_range(delete).await.expect("a delete")),
             1 | 2 => {
                 let other = PutRequest {

@@ -7,7 +7,7 @@ use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
 use holdfast_tests::cluster::retry;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::Product;
-use holdfast_tests::rng::{self, Rng};
+use holdfast_tests::random::{self, Choices};
 
 const FIXTURE: Fixture = PRODUCTION.single_member("no other member may supply a lost write");
 
@@ -19,8 +19,8 @@ const VALUE_BYTES_MAX: u64 = 600;
 /// [D2]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_write_survives_kill_9() {
-    let seed = rng::seed(9);
-    let mut rng = Rng::new(seed);
+    let seed = random::seed(9);
+    let mut rng = random::generator(seed);
     // Small enough for several raft snapshots during the run.
     let flags = ["--snapshot-count", "700", "--backend-batch-interval", "30ms"];
     let mut member = FIXTURE.start_with(Product::subject(), &flags).await;
@@ -28,14 +28,14 @@ async fn every_acknowledged_write_survives_kill_9() {
     for round in 0..KILLS {
         let writers = Writers::start(&member, &format!("{round:02}"), VALUE_BYTES_MAX);
         let compactor = tokio::spawn(compact_until_failure(member.client()));
-        writers.wait_for(rng.below(WRITES_BEFORE_KILL_MAX)).await;
+        writers.wait_for(rng.u64(..WRITES_BEFORE_KILL_MAX)).await;
         member.kill_process();
         ledger.add(writers.join().await);
         compactor.await.expect("the compactor does not panic");
         member.launch();
         if rng.one_in(4) {
             // Recovery itself is interrupted, after a random time.
-            std::thread::sleep(Duration::from_millis(rng.below(60)));
+            std::thread::sleep(Duration::from_millis(rng.u64(..60)));
             member.kill_process();
             member.launch();
         }

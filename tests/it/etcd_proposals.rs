@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
-use holdfast_tests::rng::{self, Rng};
+use holdfast_tests::random;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::TxnRequest;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -34,7 +34,7 @@ async fn entries_proposed_by_etcd_apply_identically() {
         let products = [Product::Etcd(release), Product::Holdfast, Product::Holdfast];
         let cluster = PRODUCTION.cluster(&products, &flags).await;
         let clients = join_all(cluster.members.iter().map(Clients::connect)).await;
-        let mut rng = Rng::new(rng::seed(20_261_221));
+        let mut rng = random::generator(random::seed(20_261_221));
         // At these revisions etcd must not compact; see `random_requests`.
         let mut uncompactable = HashSet::from([0]);
         let (mut revision, mut accepted) = (1, 0);

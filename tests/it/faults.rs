@@ -16,7 +16,7 @@ use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool;
-use holdfast_tests::rng::{self, Rng};
+use holdfast_tests::random::{self, Choices};
 use prerequisites::require;
 use proto::etcdserverpb::HashRequest;
 use tonic::Code;
@@ -148,8 +148,8 @@ async fn every_acknowledged_write_survives_a_power_loss() {
     let Some(mut disk) = FileSystem::ext4(&images.path().join("image"), 400) else {
         return;
     };
-    let seed = rng::seed(2);
-    let mut rng = Rng::new(seed);
+    let seed = random::seed(2);
+    let mut rng = random::generator(seed);
     let dir = MemberDir::with_data_at(disk.path().join("data"));
     // Small enough for several raft snapshots, which create new files.
     let flags = ["--snapshot-count", "300"];
@@ -157,7 +157,7 @@ async fn every_acknowledged_write_survives_a_power_loss() {
     for round in 0..ROUNDS {
         let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
         let compactor = tokio::spawn(compact_until_failure(fixture.member.client()));
-        writers.wait_for(rng.below(800)).await;
+        writers.wait_for(rng.u64(..800)).await;
         disk.lose_power();
         fixture.ledger.add(writers.join().await);
         compactor.await.expect("the compactor does not panic");
@@ -183,8 +183,8 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     let Some(mut disk) = LossyFileSystem::new() else {
         return;
     };
-    let seed = rng::seed(4);
-    let mut rng = Rng::new(seed);
+    let seed = random::seed(4);
+    let mut rng = random::generator(seed);
     let dir = MemberDir::with_data_at(disk.path().join("data"));
     let flags = ["--snapshot-count", "300", "--backend-batch-interval", "20ms"];
     let mut fixture = LoadedMember::start(dir, &flags).await;
@@ -192,7 +192,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     for round in 0..ROUNDS {
         let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
         let compactor = tokio::spawn(compact_until_failure(fixture.member.client()));
-        writers.wait_for(rng.below(800)).await;
+        writers.wait_for(rng.u64(..800)).await;
         disk.lose_power_at_next_sync();
         fixture.ledger.add(writers.join().await);
         compactor.await.expect("the compactor does not panic");
@@ -201,7 +201,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
         let loss = if rng.one_in(3) {
             Loss::Everything
         } else {
-            Loss::Random(Rng::new(rng.next_u64()))
+            Loss::Random(rng.fork())
         };
         let when = format!("TEST_SEED={seed}, loss {round}: {loss:?}");
         pages_lost += disk.crash_and_remount(loss).pages;
@@ -221,8 +221,8 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
 async fn acknowledged_writes_survive_kill_9_during_defrag() {
     const KILLS: u64 = 8;
     const GARBAGE: i64 = 40;
-    let seed = rng::seed(3);
-    let mut rng = Rng::new(seed);
+    let seed = random::seed(3);
+    let mut rng = random::generator(seed);
     let mut fixture = LoadedMember::start(MemberDir::new(), &["--backend-batch-interval", "20ms"]).await;
     let mut defragmented = 0;
     for round in 0..KILLS {
@@ -237,7 +237,7 @@ async fn acknowledged_writes_survive_kill_9_during_defrag() {
         let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
         let compactor = tokio::spawn(compact_until_failure(fixture.member.client()));
         let defragmenter = tokio::spawn(defragment_until_failure(fixture.member.client()));
-        writers.wait_for(rng.below(600)).await;
+        writers.wait_for(rng.u64(..600)).await;
         fixture.member.kill_process();
         fixture.ledger.add(writers.join().await);
         compactor.await.expect("the compactor does not panic");

@@ -5,12 +5,13 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use fastrand::Rng;
 use futures_util::future::join_all;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
 use holdfast_tests::member::Product;
-use holdfast_tests::rng::{self, Rng};
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use prost::Message;
@@ -166,7 +167,7 @@ fn with_values(txn: &mut TxnRequest) {
 
 fn any_call(rng: &mut Rng, revision: i64) -> Request {
     let lease = rng.pick(&[1, 2, 3]);
-    match rng.below(100) {
+    match rng.u64(..100) {
         0..55 => any_request(rng, revision),
         55..65 => Request::Put(PutRequest {
             key: any_key(rng),
@@ -217,7 +218,7 @@ async fn round_robin_requests_to_three_members_match_etcd() {
         sent: 0,
     };
     servers.enable_auth().await;
-    let mut rng = Rng::new(rng::seed(20_261_225));
+    let mut rng = random::generator(random::seed(20_261_225));
     let (mut revision, mut denied) = (1, 0);
     // etcd breaks when it compacts at 0, or at a revision that deleted a key and put it again.
     let mut unsafe_revisions = vec![0];

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use holdfast_tests::lossy_disk::Loss;
 use holdfast_tests::lossy_file_system::LossyFileSystem;
-use holdfast_tests::rng::Rng;
+use holdfast_tests::random;
 
 const PAGE: usize = 4096;
 
@@ -74,7 +74,7 @@ fn unsynced_pages_are_lost_independently() {
         let file = File::options().write(true).open(&path).expect("a file");
         file.write_all_at(&[2; 8 * PAGE], 0).expect("a write");
         drop(file);
-        let lost = disk.crash_and_remount(Loss::Random(Rng::new(seed))).pages;
+        let lost = disk.crash_and_remount(Loss::Random(random::generator(seed))).pages;
         let found = fs::read(&path).expect("a read");
         let pages: Vec<u8> = found.chunks(PAGE).map(|page| page[0]).collect();
         assert!(found.chunks(PAGE).all(|page| page.iter().all(|it| *it == page[0])));

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use fastrand::Rng;
 use holdfast_tests::client::Client;
 use holdfast_tests::curl::curl;
 use holdfast_tests::dynamic_client::{Call, CallProtocol, DynamicClient, all_methods, framed, read_more};
@@ -14,8 +15,8 @@ use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::ports::free_port;
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::requests;
-use holdfast_tests::rng::Rng;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use prerequisites::require;
 use prost::Message;
@@ -474,16 +475,16 @@ async fn txn_limits_are_checked_before_decoding() {
 /// Bytes that look like a message, with random fields.
 fn random_message(rng: &mut Rng, depth: u32) -> Vec<u8> {
     let mut message = Vec::new();
-    for _ in 0..rng.below(5) {
+    for _ in 0..rng.u64(..5) {
         let field = rng.pick(&[1u8, 2, 3, 4, 5, 6, 7, 11, 15]);
-        match rng.below(6) {
+        match rng.u64(..6) {
             0..2 => {
                 message.push(field << 3);
                 let number = rng.pick(&[0, 1, 2, 9, 77, u64::MAX, 1 << 31, 1 << 63]);
                 prost::encoding::encode_varint(number, &mut message);
             }
             2..5 => {
-                let inner = match rng.below(3) {
+                let inner = match rng.u64(..3) {
                     0 if depth > 0 => random_message(rng, depth - 1),
                     1 => b"\xff\xfe\0".to_vec(),
                     _ => b"name".to_vec(),
@@ -522,7 +523,7 @@ fn call_series(member: &Member) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_messages_and_metadata_do_not_crash() {
     let (member, connection) = start(&["--bcrypt-cost", "4"]).await;
-    let mut rng = Rng::new(holdfast_tests::rng::seed(20_261_127));
+    let mut rng = random::generator(random::seed(20_261_127));
     let odd = [
         ("token", &b"\xff\xfe"[..]),
         ("authorization", b"Bearer \xff"),

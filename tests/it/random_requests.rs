@@ -6,7 +6,8 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use holdfast_tests::rng::{self, Rng};
+use fastrand::Rng;
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
 use proto::authpb::{Permission, UserAddOptions};
@@ -54,7 +55,7 @@ async fn random_requests_match_etcd() {
     }
     let worlds = std::env::var("TEST_WORLDS").map(|count| count.parse().expect("a number"));
     let replayed = std::env::var("TEST_SEED").is_ok() && worlds.is_err();
-    let first = rng::seed(FIRST);
+    let first = random::seed(FIRST);
     let count = if replayed { 1 } else { worlds.unwrap_or(DEFAULT_RUNS) };
     let seeds = first..first + count;
     let keep: Option<Vec<usize>> = std::env::var("TEST_KEEP").ok().map(|list| {
@@ -165,8 +166,7 @@ async fn run_sequence(seed: u64, kept: &[usize]) -> Result<Counts, Divergence> {
     let mut counts = Counts::default();
     for (index, &number) in kept.iter().enumerate() {
         let at = |description| Divergence { number, description };
-        let mut rng = Rng::new(seed.wrapping_mul(1_000_003).wrapping_add(number as u64));
-        rng.next_u64();
+        let mut rng = random::generator(seed.wrapping_mul(1_000_003).wrapping_add(number as u64));
         counts.requests += 1;
         let before = state.revision;
         let refused = step(&mut pair, &mut state, &mut rng).await.map_err(at)?;
@@ -194,7 +194,7 @@ async fn step(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Res
     } else {
         ""
     };
-    let mut request = match rng.below(100) {
+    let mut request = match rng.u64(..100) {
         0..70 => any_request(rng, state.revision),
         70..76 => {
             return any_watch(pair, state, rng).await.map(|()| false);
@@ -233,7 +233,7 @@ async fn step(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Res
 
 /// Lets a lease with keys expire before the next request.
 async fn expire(pair: &mut ServerPair, state: &mut RunState, user: &str, rng: &mut Rng) -> Result<(), String> {
-    let id = rng.between(1_000, 1_000_000);
+    let id = rng.i64(1_000..=1_000_000);
     let grant = LeaseGrantRequest { id, ttl: 1 };
     let granted = pair
         .send_to_both_as(user, &Request::Call("etcdserverpb.Lease/LeaseGrant", encoded(&grant)))
@@ -242,7 +242,7 @@ async fn expire(pair: &mut ServerPair, state: &mut RunState, user: &str, rng: &m
         return Ok(());
     }
     let mut keys = 0;
-    for _ in 0..rng.below(3) {
+    for _ in 0..rng.u64(..3) {
         let put = PutRequest {
             key: any_key(rng),
             lease: id,
@@ -334,11 +334,11 @@ pub(crate) fn encoded(message: &impl Message) -> Bytes {
 
 async fn any_watch(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Result<(), String> {
     if state.watchers > 0 && rng.one_in(3) {
-        let id = rng.between(0, state.watchers);
+        let id = rng.i64(0..=state.watchers);
         return pair.cancel(id, state.revision).await;
     }
     let (key, range_end) = any_interval(rng);
-    let start_revision = match rng.below(3) {
+    let start_revision = match rng.u64(..3) {
         0 => 0,
         // A future revision would delay the progress notifications of all other watchers.
         _ => any_revision(rng, state.revision).clamp(0, state.revision),
@@ -347,7 +347,7 @@ async fn any_watch(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -
         key,
         range_end,
         start_revision,
-        filters: match rng.below(6) {
+        filters: match rng.u64(..6) {
             0 => vec![0],
             1 => vec![1],
             2 => vec![0, 1, 7],
@@ -366,7 +366,7 @@ async fn any_watch(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -
 
 pub(crate) fn any_lease_call(rng: &mut Rng) -> Request {
     let id = rng.pick(&[1, 2, 3, -1, 77]);
-    match rng.below(8) {
+    match rng.u64(..8) {
         0..3 => {
             let ttl = rng.pick(&[1_000, 100_000, 9_000_000_000, 9_000_000_001]);
             let grant = LeaseGrantRequest { id, ttl };
@@ -388,7 +388,7 @@ pub(crate) fn any_lease_call(rng: &mut Rng) -> Request {
 pub(crate) fn any_auth_call(rng: &mut Rng, auth: bool) -> Request {
     let user = |rng: &mut Rng| rng.pick(&["u", "v", "w", "root", ""]).to_owned();
     let role = |rng: &mut Rng| rng.pick(&["r", "s", "t", ""]).to_owned();
-    let (path, message) = match rng.below(16) {
+    let (path, message) = match rng.u64(..16) {
         0 => (
             "UserAdd",
             encoded(&AuthUserAddRequest {
@@ -432,7 +432,7 @@ pub(crate) fn any_auth_call(rng: &mut Rng, auth: bool) -> Request {
                 encoded(&AuthRoleGrantPermissionRequest {
                     name: role(rng),
                     perm: (!rng.one_in(12)).then(|| Permission {
-                        perm_type: rng.between(0, 2) as i32,
+                        perm_type: rng.i32(0..=2),
                         key,
                         range_end,
                     }),
@@ -480,7 +480,7 @@ pub(crate) fn any_auth_call(rng: &mut Rng, auth: bool) -> Request {
 }
 
 fn any_other_call(rng: &mut Rng) -> Request {
-    match rng.below(4) {
+    match rng.u64(..4) {
         0 => Request::Call("etcdserverpb.Maintenance/Alarm", Bytes::new()),
         1 => Request::Call("etcdserverpb.Cluster/MemberList", Bytes::new()),
         2 => Request::Call(
@@ -507,7 +507,7 @@ pub(crate) fn revision_of(response: &CallResponse) -> Option<i64> {
 
 /// A request of any kind that may change something.
 pub(crate) fn any_change(rng: &mut Rng, revision: i64) -> Request {
-    match rng.below(10) {
+    match rng.u64(..10) {
         0..7 => any_request(rng, revision),
         7 => any_lease_call(rng),
         _ => any_auth_call(rng, false),
@@ -515,7 +515,7 @@ pub(crate) fn any_change(rng: &mut Rng, revision: i64) -> Request {
 }
 
 pub(crate) fn any_request(rng: &mut Rng, revision: i64) -> Request {
-    match rng.below(100) {
+    match rng.u64(..100) {
         0..30 => Request::Put(any_put(rng)),
         30..42 => Request::DeleteRange(any_delete(rng)),
         42..65 => Request::Range(any_range(rng, revision)),
@@ -528,7 +528,7 @@ pub(crate) fn any_request(rng: &mut Rng, revision: i64) -> Request {
         }
         96..98 => Request::HashKv(any_revision(rng, revision).max(0)),
         _ => {
-            let compacted = revision - rng.between(-1, 60);
+            let compacted = revision - rng.i64(-1..=60);
             Request::Compact(CompactionRequest {
                 revision: compacted,
                 // The compaction is physical, because deleting in the background would race with the hash requests.
@@ -575,10 +575,10 @@ fn any_range(rng: &mut Rng, revision: i64) -> RangeRequest {
     RangeRequest {
         key,
         range_end,
-        limit: if rng.one_in(2) { rng.between(-1, 6) } else { 0 },
+        limit: if rng.one_in(2) { rng.i64(-1..=6) } else { 0 },
         revision: if rng.one_in(3) { any_revision(rng, revision) } else { 0 },
-        sort_order: rng.between(0, 2) as i32,
-        sort_target: if rng.one_in(3) { rng.between(0, 4) as i32 } else { 0 },
+        sort_order: rng.i32(0..=2),
+        sort_target: if rng.one_in(3) { rng.i32(0..=4) } else { 0 },
         serializable: rng.one_in(4),
         keys_only: rng.one_in(5),
         count_only: rng.one_in(8),
@@ -590,7 +590,7 @@ fn any_range(rng: &mut Rng, revision: i64) -> RangeRequest {
 }
 
 fn any_txn(rng: &mut Rng, revision: i64, depth: u32) -> TxnRequest {
-    let compares = rng.below(3);
+    let compares = rng.u64(..3);
     TxnRequest {
         compare: (0..compares).map(|_| any_compare(rng, revision)).collect(),
         success: any_operations(rng, revision, depth),
@@ -624,12 +624,12 @@ pub(crate) fn contains_delete(txn: &TxnRequest) -> bool {
 }
 
 fn any_operations(rng: &mut Rng, revision: i64, depth: u32) -> Vec<RequestOp> {
-    let count = rng.below(4);
+    let count = rng.u64(..4);
     (0..count).map(|_| any_operation(rng, revision, depth)).collect()
 }
 
 fn any_operation(rng: &mut Rng, revision: i64, depth: u32) -> RequestOp {
-    let request = match rng.below(20) {
+    let request = match rng.u64(..20) {
         0..8 => Operation::RequestPut(any_put(rng)),
         8..11 => Operation::RequestDeleteRange(any_delete(rng)),
         11..16 => Operation::RequestRange(any_range(rng, revision)),
@@ -640,13 +640,13 @@ fn any_operation(rng: &mut Rng, revision: i64, depth: u32) -> RequestOp {
 }
 
 fn any_compare(rng: &mut Rng, revision: i64) -> Compare {
-    let union = match rng.below(7) {
+    let union = match rng.u64(..7) {
         0 => None,
         1 => Some(TargetUnion::CreateRevision(any_revision(rng, revision))),
         2 => Some(TargetUnion::ModRevision(any_revision(rng, revision))),
         3 => Some(TargetUnion::Value(any_value(rng))),
-        4 => Some(TargetUnion::Lease(rng.between(-1, 1))),
-        _ => Some(TargetUnion::Version(rng.between(0, 3))),
+        4 => Some(TargetUnion::Lease(rng.i64(-1..=1))),
+        _ => Some(TargetUnion::Version(rng.i64(0..=3))),
     };
     let fitting = match &union {
         None | Some(TargetUnion::Version(_)) => 0,
@@ -657,12 +657,8 @@ fn any_compare(rng: &mut Rng, revision: i64) -> Compare {
     };
     let (key, range_end) = any_interval(rng);
     Compare {
-        result: if rng.one_in(20) { 9 } else { rng.between(0, 3) as i32 },
-        target: if rng.one_in(6) {
-            rng.between(0, 5) as i32
-        } else {
-            fitting
-        },
+        result: if rng.one_in(20) { 9 } else { rng.i32(0..=3) },
+        target: if rng.one_in(6) { rng.i32(0..=5) } else { fitting },
         key,
         target_union: union,
         range_end: if rng.one_in(3) { range_end } else { Bytes::new() },
@@ -671,17 +667,17 @@ fn any_compare(rng: &mut Rng, revision: i64) -> Compare {
 
 /// Usually a recent revision; sometimes none or an invalid one.
 fn any_revision(rng: &mut Rng, newest: i64) -> i64 {
-    match rng.below(12) {
+    match rng.u64(..12) {
         0 => 0,
         1 => rng.pick(&[-1, i64::MIN, i64::MAX, newest + 1]),
-        2 => rng.between(1, newest),
-        _ => (newest - rng.between(0, 20)).max(1),
+        2 => rng.i64(1..=newest),
+        _ => (newest - rng.i64(0..=20)).max(1),
     }
 }
 
 fn any_interval(rng: &mut Rng) -> (Bytes, Bytes) {
     let key = any_key(rng);
-    let range_end = match rng.below(6) {
+    let range_end = match rng.u64(..6) {
         0 | 1 => Bytes::new(),
         2 => Bytes::from_static(b"\0"),
         3 => [&key[..], b"\xff"].concat().into(),
@@ -723,9 +719,9 @@ pub(crate) fn any_key(rng: &mut Rng) -> Bytes {
 }
 
 fn any_value(rng: &mut Rng) -> Bytes {
-    match rng.below(10) {
+    match rng.u64(..10) {
         0 => Bytes::new(),
-        1 => vec![b'v'; rng.below(5_000) as usize].into(),
-        _ => format!("{}", rng.below(30)).into(),
+        1 => vec![b'v'; rng.usize(..5_000)].into(),
+        _ => format!("{}", rng.u64(..30)).into(),
     }
 }

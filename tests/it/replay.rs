@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use fastrand::Rng;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
-use holdfast_tests::rng::{self, Rng};
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use prerequisites::require;
 use prost::Message;
@@ -55,7 +56,7 @@ fn store(dir: &Path, chunks: &[PastLogResponse], rng: &mut Rng) {
         if rest.is_empty() {
             return;
         }
-        let (now, later) = rest.split_at(1 + rng.below(rest.len() as u64) as usize);
+        let (now, later) = rest.split_at(1 + rng.usize(..rest.len()));
         let content: Vec<u8> = now.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
         std::fs::write(dir.join(format!("{number:03}")), content).expect("written");
         rest = later;
@@ -63,8 +64,8 @@ fn store(dir: &Path, chunks: &[PastLogResponse], rng: &mut Rng) {
 }
 
 async fn write_something(client: &Client, rng: &mut Rng) {
-    let key = format!("k/{:02}", rng.below(40));
-    match rng.below(5) {
+    let key = format!("k/{:02}", rng.u64(..40));
+    match rng.u64(..5) {
         0 => {
             let deleted = client.delete(key, "").await;
             deleted.expect("a delete");
@@ -77,7 +78,7 @@ async fn write_something(client: &Client, rng: &mut Rng) {
                 .expect("a put");
         }
         _ => {
-            let value = vec![b'v'; rng.below(3_000) as usize];
+            let value = vec![b'v'; rng.usize(..3_000)];
             client.put(key, value).await.expect("a put");
         }
     }
@@ -88,7 +89,7 @@ async fn write_something(client: &Client, rng: &mut Rng) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_restores_any_point_in_time() {
     require!(EtcdVersion::V3_7);
-    let mut rng = Rng::new(rng::seed(20_261_222));
+    let mut rng = random::generator(random::seed(20_261_222));
     let cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &[]).await;
     let clients = cluster.clients();
     let dir = MemberDir::new();
@@ -103,7 +104,7 @@ async fn replay_restores_any_point_in_time() {
     while unix_seconds() < began + 5 {
         let client = rng.pick(&clients);
         write_something(&client, &mut rng).await;
-        tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
+        tokio::time::sleep(Duration::from_millis(rng.u64(..20))).await;
     }
     // Read the whole log from the member that did not take the backup.
     let chunks = log_after(&clients[1], 0).await;

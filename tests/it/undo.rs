@@ -14,7 +14,7 @@ use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::{CommandOutput, command, run};
 use holdfast_tests::ports::free_port;
-use holdfast_tests::rng::{self, Rng};
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use prerequisites::{available, require};
 use serde_json::{Value, json};
@@ -74,18 +74,18 @@ pub(crate) fn read_until(terminal: &mut File, end: &str) -> String {
 /// After arbitrary writes, undo restores the keys of any earlier revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_restores_any_revision() {
-    let mut rng = Rng::new(rng::seed(20_261_221));
+    let mut rng = random::generator(random::seed(20_261_221));
     for product in available(PRODUCTS) {
         let member = PRODUCTION.start(product).await;
         let client = member.client();
         let mut past = vec![(1, content(&client).await)];
         for _ in 0..6 {
             for _ in 0..150 {
-                let key = format!("k/{:03}", rng.below(300));
+                let key = format!("k/{:03}", rng.u64(..300));
                 if rng.one_in(3) {
                     delete(&client, &key).await;
                 } else {
-                    let value = format!("{}", rng.below(1_000));
+                    let value = format!("{}", rng.u64(..1_000));
                     client.put(key, value).await.expect("a put");
                 }
             }

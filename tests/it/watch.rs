@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use fastrand::Rng;
 use holdfast_tests::client::Client;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::requests::{self, op_delete, op_put};
-use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use prerequisites::require;
@@ -731,14 +732,14 @@ fn watch_gauges(member: &Member) -> Vec<(String, i64)> {
 async fn watcher_churn_leaks_nothing() {
     const STREAMS: u64 = 200;
     const CONCURRENT_STREAMS: usize = 8;
-    let seed = rng::seed(10);
-    let mut rng = Rng::new(seed);
+    let seed = random::seed(10);
+    let mut rng = random::generator(seed);
     let member = FOR_MANY_WRITES.start(Product::Holdfast).await;
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let writer = tokio::spawn(write_and_compact(member.client(), stopped));
     let mut streams = tokio::task::JoinSet::new();
     for number in 0..STREAMS {
-        let rng = Rng::new(rng.next_u64());
+        let rng = rng.fork();
         streams.spawn(churn_watchers(member.client(), rng));
         while streams.len() >= CONCURRENT_STREAMS || (number + 1 == STREAMS && !streams.is_empty()) {
             let ended = streams.join_next().await.expect("some are left");
@@ -779,7 +780,7 @@ async fn write_and_compact(client: Client, mut stopped: tokio::sync::oneshot::Re
 /// Opens a stream with many watchers, from past, current and future revisions, and ends them in one of several ways.
 async fn churn_watchers(client: Client, mut rng: Rng) {
     let some = |rng: &mut Rng| {
-        let key = format!("key{}", rng.below(5));
+        let key = format!("key{}", rng.u64(..5));
         let start = rng.pick(&[0, 0, 0, 1, 1 << 40]);
         watch(&key, "", start)
     };
@@ -788,18 +789,14 @@ async fn churn_watchers(client: Client, mut rng: Rng) {
         stream.create(some(&mut rng));
     }
     let mut order: Vec<i64> = (0..WATCHERS_PER_STREAM).collect();
-    match rng.below(7) {
+    match rng.u64(..7) {
         // Drops the stream at once, mostly before its watchers are created.
         0 => return,
         1 => return stream.half_close(),
         // Cancels them in the order of their creation, in reverse, or at random.
         2 => {}
         3 => order.reverse(),
-        _ => {
-            for at in (1..order.len()).rev() {
-                order.swap(at, rng.below(at as u64 + 1) as usize);
-            }
-        }
+        _ => rng.shuffle(&mut order),
     }
     let mut received = WatchTally::default();
     if rng.one_in(2) {

@@ -2,12 +2,13 @@
 //! requests.
 
 use bytes::Bytes;
+use fastrand::Rng;
 use holdfast_tests::dynamic_client::DynamicClient;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::noncanonical::rewrite;
 use holdfast_tests::raft_proposal::propose_request;
-use holdfast_tests::rng::{Rng, seed};
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use prost::Message;
@@ -41,18 +42,18 @@ struct Generator {
 impl Generator {
     fn new() -> Generator {
         Generator {
-            rng: Rng::new(seed(20_261_225)),
+            rng: random::generator(random::seed(20_261_225)),
             descriptors: DescriptorPool::decode(proto::DESCRIPTORS).expect("our own descriptors"),
         }
     }
 
     fn next(&mut self) -> Sample {
-        let (method, field, canonical) = match self.rng.below(10) {
+        let (method, field, canonical) = match self.rng.u64(..10) {
             0 | 1 => ("etcdserverpb.KV/Put", 4, self.put().encode_to_vec()),
             2 => ("etcdserverpb.KV/DeleteRange", 5, self.delete().encode_to_vec()),
             3 => ("etcdserverpb.KV/Range", 3, self.range().encode_to_vec()),
             4 => {
-                let id = self.rng.between(1, 50);
+                let id = self.rng.i64(1..=50);
                 let grant = LeaseGrantRequest { id, ttl: 6_000 };
                 ("etcdserverpb.Lease/LeaseGrant", 8, grant.encode_to_vec())
             }
@@ -75,7 +76,7 @@ impl Generator {
     }
 
     fn key(&mut self) -> Bytes {
-        format!("k{}", self.rng.below(20)).into()
+        format!("k{}", self.rng.u64(..20)).into()
     }
 
     fn range_end(&mut self) -> Bytes {
@@ -103,7 +104,7 @@ impl Generator {
         RangeRequest {
             key: self.key(),
             range_end: self.range_end(),
-            limit: self.rng.between(-1, 3),
+            limit: self.rng.i64(-1..=3),
             sort_order: self.rng.pick(&[0, 0, 2]),
             keys_only: self.rng.one_in(4),
             ..Default::default()
@@ -115,13 +116,13 @@ impl Generator {
             result: self.rng.pick(&[-1, 0, 1, 2, 3]),
             key: self.key(),
             range_end: self.range_end(),
-            target_union: Some(TargetUnion::Version(self.rng.between(0, 2))),
+            target_union: Some(TargetUnion::Version(self.rng.i64(0..=2))),
             ..Default::default()
         }
     }
 
     fn txn(&mut self, depth: u64) -> TxnRequest {
-        let compares = self.rng.below(3);
+        let compares = self.rng.u64(..3);
         TxnRequest {
             compare: (0..compares).map(|_| self.compare()).collect(),
             success: self.operations(depth),
@@ -130,9 +131,9 @@ impl Generator {
     }
 
     fn operations(&mut self, depth: u64) -> Vec<RequestOp> {
-        let count = self.rng.below(3);
+        let count = self.rng.u64(..3);
         let operation = |_| {
-            let request = match self.rng.below(5) {
+            let request = match self.rng.u64(..5) {
                 0 => Operation::RequestRange(self.range()),
                 1 => Operation::RequestDeleteRange(self.delete()),
                 2 if depth > 0 => Operation::RequestTxn(self.txn(depth - 1)),

@@ -12,7 +12,8 @@ use ::member::{
 };
 use bytes::Bytes;
 use consensus::{Entry, EntryKind, Index, SnapshotReceived};
-use holdfast_tests::rng::Rng;
+use fastrand::Rng;
+use holdfast_tests::random::{self, Choices};
 use mvcc::{CompactionStep, View};
 use state_machine::{AppliedEntry, LeaseClocks, MemberChange, StateMachineSettings, schema};
 use storage::{Batch, Committed, DefragPass, StorageError, Store};
@@ -98,7 +99,7 @@ impl Applier {
         let view = machine.view();
         Applier {
             store,
-            rng: Rng::new(scenario.seed ^ (instance.id << 32) ^ (instance.generation << 48)),
+            rng: random::generator(scenario.seed ^ (instance.id << 32) ^ (instance.generation << 48)),
             inbox: VecDeque::new(),
             job: None,
             installing: None,

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_tests::rng::Rng;
+use fastrand::Rng;
+use holdfast_tests::random::Choices;
 use member::ProposalContent;
 use mvcc::{KeyRange, KeyValue, RangeQuery, View};
 use prost::Message;
@@ -118,11 +119,11 @@ impl Clients {
         let id = self.start_request(index, now);
         let (min_revision, odds) = (self.acknowledged_revision, self.scenario.compaction_odds);
         let client = &mut self.all[index];
-        let call = match rng.below(10) {
+        let call = match rng.u64(..10) {
             _ if index < self.scenario.readers => Call::Read,
             _ if !client.leases.is_empty() && rng.one_in(4) => Call::Renew(rng.pick(&client.leases)),
             _ if odds > 0 && rng.one_in(odds) => Call::Write(encode(id, |request| {
-                let revision = (min_revision - rng.below(8) as i64).max(1);
+                let revision = (min_revision - rng.u64(..8) as i64).max(1);
                 request.compaction = Some(CompactionRequest {
                     revision,
                     physical: false,
@@ -238,15 +239,15 @@ impl Client {
     }
 
     fn write(&mut self, id: u64, scenario: &Scenario, rng: &mut Rng) -> Bytes {
-        let key = Bytes::from(format!("k{}", rng.below(scenario.keys)));
-        let value = Bytes::from(format!("{id:x}{}", ".".repeat(rng.below(80) as usize)));
+        let key = Bytes::from(format!("k{}", rng.u64(..scenario.keys)));
+        let value = Bytes::from(format!("{id:x}{}", ".".repeat(rng.usize(..80))));
         let put = PutRequest {
             key: key.clone(),
             value,
             prev_kv: rng.one_in(2),
             ..PutRequest::default()
         };
-        let choice = rng.below(14);
+        let choice = rng.u64(..14);
         encode(id, |request| match choice {
             0 | 1 => {
                 let range_end = if rng.one_in(3) { "k3" } else { "" };
@@ -263,7 +264,7 @@ impl Client {
                 request.lease_grant = Some(LeaseGrantRequest { id, ttl });
             }
             6 if !self.leases.is_empty() => {
-                let index = rng.below(self.leases.len() as u64) as usize;
+                let index = rng.usize(..self.leases.len());
                 let id = self.leases.remove(index);
                 request.lease_revoke = Some(LeaseRevokeRequest { id });
             }

@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 use consensus::ConfigurationChangeKind::{AddLearnerNode, AddNode, RemoveNode};
 use consensus::{ConfigurationChange, NodeId};
+use holdfast_tests::random::Choices;
 use member::ProposalContent;
 use storage::disk::simulated::FailedSync;
 
@@ -97,14 +98,14 @@ impl World {
         if self.rng.one_in(4) {
             self.lose_power(id);
         }
-        let calls = 1 + self.rng.below(CALLS_MAX);
+        let calls = 1 + self.rng.u64(..CALLS_MAX);
         let host = self.host(id);
         host.is_fault_scheduled = true;
         host.disk.stop_at(host.disk.calls() + calls);
     }
 
     fn schedule_failed_sync(&mut self, id: u64) {
-        let after = 1 + self.rng.below(SYNCS_MAX);
+        let after = 1 + self.rng.u64(..SYNCS_MAX);
         let failed = if self.rng.one_in(2) {
             FailedSync::DataPending
         } else {
@@ -229,8 +230,8 @@ impl World {
     /// members always remain.
     fn change_members(&mut self) -> Result<(), Failure> {
         let new_id = self.hosts.keys().max().expect("a host") + 1;
-        let any_id = 1 + self.rng.below(new_id);
-        let change = match self.rng.below(6) {
+        let any_id = 1 + self.rng.u64(..new_id);
+        let change = match self.rng.u64(..6) {
             0 | 1 if new_id <= HOSTS_MAX => {
                 self.add_host(new_id);
                 conf_change(AddLearnerNode, new_id, false)

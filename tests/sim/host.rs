@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_tests::rng::Rng;
+use fastrand::Rng;
 use storage::disk::Disk;
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 
@@ -33,7 +33,7 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(id: u64, joins: bool, scenario: &Scenario, rng: &mut Rng) -> Host {
-        let rate = if scenario.clock_drift { 90 + rng.below(21) } else { 100 };
+        let rate = if scenario.clock_drift { rng.u64(90..111) } else { 100 };
         Host {
             instance: MemberInstance { id, generation: 0 },
             joins,
@@ -76,10 +76,10 @@ impl Host {
 
 /// Chooses at random which unsynced data survives.
 pub(crate) fn random_power_loss(rng: &mut Rng) -> PowerLoss {
-    match rng.below(4) {
+    match rng.u64(..4) {
         0 => PowerLoss::NothingKept,
         1 => PowerLoss::AllKept,
-        2 => PowerLoss::LastWriteTorn(rng.next_u64()),
-        _ => PowerLoss::Random(rng.next_u64()),
+        2 => PowerLoss::LastWriteTorn(rng.u64(..)),
+        _ => PowerLoss::Random(rng.u64(..)),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use holdfast_tests::rng::Rng;
+use fastrand::Rng;
 
 use crate::scenario::{MILLISECOND, Micros, Scenario};
 
@@ -64,7 +64,7 @@ impl Network {
 
     /// Whether a fault with this frequency happens to a message.
     fn fault_occurs(&self, permille: u64, rng: &mut Rng) -> bool {
-        !self.faults_stopped && rng.below(1000) < permille
+        !self.faults_stopped && rng.u64(..1000) < permille
     }
 
     /// The delays of all copies of a message.
@@ -85,9 +85,9 @@ impl Network {
 
     fn delay(&self, from: u64, rng: &mut Rng) -> Micros {
         if self.slow.contains(&from) || self.fault_occurs(self.scenario.late_permille, rng) {
-            rng.below(LATE_MAX)
+            rng.u64(..LATE_MAX)
         } else {
-            100 + rng.below(self.scenario.delay)
+            100 + rng.u64(..self.scenario.delay)
         }
     }
 }

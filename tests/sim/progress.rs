@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
 use consensus::{NodeId, Status, Term};
+use holdfast_tests::random::Choices;
 use member::ProposalFailure;
 
 use crate::member::Member;

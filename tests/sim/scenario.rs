@@ -2,7 +2,8 @@
 
 use clap::ValueEnum;
 use consensus::Limits;
-use holdfast_tests::rng::Rng;
+use fastrand::Rng;
+use holdfast_tests::random::{self, Choices};
 
 use crate::planted_bugs::Bug;
 use crate::progress::LastingFault;
@@ -147,7 +148,7 @@ pub(crate) struct Scenario {
 impl Scenario {
     /// Determines the run of a seed.
     pub(crate) fn from_seed(seed: u64, bug: Option<Bug>) -> Scenario {
-        let mut rng = Rng::new(seed ^ 0x5eed);
+        let mut rng = random::generator(seed ^ 0x5eed);
         let rng = &mut rng;
         let mut scenario = Scenario {
             seed,
@@ -217,7 +218,7 @@ fn faults(rng: &mut Rng) -> Vec<Fault> {
     if rng.one_in(6) {
         return Fault::value_variants().to_vec();
     }
-    let count = 1 + rng.below(3);
+    let count = 1 + rng.u64(..3);
     let mut chosen = Vec::new();
     for _ in 0..count {
         let fault = rng.pick(Fault::value_variants());

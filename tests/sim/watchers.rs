@@ -2,6 +2,7 @@
 //! progress notification that covers it. This holds across crashes, changes of host and snapshots from the leader.
 
 use bytes::Bytes;
+use holdfast_tests::random::Choices;
 use mvcc::{KeyRange, KeyValue, Revision};
 
 use crate::model::Model;

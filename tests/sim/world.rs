@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{DeathEvidence, Entry, Envelope, NodeId};
-use holdfast_tests::rng::Rng;
+use fastrand::Rng;
+use holdfast_tests::random::{self, Choices};
 use storage::Committed;
 
 use crate::checks::Checks;
@@ -64,7 +65,7 @@ pub(crate) struct World {
 impl World {
     /// A world in which nothing is scheduled yet.
     pub(crate) fn new(scenario: &Arc<Scenario>, is_traced: bool) -> World {
-        let mut rng = Rng::new(scenario.seed);
+        let mut rng = random::generator(scenario.seed);
         let host = |id| (id, Host::new(id, false, scenario, &mut rng));
         World {
             now: 0,
@@ -138,7 +139,7 @@ impl World {
 
     /// A random time around `mean`.
     pub(crate) fn random_delay(&mut self, mean: Micros) -> Micros {
-        1 + self.rng.below(2 * mean.max(1))
+        1 + self.rng.u64(..2 * mean.max(1))
     }
 
     /// Processes events until a time.
@@ -152,7 +153,7 @@ impl World {
             // A paused host does nothing; its messages wait in its sockets.
             match host.map_or(0, |host| host.paused_until) {
                 wake if wake > time => {
-                    let late = self.rng.below(20 * MILLISECOND);
+                    let late = self.rng.u64(..20 * MILLISECOND);
                     self.schedule(wake - time + late, target_host, event);
                 }
                 _ => event(self)?,

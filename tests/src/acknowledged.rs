@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 use crate::client::Client;
 use crate::member::Member;
-use crate::rng::Rng;
+use crate::random;
 
 /// The writers of a round; each has its own connection.
 const WRITERS: u64 = 8;
@@ -173,14 +173,14 @@ async fn write_until_failure(
     value_bytes_max: u64,
     acknowledged: Arc<AtomicU64>,
 ) -> Vec<Write> {
-    let mut rng = Rng::new(writer.bytes().map(u64::from).sum());
+    let mut rng = random::generator(writer.bytes().map(u64::from).sum());
     let mut writes = Vec::new();
     for number in 0.. {
-        let keys = 1 + rng.below(3) * rng.below(2);
+        let keys = 1 + rng.u64(..3) * rng.u64(..2);
         let part = format!("{number}.");
         let mut write = Write {
             keys: (0..keys).map(|key| format!("{writer}/{number:05}/{key}")).collect(),
-            value: part.repeat(1 + rng.below(value_bytes_max) as usize / part.len()),
+            value: part.repeat(1 + rng.u64(..value_bytes_max) as usize / part.len()),
             revision: None,
         };
         write.revision = put(&client, &write).await;

@@ -10,7 +10,9 @@ use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::rng::Rng;
+use fastrand::Rng;
+
+use crate::random::Choices;
 
 /// The unit of atomic writes.
 pub(crate) const PAGE_BYTES: usize = 4096;
@@ -37,7 +39,7 @@ impl Loss {
     fn kept_count(&mut self, count: usize) -> usize {
         match self {
             Loss::Everything => 0,
-            Loss::Random(rng) => rng.below(count as u64 + 1) as usize,
+            Loss::Random(rng) => rng.u64(..=count as u64) as usize,
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Rewrites protobuf messages into encodings that no library produces and that decoders still accept: padded varints,
 //! repeated fields, split messages, unknown fields and groups.
 
+use fastrand::Rng;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{Kind, MessageDescriptor};
 
-use crate::rng::Rng;
+use crate::random::Choices;
 
 /// Field numbers that no request has.
 const UNKNOWN_NUMBERS: [u64; 4] = [15, 63, 1_000, (1 << 29) - 1];
@@ -28,7 +29,7 @@ pub fn rewrite(descriptor: &MessageDescriptor, mut canonical: &[u8], rng: &mut R
         if wire_type == WireType::Varint {
             if rng.one_in(8) {
                 // If a scalar field occurs twice, the last value wins.
-                put_number(number, rng.below(3), &mut out, rng);
+                put_number(number, rng.u64(..3), &mut out, rng);
             }
             if matches!(field.kind(), Kind::Enum(_)) && rng.one_in(2) {
                 // Encodes a negative enum value in five bytes instead of the canonical ten.
@@ -64,8 +65,8 @@ pub fn rewrite(descriptor: &MessageDescriptor, mut canonical: &[u8], rng: &mut R
 
 fn put_unknown(descriptor: &MessageDescriptor, out: &mut Vec<u8>, rng: &mut Rng) {
     let number = rng.pick(&UNKNOWN_NUMBERS);
-    match rng.below(12) {
-        0..3 => put_number(number, rng.next_u64(), out, rng),
+    match rng.u64(..12) {
+        0..3 => put_number(number, rng.u64(..), out, rng),
         3..6 => put_bytes(number, b"\xff\xff", out, rng),
         6 => {
             put_varint(number << 3 | 5, out, rng);
@@ -100,7 +101,7 @@ fn put_bytes(number: u64, payload: &[u8], out: &mut Vec<u8>, rng: &mut Rng) {
 /// A varint, sometimes padded to as much as ten bytes.
 fn put_varint(value: u64, out: &mut Vec<u8>, rng: &mut Rng) {
     let needed = prost::encoding::encoded_len_varint(value) as u64;
-    let padding = if rng.one_in(5) { rng.below(11 - needed) } else { 0 };
+    let padding = if rng.one_in(5) { rng.u64(..11 - needed) } else { 0 };
     let last = needed + padding - 1;
     for position in 0..=last {
         let more = if position < last { 0x80 } else { 0 };

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use fastrand::Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -18,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::network::Network;
-use crate::rng::Rng;
+use crate::random::{self, Choices};
 
 /// The largest chunk that is read at once.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -156,7 +157,7 @@ impl Shared {
         let number = self.connections.fetch_add(1, Ordering::Relaxed);
         let direction = |from: &String, to: &String, side: u64| Direction {
             quality: self.links[&(from.clone(), to.clone())].subscribe(),
-            rng: Rng::new(self.seed ^ (number << 1 | side) << 32),
+            rng: random::generator(self.seed ^ (number << 1 | side) << 32),
             due: Instant::now(),
         };
         let (mut there, mut back) = (direction(&from, &to, 0), direction(&to, &from, 1));
@@ -206,7 +207,7 @@ impl Direction {
     }
 
     fn up_to(&mut self, longest: Duration) -> Duration {
-        Duration::from_micros(self.rng.below(longest.as_micros() as u64 + 1))
+        Duration::from_micros(self.rng.u64(..=longest.as_micros() as u64))
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use fastrand::Rng;
 use holdfast_tests::cluster::{Cluster, ClusterOptions};
 use holdfast_tests::member::Product;
 use holdfast_tests::network::Network;
 use holdfast_tests::proxy::{LinkQuality, Proxy};
-use holdfast_tests::rng::Rng;
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
 
@@ -96,7 +97,7 @@ impl<'n> FaultInjector<'n> {
             cluster,
             options,
             network: options.network.expect("each member has its own host"),
-            rng: Rng::new(seed),
+            rng: random::generator(seed),
             faults: plan.faults.to_vec(),
             concurrent_faults: plan.concurrent_faults,
             other: plan.other,
@@ -121,7 +122,7 @@ impl<'n> FaultInjector<'n> {
         } else {
             self.run_failures(fault, victim).await
         };
-        let quiet_period = Duration::from_millis(self.rng.below(1500));
+        let quiet_period = Duration::from_millis(self.rng.u64(..1500));
         tokio::time::sleep(quiet_period).await;
         faults
     }
@@ -136,7 +137,7 @@ impl<'n> FaultInjector<'n> {
         if self.rng.one_in(2) {
             self.cluster.leader_index().await
         } else {
-            self.rng.below(self.cluster.members.len() as u64) as usize
+            self.rng.usize(..self.cluster.members.len())
         }
     }
 
@@ -150,7 +151,7 @@ impl<'n> FaultInjector<'n> {
             .collect();
         let mut failing = vec![(first, victim)];
         while failing.len() < self.concurrent_faults {
-            let other = (failing[failing.len() - 1].1 + 1 + self.rng.below(2) as usize) % members;
+            let other = (failing[failing.len() - 1].1 + 1 + self.rng.usize(..2)) % members;
             if failing.iter().all(|(_, victim)| *victim != other) {
                 failing.push((self.rng.pick(&plain), other));
             }
@@ -158,7 +159,7 @@ impl<'n> FaultInjector<'n> {
         for (fault, victim) in &failing {
             self.start_fault(*fault, *victim).await;
         }
-        let duration = Duration::from_millis(300 + self.rng.below(2500));
+        let duration = Duration::from_millis(self.rng.u64(300..2800));
         tokio::time::sleep(duration).await;
         for (fault, victim) in &failing {
             self.end_fault(*fault, *victim);
@@ -205,12 +206,12 @@ impl<'n> FaultInjector<'n> {
 
     fn degraded_quality(&mut self) -> LinkQuality {
         let mut quality = WAN_QUALITY;
-        match self.rng.below(4) {
+        match self.rng.u64(..4) {
             0 => {
-                quality.delay = Duration::from_millis(20 + self.rng.below(80));
+                quality.delay = Duration::from_millis(self.rng.u64(20..100));
                 quality.jitter = quality.delay;
             }
-            1 => quality.bytes_per_second = 20_000 + self.rng.below(100_000),
+            1 => quality.bytes_per_second = self.rng.u64(20_000..120_000),
             2 => {
                 quality.stall_odds = 20;
                 quality.stall_max = Duration::from_millis(800);
@@ -232,7 +233,7 @@ impl<'n> FaultInjector<'n> {
             InjectedFault::SwapProduct => {
                 let product = self.cluster.members[victim].product();
                 self.restart_as(victim, self.other(product)).await;
-                let duration = Duration::from_millis(self.rng.below(2000));
+                let duration = Duration::from_millis(self.rng.u64(..2000));
                 tokio::time::sleep(duration).await;
                 self.restart_as(victim, product).await;
             }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use fastrand::Rng;
 use holdfast_tests::client::Client;
 use holdfast_tests::history::{Action, Call, Change, History, Keys, WatchEvent, WatchRecord};
 use holdfast_tests::member::Member;
-use holdfast_tests::rng::Rng;
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::watch_session::WatchSession;
 use proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use proto::mvccpb::Event;
@@ -52,7 +53,7 @@ impl WatchChecker {
             compacts: number == 0,
             clients: clients.clone(),
             token: token.to_owned(),
-            rng: Rng::new(seed ^ (number + 100) << 32),
+            rng: random::generator(seed ^ (number + 100) << 32),
             start,
             parts: vec![WatchRecord::from(1)],
             compacted: compacted.clone(),
@@ -74,7 +75,7 @@ impl WatchChecker {
             compacts: false,
             clients: vec![member.client()],
             token: String::new(),
-            rng: Rng::new(0),
+            rng: random::generator(0),
             start: Instant::now(),
             parts: vec![WatchRecord::from(from)],
             compacted: Arc::default(),
@@ -89,7 +90,7 @@ impl WatchChecker {
     pub(super) async fn run(mut self, mut last: watch::Receiver<i64>) -> WatchChecker {
         while self.part().until < *last.borrow() {
             let client = self.rng.pick(&self.clients);
-            let duration = Duration::from_millis(500 + self.rng.below(6000));
+            let duration = Duration::from_millis(self.rng.u64(500..6500));
             let following = self.follow(&client, &mut last);
             // Follows the stream until it ends, or for a limited time.
             let _ = tokio::time::timeout(duration, following).await;

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use fastrand::Rng;
 use holdfast_tests::client::Client;
 use holdfast_tests::history::{Action, Call, CallResult, Condition, Keys, Pair, Step};
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::requests::{self, with_token};
-use holdfast_tests::rng::Rng;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::response_op::Response as Outcome;
@@ -67,7 +68,7 @@ impl WorkloadClient {
     pub(super) fn new(number: u64, urls: &[String], token: &str, seed: u64, start: Instant) -> WorkloadClient {
         WorkloadClient {
             number,
-            rng: Rng::new(seed ^ (number + 1) << 32),
+            rng: random::generator(seed ^ (number + 1) << 32),
             start,
             clients: urls.iter().map(|url| Client::with_timeout(url, TIMEOUT)).collect(),
             token: token.to_owned(),
@@ -85,7 +86,7 @@ impl WorkloadClient {
             let client = self.rng.pick(&self.clients);
             let call = call(&client, &self.token, action, self.start).await;
             self.observe(&call);
-            let pause = if call.response.is_some() { 0 } else { 20 } + self.rng.below(20);
+            let pause = if call.response.is_some() { 0 } else { 20 } + self.rng.u64(..20);
             self.calls.push(call);
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
@@ -141,15 +142,15 @@ impl WorkloadClient {
         {
             return Action::KeepAlive { lease: held.id };
         }
-        let register = format!("r{}", self.rng.below(REGISTERS));
-        match self.rng.below(24) {
+        let register = format!("r{}", self.rng.u64(..REGISTERS));
+        match self.rng.u64(..24) {
             0..=4 => Action::put(&register, &self.value()),
             5..=7 => self.compare_and_swap(&register, vec![self.put(&register)]),
             8 => delete(Keys::one(&register)),
             9..=12 => read(Keys::one(&register), 0),
             13 => read(all_keys(), 0),
             14 | 15 => {
-                let at = self.newest - self.rng.below(REVISIONS_BACK) as i64;
+                let at = self.newest - self.rng.u64(..REVISIONS_BACK) as i64;
                 read(all_keys(), at.max(0))
             }
             16 => delete(Keys::one(&self.shared())),
@@ -170,8 +171,8 @@ impl WorkloadClient {
 
     /// A transaction that puts or deletes one to three keys. The first operation is always a put.
     fn transaction(&mut self) -> Action {
-        let first = self.rng.below(SHARED);
-        let several = (first..=first + self.rng.below(3)).map(|number| format!("s{}", number % SHARED));
+        let first = self.rng.u64(..SHARED);
+        let several = (first..=first + self.rng.u64(..3)).map(|number| format!("s{}", number % SHARED));
         let mut steps = Vec::new();
         for key in several {
             let is_put = steps.is_empty() || !self.rng.one_in(3);
@@ -190,7 +191,7 @@ impl WorkloadClient {
 
     /// A transaction that deletes a range of keys, and puts a key that follows the range.
     fn delete_several(&mut self) -> Action {
-        let end = 1 + self.rng.below(SHARED - 1);
+        let end = 1 + self.rng.u64(..SHARED - 1);
         let range = Keys::range("s0", &format!("s{end}"));
         write(vec![Step::Delete(range), self.put(&format!("s{end}"))])
     }
@@ -199,7 +200,7 @@ impl WorkloadClient {
         self.leases += 1;
         Action::Grant {
             lease: (self.number as i64 + 1) << 32 | self.leases,
-            seconds: self.rng.between(1, 4),
+            seconds: self.rng.i64(1..=4),
         }
     }
 
@@ -221,7 +222,7 @@ impl WorkloadClient {
     }
 
     fn shared(&mut self) -> String {
-        format!("s{}", self.rng.below(SHARED))
+        format!("s{}", self.rng.u64(..SHARED))
     }
 
     fn value(&self) -> String {

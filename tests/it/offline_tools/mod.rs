@@ -22,8 +22,8 @@ use holdfast_tests::member::Member;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::ports::free_port;
+use holdfast_tests::random::{self, Choices};
 use holdfast_tests::requests;
-use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
 
@@ -64,18 +64,18 @@ fn try_restore(backup: &str, data: &Path, flags: &[&str]) -> CommandOutput {
 
 /// Puts, deletes, leases and a compaction, over a few keys.
 async fn write(client: &Client, seed: u64) {
-    let mut rng = Rng::new(seed);
+    let mut rng = random::generator(seed);
     let mut kv = client.kv.clone();
     let lease = client.grant_lease(0, 5_000).await.expect("a lease").id;
     for number in 0..240 {
-        let key = format!("key/{:02}", rng.below(40));
+        let key = format!("key/{:02}", rng.u64(..40));
         if rng.one_in(8) {
             let delete = requests::delete(key, "");
             kv.delete_range(delete).await.expect("a delete");
         } else {
             let put = PutRequest {
                 key: key.into(),
-                value: vec![b'v'; rng.below(1_500) as usize].into(),
+                value: vec![b'v'; rng.usize(..1_500)].into(),
                 lease: if rng.one_in(3) { lease } else { 0 },
                 ..Default::default()
             };

@@ -19,10 +19,11 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use clap::Parser as _;
+use fastrand::Rng;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::ports::free_port;
-use holdfast_tests::rng::Rng;
+use holdfast_tests::random;
 use holdfast_tests::tools::{EtcdVersion, checkout};
 
 const PLAINTEXT: Fixture = PRODUCTION.plaintext("the load generator starts kube-apiserver without certificates");
@@ -87,7 +88,7 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
     let (_server, mut load) = start(release, dir.path(), &urls, options, Stdio::inherit());
 
-    let mut rng = Rng::new(options.seed);
+    let mut rng = random::generator(options.seed);
     let mut faults = 0;
     let latest = tokio::time::Instant::now() + Duration::from_secs(options.seconds + LOAD_SECONDS_MORE);
     let ended = loop {
@@ -98,8 +99,8 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
             println!("the load did not end in time");
             break false;
         }
-        tokio::time::sleep(Duration::from_millis(2000 + rng.below(4000))).await;
-        let index = rng.below(members as u64) as usize;
+        tokio::time::sleep(Duration::from_millis(rng.u64(2000..6000))).await;
+        let index = rng.usize(..members);
         inject_fault(&mut cluster.members[index], &mut rng).await;
         faults += 1;
     };
@@ -162,7 +163,7 @@ fn start(release: &str, dir: &Path, store: &[String], options: &Options, output:
 
 /// Kills or restarts a member, or lets real etcd run on its data for a while.
 async fn inject_fault(member: &mut Member, rng: &mut Rng) {
-    match rng.below(3) {
+    match rng.u64(..3) {
         0 => member.kill_process(),
         1 => drop(member.terminate_async().await),
         _ => {
@@ -170,7 +171,7 @@ async fn inject_fault(member: &mut Member, rng: &mut Rng) {
             member.set_product(Product::Etcd(EtcdVersion::V3_7));
             member.launch();
             member.wait_until_ready().await;
-            tokio::time::sleep(Duration::from_millis(rng.below(5000))).await;
+            tokio::time::sleep(Duration::from_millis(rng.u64(..5000))).await;
             member.terminate_async().await;
             member.set_product(Product::Holdfast);
         }

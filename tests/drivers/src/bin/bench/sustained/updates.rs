@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use fastrand::Rng;
+use holdfast_tests::random;
 use holdfast_tests::requests;
-use holdfast_tests::rng::Rng;
 use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{Compare, TxnRequest, TxnResponse};
@@ -96,7 +97,7 @@ impl Updater {
     #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
     pub(super) fn run(mut self, period: Range<Instant>, seed: u64) -> Outcome {
         let mean_gap = self.resource.update_interval / self.objects.len() as u32;
-        let mut rng = Rng::new(seed);
+        let mut rng = random::generator(seed);
         let mut positions = (0..self.objects.len()).cycle();
         let mut due = period.start + exponential(mean_gap, &mut rng);
         while due < period.end {
@@ -176,7 +177,7 @@ impl Updater {
 
 /// The time between two events of a Poisson process.
 fn exponential(mean: Duration, rng: &mut Rng) -> Duration {
-    const STEPS: u64 = 1 << 32;
-    let uniform = (rng.below(STEPS) + 1) as f64 / STEPS as f64;
+    // The logarithm needs a number above zero.
+    let uniform = 1.0 - rng.f64();
     mean.mul_f64(uniform.ln().abs())
 }
