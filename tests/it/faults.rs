@@ -11,7 +11,6 @@ use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
-use holdfast_tests::lossy_disk::Loss;
 use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
@@ -19,6 +18,7 @@ use holdfast_tests::offline_tool;
 use holdfast_tests::random::{self, Choices};
 use prerequisites::require;
 use proto::etcdserverpb::HashRequest;
+use storage::disk::simulated::PowerLoss;
 use tonic::Code;
 
 const FIXTURE: Fixture = PRODUCTION.single_member("no other member may supply a lost write");
@@ -175,7 +175,7 @@ async fn every_acknowledged_write_survives_a_power_loss() {
     fixture.assert_recovers().await;
 }
 
-/// [D2], [D10], [D11] A power loss on a disk that keeps a random part of the unsynced data: nothing, or some pages and
+/// [D2], [D10], [D11] A power loss on a disk that keeps a random part of the unsynced data: nothing, or some sectors and
 /// some file names, in any order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_loss_of_unsynced_data() {
@@ -188,7 +188,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     let dir = MemberDir::with_data_at(disk.path().join("data"));
     let flags = ["--snapshot-count", "300", "--backend-batch-interval", "20ms"];
     let mut fixture = LoadedMember::start(dir, &flags).await;
-    let mut pages_lost = 0;
+    let mut unsynced_files = 0;
     for round in 0..ROUNDS {
         let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
         let compactor = tokio::spawn(compact_until_failure(fixture.member.client()));
@@ -199,19 +199,19 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
         let last = fixture.last_log_line();
         assert!(last.contains(text(disk.path())), "{last}");
         let loss = if rng.one_in(3) {
-            Loss::Everything
+            PowerLoss::NothingKept
         } else {
-            Loss::Random(rng.fork())
+            PowerLoss::Random(rng.u64(..))
         };
         let when = format!("TEST_SEED={seed}, loss {round}: {loss:?}");
-        pages_lost += disk.crash_and_remount(loss).pages;
+        unsynced_files += disk.crash_and_remount(loss);
         fixture.check_files();
         fixture.member.launch();
         fixture.member.wait_until_ready().await;
         let found = fixture.member.client().all_keys().await;
         fixture.ledger.check(&found, &when);
     }
-    assert!(pages_lost > 0, "there was no unsynced data at any power loss");
+    assert!(unsynced_files > 0, "there was no unsynced data at any power loss");
     fixture.member.kill_process();
     fixture.assert_recovers().await;
 }

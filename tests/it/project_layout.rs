@@ -74,7 +74,10 @@ fn crate_dependencies_follow_the_layering() {
                 "proto",
             ],
         ),
-        ("holdfast-tests", &["certificates", "dialer", "prerequisites", "proto"]),
+        (
+            "holdfast-tests",
+            &["certificates", "dialer", "prerequisites", "proto", "storage"],
+        ),
         ("test-drivers", &["holdfast-tests", "proto"]),
         ("test-runner", &[]),
         ("simulator", &[]),

@@ -13,12 +13,12 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::http;
-use holdfast_tests::lossy_disk::Loss;
 use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product, subject_and};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::RangeRequest;
+use storage::disk::simulated::PowerLoss;
 use tonic::{Code, Status};
 
 use crate::lease_failover::renew;
@@ -296,7 +296,7 @@ async fn power_loss_of_all_members_with_one_disk_behind_loses_no_acknowledged_wr
         members.iter_mut().for_each(Member::kill_process);
         ledger.add(writers.join().await);
         for (member, disk) in members.iter_mut().zip(&mut fixture.disks) {
-            disk.crash_and_remount(Loss::Everything);
+            disk.crash_and_remount(PowerLoss::NothingKept);
             member.set_product(product);
             member.launch();
         }

@@ -18,7 +18,6 @@ pub mod fixture;
 pub mod history;
 pub mod http;
 pub mod linearizable;
-pub mod lossy_disk;
 pub mod lossy_file_system;
 pub mod markdown;
 pub mod member;

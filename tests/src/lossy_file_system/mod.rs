@@ -1,10 +1,15 @@
 //! A FUSE file system, served by the test's own process, that loses unsynced data.
 //!
-//! Mounting needs root and `/dev/fuse`. The kernel does not
-//! cache writes, so every write of a killed process has been seen here. The kernel caches pages for reads and mappings
-//! until the file system is mounted again. It handles file locks itself.
+//! It lets real processes use a [`SimulatedDisk`], which decides what survives a power loss. Files have mode 0600, and
+//! directories 0700.
+//!
+//! Mounting needs root and `/dev/fuse`. The kernel does not cache writes, so every write of a killed process has been
+//! seen here. The kernel caches pages for reads and mappings until the file system is mounted again. It handles file
+//! locks itself.
 
-use std::ffi::{OsStr, OsString};
+mod inodes;
+
+use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
@@ -17,10 +22,11 @@ use fuser::{
     ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use prerequisites::{Need, has};
+use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 use tempfile::TempDir;
 
 use crate::file_system::{kernel_supports, unmount};
-use crate::lossy_disk::{Dir, Disk, File, Kind, Loss, LossStats, PAGE_BYTES, Power};
+use inodes::Inodes;
 
 /// How long the kernel may cache entries. The time can be long, because the file system never changes without the
 /// kernel's knowledge.
@@ -28,11 +34,29 @@ const CACHE_TTL: Duration = Duration::from_secs(86_400);
 /// How often a delayed sync checks whether the delay was shortened.
 const DELAY_STEP: Duration = Duration::from_millis(2);
 const BLOCK_BYTES: u64 = 512;
+const PAGE_BYTES: u32 = 4096;
 /// The reported size of the disk; it is not enforced.
 const CAPACITY_BYTES: u64 = 64 << 30;
 
+/// The content of the file system, and its faults.
+struct Disk {
+    inodes: Inodes,
+    power: Power,
+    /// The minimum duration of a file sync.
+    sync_delay: Duration,
+}
+
+/// Whether the disk accepts changes. Unlike with [`SimulatedDisk::stop_at`], reads always succeed, because a failed
+/// read of a mapped page would end the process with SIGBUS.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Power {
+    On,
+    /// The power fails at the next sync of a file with unsynced writes.
+    FailsAtSync,
+    Off,
+}
+
 /// A mounted file system. Dropping the value unmounts it.
-#[derive(Debug)]
 pub struct LossyFileSystem {
     disk: Arc<Mutex<Disk>>,
     session: Option<BackgroundSession>,
@@ -48,7 +72,11 @@ impl LossyFileSystem {
         has(Need::Root).then_some(())?;
         let mount_point = tempfile::Builder::new().prefix("holdfast-mount-").tempdir();
         let mut made = LossyFileSystem {
-            disk: Arc::new(Mutex::new(Disk::new())),
+            disk: Arc::new(Mutex::new(Disk {
+                inodes: Inodes::new(SimulatedDisk::new()),
+                power: Power::On,
+                sync_delay: Duration::ZERO,
+            })),
             session: None,
             mount_point: mount_point.expect("a temporary directory can be made"),
         };
@@ -72,10 +100,11 @@ impl LossyFileSystem {
     }
 
     /// Discards unsynced data and remounts the file system with the remaining data. The file system must not be in use.
+    /// Returns the number of files that had unsynced writes.
     ///
     /// # Panics
     /// If the file system is in use.
-    pub fn crash_and_remount(&mut self, loss: Loss) -> LossStats {
+    pub fn crash_and_remount(&mut self, loss: PowerLoss) -> usize {
         let session = self.session.take().expect("it is mounted");
         unmount(self.path());
         match session.join() {
@@ -83,9 +112,13 @@ impl LossyFileSystem {
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
             ended => ended.expect("the session ends without an error"),
         }
-        let lost = lock(&self.disk).apply_loss(loss);
+        let mut disk = lock(&self.disk);
+        let unsynced = disk.inodes.files_with_unsynced_writes();
+        disk.inodes = disk.inodes.crash(loss);
+        disk.power = Power::On;
+        drop(disk);
         self.mount().expect("it was mounted before");
-        lost
+        unsynced
     }
 
     fn mount(&mut self) -> Result<(), String> {
@@ -117,25 +150,12 @@ fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
 }
 
 impl FuseHandler {
-    fn file<T>(&self, number: INodeNo, act: impl FnOnce(&mut File) -> T) -> Result<T, Errno> {
-        lock(&self.0).file(number.0).map(act).ok_or(Errno::EISDIR)
-    }
-
-    fn dir<T>(&self, number: INodeNo, act: impl FnOnce(&mut Dir) -> T) -> Result<T, Errno> {
+    /// Makes a change, or fails if the power is off.
+    fn change<T>(&self, act: impl FnOnce(&mut Inodes) -> Result<T, Errno>) -> Result<T, Errno> {
         let mut disk = lock(&self.0);
-        disk.dir(number.0).map(act).ok_or(Errno::ENOTDIR)
-    }
-
-    fn find(&self, parent: INodeNo, name: &OsStr) -> Result<INodeNo, Errno> {
-        let number = self.dir(parent, |dir| dir.number(name))?;
-        number.map(INodeNo).ok_or(Errno::ENOENT)
-    }
-
-    /// Fails if the power is off. Every request that changes something calls this.
-    fn check_power(&self) -> Result<(), Errno> {
-        match lock(&self.0).power {
+        match disk.power {
             Power::Off => Err(Errno::EIO),
-            Power::On | Power::FailsAtSync => Ok(()),
+            Power::On | Power::FailsAtSync => act(&mut disk.inodes),
         }
     }
 
@@ -145,89 +165,40 @@ impl FuseHandler {
             std::thread::sleep(DELAY_STEP);
             waited += DELAY_STEP;
         }
-        let is_synced = self.file(number, |file| file.is_synced())?;
         let mut disk = lock(&self.0);
-        if disk.power == Power::FailsAtSync && !is_synced {
+        if disk.power == Power::FailsAtSync && disk.inodes.has_unsynced_writes(number) {
             disk.power = Power::Off;
         }
         drop(disk);
-        self.check_power()?;
-        self.file(number, File::sync)
-    }
-
-    fn add(&self, parent: INodeNo, name: &OsStr, mode: u32, kind: Kind) -> Result<FileAttr, Errno> {
-        self.check_power()?;
-        let number = lock(&self.0).add((mode & 0o7777) as u16, kind);
-        let change = vec![(name.to_owned(), Some(number))];
-        self.dir(parent, |dir| dir.change(change))?;
-        self.attributes(INodeNo(number))
-    }
-
-    fn remove(&self, parent: INodeNo, name: &OsStr) -> Result<(), Errno> {
-        self.check_power()?;
-        let change = vec![(name.to_owned(), None)];
-        self.dir(parent, |dir| dir.change(change))
-    }
-
-    fn remove_dir(&self, parent: INodeNo, name: &OsStr) -> Result<(), Errno> {
-        let number = self.find(parent, name)?;
-        if self.dir(number, |dir| dir.names().is_empty())? {
-            self.remove(parent, name)
-        } else {
-            Err(Errno::ENOTEMPTY)
-        }
-    }
-
-    fn rename(&self, parent: INodeNo, name: &OsStr, new_name: &OsStr) -> Result<(), Errno> {
-        self.check_power()?;
-        let number = self.find(parent, name)?;
-        let change = vec![(name.to_owned(), None), (new_name.to_owned(), Some(number.0))];
-        self.dir(parent, |dir| dir.change(change))
+        self.change(|inodes| inodes.sync_file(number))
     }
 
     fn attributes(&self, number: INodeNo) -> Result<FileAttr, Errno> {
-        let mut disk = lock(&self.0);
-        let node = disk.node(number.0).ok_or(Errno::ENOENT)?;
-        let (kind, size, pages) = match &node.kind {
-            Kind::File(file) => (FileType::RegularFile, file.size(), file.pages()),
-            Kind::Dir(_) => (FileType::Directory, 0, 0),
+        let inodes = &lock(&self.0).inodes;
+        let kind = inodes.kind(number);
+        let (size, perm) = match kind {
+            FileType::Directory => (0, 0o700),
+            _ => (inodes.file(number)?.size()?, 0o600),
         };
         Ok(FileAttr {
             ino: number,
             size,
-            blocks: pages * PAGE_BYTES as u64 / BLOCK_BYTES,
+            blocks: size.div_ceil(BLOCK_BYTES),
             atime: UNIX_EPOCH,
             mtime: UNIX_EPOCH,
             ctime: UNIX_EPOCH,
             crtime: UNIX_EPOCH,
             kind,
-            perm: node.mode,
+            perm,
             nlink: 1,
             uid: nix::unistd::getuid().as_raw(),
             gid: nix::unistd::getgid().as_raw(),
             rdev: 0,
-            blksize: PAGE_BYTES as u32,
+            blksize: PAGE_BYTES,
             flags: 0,
         })
     }
-
-    /// The entries of a directory whose inode number is greater than `above`, sorted by inode number.
-    fn list(&self, dir: INodeNo, above: u64) -> Result<Vec<Entry>, Errno> {
-        let names = self
-            .dir(dir, |dir| dir.names().clone())?
-            .into_iter()
-            .filter(|(_, number)| *number > above);
-        let entry = |(name, number)| {
-            let number = INodeNo(number);
-            Ok((number, self.attributes(number)?.kind, name))
-        };
-        let mut entries = names.map(entry).collect::<Result<Vec<Entry>, Errno>>()?;
-        entries.sort_by_key(|(number, ..)| *number);
-        Ok(entries)
-    }
 }
-
-type Entry = (INodeNo, FileType, OsString);
 
 macro_rules! answer {
     ($reply:ident, $result:expr, $value:pat => $answer:expr) => {
@@ -240,7 +211,8 @@ macro_rules! answer {
 
 impl Filesystem for FuseHandler {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let found = self.find(parent, name).and_then(|it| self.attributes(it));
+        let number = lock(&self.0).inodes.find(parent, name);
+        let found = number.and_then(|it| self.attributes(it));
         answer!(reply, found, it => reply.entry(&CACHE_TTL, &it, Generation(0)));
     }
 
@@ -252,7 +224,7 @@ impl Filesystem for FuseHandler {
         &self,
         _: &Request,
         number: INodeNo,
-        mode: Option<u32>,
+        _: Option<u32>,
         _: Option<u32>,
         _: Option<u32>,
         size: Option<u64>,
@@ -266,37 +238,34 @@ impl Filesystem for FuseHandler {
         _: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        if let (Some(mode), Some(node)) = (mode, lock(&self.0).node(number.0)) {
-            node.mode = (mode & 0o7777) as u16;
-        }
         let resized = size.map_or(Ok(()), |size| {
-            self.check_power()?;
-            self.file(number, |file| file.resize(size))
+            self.change(|inodes| Ok(inodes.file(number)?.set_size(size)?))
         });
         let attributes = resized.and_then(|()| self.attributes(number));
         answer!(reply, attributes, it => reply.attr(&CACHE_TTL, &it));
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: i32, reply: ReplyCreate) {
-        let made = self.add(parent, name, mode, Kind::File(File::default()));
+    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, _: i32, reply: ReplyCreate) {
+        let number = self.change(|inodes| inodes.create_file(parent, name));
+        let made = number.and_then(|it| self.attributes(it));
         answer!(reply, made, it =>
             reply.created(&CACHE_TTL, &it, Generation(0), FileHandle(0), FopenFlags::empty()));
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, reply: ReplyEntry) {
-        let made = self.add(parent, name, mode, Kind::Dir(Dir::default()));
+    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+        let number = self.change(|inodes| inodes.create_dir(parent, name));
+        let made = number.and_then(|it| self.attributes(it));
         answer!(reply, made, it => reply.entry(&CACHE_TTL, &it, Generation(0)));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(reply, self.remove(parent, name), () => reply.ok());
+        answer!(reply, self.change(|inodes| inodes.remove(parent, name)), () => reply.ok());
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(reply, self.remove_dir(parent, name), () => reply.ok());
+        answer!(reply, self.change(|inodes| inodes.remove(parent, name)), () => reply.ok());
     }
 
-    /// Renames within one directory. A rename across directories fails with EXDEV.
     fn rename(
         &self,
         _: &Request,
@@ -307,10 +276,11 @@ impl Filesystem for FuseHandler {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        if parent != new_parent || !flags.is_empty() {
-            return reply.error(Errno::EXDEV);
+        if !flags.is_empty() {
+            return reply.error(Errno::EINVAL);
         }
-        answer!(reply, self.rename(parent, name, new_name), () => reply.ok());
+        let renamed = self.change(|inodes| inodes.rename((parent, name), (new_parent, new_name)));
+        answer!(reply, renamed, () => reply.ok());
     }
 
     fn read(
@@ -324,7 +294,7 @@ impl Filesystem for FuseHandler {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let read = self.file(number, |file| file.read(offset, u64::from(count)));
+        let read = lock(&self.0).inodes.read(number, offset, u64::from(count));
         answer!(reply, read, bytes => reply.data(&bytes));
     }
 
@@ -340,9 +310,7 @@ impl Filesystem for FuseHandler {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let written = self
-            .check_power()
-            .and_then(|()| self.file(number, |file| file.write(offset, bytes)));
+        let written = self.change(|inodes| inodes.write(number, offset, bytes));
         answer!(reply, written, () => reply.written(bytes.len() as u32));
     }
 
@@ -351,11 +319,10 @@ impl Filesystem for FuseHandler {
     }
 
     fn fsyncdir(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let synced = self.check_power().and_then(|()| self.dir(number, Dir::sync));
+        let synced = self.change(|inodes| inodes.sync_dir(number));
         answer!(reply, synced, () => reply.ok());
     }
 
-    /// Reserves nothing, because there is always space; only the size grows.
     fn fallocate(
         &self,
         _: &Request,
@@ -369,22 +336,16 @@ impl Filesystem for FuseHandler {
         if mode != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        let grown = self.check_power().and_then(|()| {
-            self.file(number, |file| {
-                if file.size() < offset + length {
-                    file.resize(offset + length);
-                }
-            })
-        });
+        let grown = self.change(|inodes| Ok(inodes.file(number)?.allocate(offset + length)?));
         answer!(reply, grown, () => reply.ok());
     }
 
     fn readdir(&self, _: &Request, number: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        // Listing by inode number skips no entry if others are removed in between.
-        let listed = self.list(number, offset);
-        answer!(reply, listed, entries => {
-            for (number, kind, name) in entries {
-                if reply.add(number, number.0, kind, name) {
+        let inodes = &lock(&self.0).inodes;
+        answer!(reply, inodes.list(number), entries => {
+            // With inode numbers as offsets, no entry is skipped if others are removed between two requests.
+            for (number, name) in entries.into_iter().filter(|(number, _)| number.0 > offset) {
+                if reply.add(number, number.0, inodes.kind(number), name) {
                     break;
                 }
             }
@@ -393,16 +354,7 @@ impl Filesystem for FuseHandler {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        let blocks = CAPACITY_BYTES / PAGE_BYTES as u64;
-        reply.statfs(
-            blocks,
-            blocks,
-            blocks,
-            1 << 20,
-            1 << 20,
-            PAGE_BYTES as u32,
-            255,
-            PAGE_BYTES as u32,
-        );
+        let blocks = CAPACITY_BYTES / u64::from(PAGE_BYTES);
+        reply.statfs(blocks, blocks, blocks, 1 << 20, 1 << 20, PAGE_BYTES, 255, PAGE_BYTES);
     }
 }
