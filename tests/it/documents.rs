@@ -320,9 +320,13 @@ impl HelpCache {
     }
 }
 
-/// The commands under "Tools:" and under all titles that end in "commands:". etcdctl lists `member add` as two words.
+/// The commands under "Tools:" and under all titles that end in "commands", with or without a colon. Older releases of
+/// etcdctl list `member add` as two words.
 fn subcommands(help: &str) -> BTreeSet<String> {
-    let is_title = |line: &str| line == "Tools:" || line.to_lowercase().ends_with("commands:");
+    let is_title = |line: &str| {
+        let title = line.trim_end_matches(':').to_lowercase();
+        line == "Tools:" || (!title.starts_with([' ', '\t']) && title.ends_with("commands"))
+    };
     help.split("\n\n")
         .flat_map(|paragraph| paragraph.lines().skip_while(|line| !is_title(line)).skip(1))
         .filter(|line| line.starts_with([' ', '\t']) && !line.starts_with("   "))
