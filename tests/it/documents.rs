@@ -108,6 +108,7 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     "printf",
     "rm",
     "sha256sum",
+    "ssh",
     "ssh-keygen",
     "systemctl",
     "tar",
