@@ -1,15 +1,20 @@
 //! Access to systemd through its command line tools.
 
 use std::path::Path;
+use std::time::Duration;
 
 use provision_base::subprocess::Subprocess;
 
 use super::{HostError, Target, UnitAction, UnitFacts, file_error};
+use crate::clock;
 
 /// This directory exists if the machine was booted with systemd.
 const RUNNING_MARKER: &str = "/run/systemd/system";
 /// The program that applies kernel settings. It is not in any PATH, so the full path is needed.
 const SYSCTL_PROGRAM: &str = "/usr/lib/systemd/systemd-sysctl";
+
+/// Longer than `TimeoutStopSec` of the server's unit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 const UNIT_PROPERTIES: &str = "--property=ActiveState,UnitFileState,NeedDaemonReload,MainPID";
 
@@ -113,8 +118,13 @@ pub(crate) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -
 /// not bring them back.
 pub(crate) fn stop_without_dependents(name: &str) -> Result<(), HostError> {
     let arguments = ["stop", "--job-mode=ignore-requirements", name];
-    systemctl(&Target::Live).args(arguments).run()?;
-    Ok(())
+    let process = main_pid(name)?;
+    let Err(error) = systemctl(&Target::Live).args(arguments).run() else {
+        return Ok(());
+    };
+    // A dependent that restarts in the meantime cancels the job, but the process that got the signal still ends.
+    let has_ended = || main_pid(name).ok().filter(|now| process.is_some() && *now != process);
+    clock::wait_for(STOP_TIMEOUT, has_ended).map(drop).ok_or(error.into())
 }
 
 pub(crate) fn reload() -> Result<(), HostError> {

@@ -339,7 +339,11 @@ impl LocalOperation for BinarySwap<'_> {
     fn roll_back(&mut self) -> Result<(), RollingError> {
         // A trial that was too short for the new version may be too short for the old one as well.
         let timeout = self.trial.max(SERVE_TIMEOUT);
-        Ok(start(|| self.old.select(), self.endpoint, timeout)?)
+        // The trial lasts until the new version has stopped. Otherwise a run after an interruption would take that
+        // version for proven.
+        let started = start(|| self.old.select_for_trial(), self.endpoint, timeout);
+        self.old.select()?;
+        Ok(started?)
     }
 }
 
