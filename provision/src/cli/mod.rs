@@ -177,9 +177,9 @@ pub(crate) fn definition() -> clap::Command {
     help::with_grouped_commands(CommandLine::command())
 }
 
-/// Replaces the error of a command that was given `--cluster FILE`, but runs only on a host. On some of those commands,
+/// Replaces the error of a command for backups that was given `--cluster FILE`, but runs only on a host. On some of them,
 /// `--cluster` is the earlier spelling of `--from-cluster ID`.
-fn explain_cluster_flag(error: clap::Error) -> clap::Error {
+fn explain_cluster_flag(error: clap::Error, arguments: &[OsString]) -> clap::Error {
     let context = |kind| error.get(kind).map(ContextValue::to_string).unwrap_or_default();
     let (flag, value) = (context(ContextKind::InvalidArg), context(ContextKind::InvalidValue));
     let is_cluster_file = match error.kind() {
@@ -189,10 +189,12 @@ fn explain_cluster_flag(error: clap::Error) -> clap::Error {
         }
         _ => false,
     };
-    if !is_cluster_file {
-        return error;
-    }
-    let text = "this command does not take a cluster's file. Run it without --cluster, on one of the hosts\n";
+    let advice = match arguments.get(1).and_then(|command| command.to_str()) {
+        Some("backup") if is_cluster_file => "Run it without --cluster, on one of the hosts",
+        Some("restore") if is_cluster_file => "To restore a whole cluster, run: provision deploy FILE --restore",
+        _ => return error,
+    };
+    let text = format!("this command does not take a cluster's file. {advice}\n");
     clap::Error::raw(ErrorKind::UnknownArgument, text)
 }
 
@@ -204,7 +206,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         .and_then(|matches| CommandLine::from_arg_matches(&matches));
     let line = match parsed {
         Ok(line) => line,
-        Err(error) => return print_clap_error(&explain_cluster_flag(error)),
+        Err(error) => return print_clap_error(&explain_cluster_flag(error, &arguments)),
     };
     if nix::unistd::geteuid().is_root() && !line.command.writes_for_caller() {
         // The service user must be able to use what root and its child processes create, also on a host with umask 027.
@@ -289,22 +291,18 @@ mod tests {
     #[test]
     fn command_for_one_host_explains_that_it_takes_no_cluster_file() {
         let is_explained = |line: &str| {
-            let error = definition().try_get_matches_from(line.split(' ')).unwrap_err();
-            let text = explain_cluster_flag(error).to_string();
+            let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let error = definition().try_get_matches_from(&arguments).unwrap_err();
+            let text = explain_cluster_flag(error, &arguments).to_string();
             text.contains("does not take a cluster's file")
         };
-        for command in [
-            "backup drill",
-            "backup verify",
-            "backup undo /a --to 1m",
-            "restore",
-            "plan",
-        ] {
+        for command in ["backup drill", "backup verify", "backup undo /a --to 1m", "restore"] {
             assert!(
                 is_explained(&format!("provision {command} --cluster cluster.toml")),
                 "{command}"
             );
         }
+        assert!(!is_explained("provision teardown --cluster cluster.toml"));
         assert!(!is_explained("provision restore --cluster no-id"));
         assert!(!is_explained("provision backup drill --clutter"));
     }

@@ -8,6 +8,7 @@ use provision_base::text::{align_columns, pluralize};
 use serde::Deserialize;
 
 use crate::command::CommandError;
+use crate::command::guard::shell_word;
 use crate::config::ByteSize;
 use crate::deploy::Condition;
 use crate::deploy::commands::all_hosts::{self, ClusterStatus, exit_of, worst};
@@ -116,7 +117,7 @@ fn render(status: &ClusterStatus, exit: Exit, file: &Path) -> String {
         failures.push(format!(
             "ALARM NOSPACE: the cluster serves reads and deletions, but rejects other writes.\n\
              To recover, run: provision defrag --recover-space --cluster {}",
-            file.display()
+            shell_word(&file.to_string_lossy())
         ));
     }
     if versions.len() > 1 {
