@@ -284,7 +284,8 @@ fn show_plan(spec: &Spec, member: &LocalMember<'_>, copies: &str, output: &Outpu
     for step in steps {
         output.log(StepStatus::Pending, PHASE, &step, json!({}));
     }
-    output.log(StepStatus::Warning, PHASE, &loss_warning(spec), json!({}));
+    // Not a step, because `--cluster` would show it a second time.
+    output.progress(&format!("Warning: {}", loss_warning(spec)));
 }
 
 /// Tells the operator what a recovery can lose. The comparison with the archive is left to the operator, so that the
