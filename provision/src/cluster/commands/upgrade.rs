@@ -340,10 +340,9 @@ impl LocalOperation for BinarySwap<'_> {
         // A trial that was too short for the new version may be too short for the old one as well.
         let timeout = self.trial.max(SERVE_TIMEOUT);
         // The trial lasts until the new version has stopped. Otherwise a run after an interruption would take that
-        // version for proven.
-        let started = start(|| self.old.select_for_trial(), self.endpoint, timeout);
-        self.old.select()?;
-        Ok(started?)
+        // version for proven. The same holds after a failed stop.
+        start(|| self.old.select_for_trial(), self.endpoint, timeout)?;
+        Ok(self.old.select()?)
     }
 }
 
