@@ -273,7 +273,7 @@ fn show_plan(spec: &Spec, member: &LocalMember<'_>, copies: &str, output: &Outpu
         member.data_dir().display()
     ));
     steps.push(
-        "start the server once on loopback with --force-new-cluster: it removes all other members and continues with its own data"
+        "start the server once on loopback with --force-new-cluster: it removes all other members and continues with its own data, which may be less than the others had"
             .to_owned(),
     );
     steps.push("raise the revision and mark all earlier ones as compacted, so that clients start over".to_owned());
