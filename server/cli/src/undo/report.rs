@@ -75,7 +75,7 @@ impl<'a> Report<'a> {
             }
         }
         if restore > 0 && change + delete > 0 {
-            text += "\nTo bring back the deleted keys and keep all later writes, add --only-deleted.";
+            text += "\nTo bring back the deleted keys and leave the existing ones as they are, add --only-deleted.";
         }
         if plan.count(State::Leased) > 0 {
             text += "\nKeys with a lease are usually locks or registrations; --include-leased undoes them too.";
