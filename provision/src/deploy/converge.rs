@@ -1,6 +1,7 @@
 //! Observes, plans, confirms and executes, until the hosts match the file.
 
 use super::context::Context;
+use super::history::History;
 use super::observe::{Host, RecoveryRecord, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
@@ -167,11 +168,12 @@ fn finish(
         confirm::require_consent(context, &access.losses, &mut run.intent.consents)?;
         execute::set_clients(context, &access)
     });
-    if context.changes() > 0 {
+    let is_first = is_new || awaits_first_deployment(context, hosts);
+    if context.changes() > 0 || is_first {
         execute::write_and_read_key(context, hosts)?;
     }
     // A recovered cluster gets its backup even if its clients are refused.
-    execute::make_first_backup(context, hosts, is_new)?;
+    execute::make_first_backup(context, hosts, is_first)?;
     clients?;
     execute::record_deployment(context, hosts)?;
     context.remove_staged_files();
@@ -194,4 +196,11 @@ fn finish(
         execute::end_recovery(hosts)?;
     }
     Ok(exit)
+}
+
+/// Whether the members run, but no deployment has finished, as after an interrupted first run. Version 0.1.0 recorded no
+/// deployments, so the clusters that it has deployed are recognised by their backups.
+fn awaits_first_deployment(context: &Context<'_>, hosts: &[Host]) -> bool {
+    let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
+    history.last().is_none() && !hosts.iter().any(Host::has_backups)
 }

@@ -286,7 +286,7 @@ fn preview<'a>(
             Ok(preview) if *source == Source::Latest => previews.push((host, preview)),
             Ok(preview) => return Ok((host, preview)),
             // A host that has backups and cannot decide may have the newest ones.
-            Err(error) if *source == Source::Latest && has_backups(host) => return Err(error),
+            Err(error) if *source == Source::Latest && host.has_backups() => return Err(error),
             Err(error) => failure = failure.or(Some(error)),
         }
     }
@@ -295,11 +295,6 @@ fn preview<'a>(
         .rev()
         .max_by_key(|(_, preview)| preview.revision)
         .ok_or_else(|| failure.expect("a host was asked"))
-}
-
-fn has_backups(host: &Host) -> bool {
-    let listed = host.remote.send(Request::ListLocalBackups);
-    !listed.is_ok_and(|outcome| outcome.lists_no_backup())
 }
 
 /// The host whose member has the most committed data.

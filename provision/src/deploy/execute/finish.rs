@@ -57,9 +57,9 @@ pub(crate) fn write_and_read_key(context: &Context<'_>, hosts: &[Host]) -> Resul
 
 /// Runs the backup unit of a new cluster once, so that a wrong directory or bucket shows now and not at night. After a
 /// recovery it runs on the host that has recovered the cluster, because only that host knows which one it replaces.
-pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_new: bool) -> Result<(), DeployError> {
+pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_first: bool) -> Result<(), DeployError> {
     let recovery = RecoveryRecord::find(hosts).filter(|(_, record)| !record.has_backup);
-    let host = recovery.map(|(host, _)| host).or(hosts.first().filter(|_| is_new));
+    let host = recovery.map(|(host, _)| host).or(hosts.first().filter(|_| is_first));
     let Some(host) = host.filter(|host| host.spec().backup.enabled) else {
         return Ok(());
     };

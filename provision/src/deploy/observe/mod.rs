@@ -70,6 +70,12 @@ impl Host {
         self.state.has_data && self.state.damage.is_none()
     }
 
+    /// Asks the host for its local backups. If it cannot list them, it may have some.
+    pub(crate) fn has_backups(&self) -> bool {
+        let listed = self.remote.send(Request::ListLocalBackups);
+        !listed.is_ok_and(|outcome| outcome.lists_no_backup())
+    }
+
     pub(crate) fn runs_etcd(&self) -> bool {
         self.state.etcd_config.is_some() || self.state.is_adopting
     }
