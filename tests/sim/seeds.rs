@@ -12,10 +12,9 @@ use crate::planted_bugs::Bug;
 use crate::run::{Report, run};
 use crate::scenario::Scenario;
 
-/// The seeds of `make test`, `make test-all` and `make test-release`.
+/// The seeds of `make test` and `make test-release`. The job `simulation` runs thousands more in an optimised build.
 const FIRST_SEEDS: Range<u64> = 1..101;
 const MORE_SEEDS: Range<u64> = 101..301;
-const RELEASE_SEEDS: Range<u64> = 301..5_001;
 /// The number of seeds within which a planted bug must be found.
 const SEEDS_TO_FIND: u64 = 1_000;
 /// The number of trace lines printed for a failed seed.
@@ -87,11 +86,6 @@ fn invariants_hold_under_random_faults() {
 #[test]
 fn invariants_hold_for_more_seeds() {
     check_seeds(MORE_SEEDS);
-}
-
-#[test]
-fn invariants_hold_for_release_seeds() {
-    check_seeds(RELEASE_SEEDS);
 }
 
 #[expect(
