@@ -207,11 +207,14 @@ test-image-platforms: deps-platforms image-formats ## Boot the image with every 
 test-image-cluster: image-cluster etcd-release ## Boot a cluster from the cluster image (20 minutes without KVM)
 	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
 
-.PHONY: test-image-update
-test-image-update: ## After `make image-cluster`, bake it on Debian 12 too, and move three VMs from that image to the default one
+.PHONY: image-on-debian-12
+image-on-debian-12:
 	@mkdir -p target/image-update/debian-12
 	@printf '%s\n' 'name = "older"' 'like = "cluster"' 'system = "debian-12"' >target/image-update/debian-12/image.toml
 	@$(PROVISION) image build --image target/image-update/debian-12 --out target/image-update --holdfast $(PROGRAMS)/holdfast
+
+.PHONY: test-image-update
+test-image-update: image-on-debian-12 ## After `make image-cluster`, bake it on Debian 12 too, and move three VMs from that image to the default one
 	@$(WITH_TIMEOUT) 60m provision/tests/replace-image $(PROGRAMS) target/image-update/older.qcow2 $(CLUSTER_IMAGE) target/image-update
 
 .PHONY: test-reproducible
