@@ -1,7 +1,7 @@
 # Other names for sets of the jobs in tests/jobs.toml. The test runner schedules them.
 RUN_JOBS = @$(RUNNER) release --all-tiers
 CONTAINER_JOBS := host- cluster- deploy-
-IMAGE_JOBS := image-boot image-raw image-platforms-1
+IMAGE_JOBS := image-boot-published image-raw image-platforms-1
 
 ##@ Sets of jobs
 
