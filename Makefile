@@ -333,7 +333,7 @@ durations: binaries ## Copy the results of the last `make test` and `make test-a
 
 .PHONY: manual
 manual: binaries ## Regenerate the generated pages in docs/reference
-	UPDATE_GOLDEN=1 cargo test --workspace --lib --test it -- generated_reference_pages_are_current
+	UPDATE_GOLDEN=1 tests/tools/cargo-test-named --workspace --lib --test it -- generated_reference_pages_are_current
 
 .PHONY: test-code
 test-code: binaries ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files
@@ -393,15 +393,15 @@ fuzz: ## Feed random bytes to every decoder, for FUZZ_SECONDS (default 600)
 .PHONY: soak
 soak: etcd-stable ## Run the power loss, fault injection and random request tests for SOAK_SECONDS each (default 3600)
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --release -p storage --test it -- --nocapture a_crash_at_any_call
+	    tests/tools/cargo-test-named --release -p storage --test it -- --nocapture a_crash_at_any_call
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --release -p storage --lib -- --nocapture synced_records_survive_a_crash
+	    tests/tools/cargo-test-named --release -p storage --lib -- --nocapture synced_records_survive_a_crash
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --release -p simulator -- --nocapture invariants_hold_under_random_faults
+	    tests/tools/cargo-test-named --release -p simulator -- --nocapture invariants_hold_under_random_faults
 	TROUBLE_SECONDS=$${SOAK_SECONDS:-3600} TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --workspace --test it -- --nocapture _consistent_under_
+	    tests/tools/cargo-test-named --workspace --test it -- --nocapture _consistent_under_
 	TEST_WORLDS=$$(($${SOAK_SECONDS:-3600} / 10 + 1)) TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --workspace --test it -- --nocapture random_requests_match_etcd
+	    tests/tools/cargo-test-named --workspace --test it -- --nocapture random_requests_match_etcd
 
 .PHONY: bench-all
 bench-all: bench ## Also benchmark failovers, large histories and a cluster with 16 GiB; takes hours, and 55 GB of disk
