@@ -215,7 +215,8 @@ image-on-debian-12:
 
 .PHONY: test-image-update
 test-image-update: image-on-debian-12 ## After `make image-cluster`, bake it on Debian 12 too, and move three VMs from that image to the default one
-	@$(WITH_TIMEOUT) 60m provision/tests/replace-image $(PROGRAMS) target/image-update/older.qcow2 $(CLUSTER_IMAGE) target/image-update
+	@$(WITH_TIMEOUT) 60m provision/tests/replace-image $(PROGRAMS) target/image-update/older.qcow2 $(CLUSTER_IMAGE) \
+	    target/image-update/$(SCENARIO)
 
 .PHONY: test-reproducible
 test-reproducible: image ## Bake the single-node image and its base again, and check that the files are identical
