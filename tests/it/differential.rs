@@ -260,36 +260,36 @@ fn explained_difference(
     theirs: &CallResponse,
 ) -> Option<&'static str> {
     match release {
-        EtcdVersion::V3_7 => difference_from_3_7(ours, theirs),
+        EtcdVersion::V3_7 => difference_from_3_7(request, ours, theirs),
         _ => difference_from_older(request, ours, theirs),
     }
 }
 
-fn difference_from_3_7(ours: &CallResponse, theirs: &CallResponse) -> Option<&'static str> {
-    (without_leases_of_bare_keys(ours.clone()) == *theirs)
+fn difference_from_3_7(request: &Request, ours: &CallResponse, theirs: &CallResponse) -> Option<&'static str> {
+    (without_leases_of_keys_only_ranges(request, ours.clone()) == *theirs)
         .then_some("for keys_only, etcd 3.7 reads only its index, which does not have the leases")
 }
 
-fn without_leases_of_bare_keys(mut response: CallResponse) -> CallResponse {
-    fn of_txn(found: &mut TxnResponse) {
-        for response in &mut found.responses {
-            match &mut response.response {
-                Some(Outcome::ResponseRange(found)) => of_range(found),
-                Some(Outcome::ResponseTxn(found)) => of_txn(found),
+fn without_leases_of_keys_only_ranges(request: &Request, mut response: CallResponse) -> CallResponse {
+    fn of_txn(request: &TxnRequest, found: &mut TxnResponse) {
+        let branch = executed_branch(request, found);
+        for (RequestOp { request }, ResponseOp { response }) in branch.iter().zip(&mut found.responses) {
+            match (request, response) {
+                (Some(Operation::RequestRange(inner)), Some(Outcome::ResponseRange(found))) => of_range(inner, found),
+                (Some(Operation::RequestTxn(inner)), Some(Outcome::ResponseTxn(found))) => of_txn(inner, found),
                 _ => {}
             }
         }
     }
-    fn of_range(found: &mut RangeResponse) {
-        found
-            .kvs
-            .iter_mut()
-            .filter(|pair| pair.value.is_empty())
-            .for_each(|pair| pair.lease = 0);
+    fn of_range(request: &RangeRequest, found: &mut RangeResponse) {
+        // To sort by value, etcd reads the whole pairs.
+        if request.keys_only && request.sort_target() != SortTarget::Value {
+            found.kvs.iter_mut().for_each(|pair| pair.lease = 0);
+        }
     }
-    match &mut response {
-        CallResponse::Range(found) => of_range(found),
-        CallResponse::Txn(found) => of_txn(found),
+    match (request, &mut response) {
+        (Request::Range(request), CallResponse::Range(found)) => of_range(request, found),
+        (Request::Txn(request), CallResponse::Txn(found)) => of_txn(request, found),
         _ => {}
     }
     response
@@ -617,13 +617,17 @@ fn normalize_header(header: &mut Option<ResponseHeader>) {
     }
 }
 
-fn normalize_txn(request: &TxnRequest, found: &mut TxnResponse) {
-    normalize_header(&mut found.header);
-    let branch = if found.succeeded {
+fn executed_branch<'a>(request: &'a TxnRequest, found: &TxnResponse) -> &'a [RequestOp] {
+    if found.succeeded {
         &request.success
     } else {
         &request.failure
-    };
+    }
+}
+
+fn normalize_txn(request: &TxnRequest, found: &mut TxnResponse) {
+    normalize_header(&mut found.header);
+    let branch = executed_branch(request, found);
     for (RequestOp { request }, ResponseOp { response }) in branch.iter().zip(&mut found.responses) {
         match (request, response) {
             (Some(Operation::RequestRange(inner)), Some(Outcome::ResponseRange(found))) => {

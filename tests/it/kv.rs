@@ -7,11 +7,12 @@ use holdfast_tests::member::Product;
 use holdfast_tests::requests::{self, op_delete, op_put, op_range};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
+use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use crate::differential::{Request, ServerPair};
@@ -359,6 +360,32 @@ const CASES: &[Case] = &[
                 range.sort_order = SortOrder::Descend.into();
             })));
             steps
+        },
+    ),
+    (
+        "KV-16",
+        "keys_only does not affect the other ranges of its transaction",
+        |_| {
+            let grant = LeaseGrantRequest { id: 16, ttl: 3_600 };
+            let keys_only = |sort_target: SortTarget| {
+                requests::op(Operation::RequestRange(RangeRequest {
+                    keys_only: true,
+                    sort_target: sort_target.into(),
+                    ..requests::range("a", "z")
+                }))
+            };
+            vec![
+                ok(Request::Call(
+                    "etcdserverpb.Lease/LeaseGrant",
+                    grant.encode_to_vec().into(),
+                )),
+                ok(put_with("a", "", |put| put.lease = 16)),
+                ok(txn_of(vec![
+                    op_range("a", "z"),
+                    keys_only(SortTarget::Value),
+                    op_txn_of(vec![keys_only(SortTarget::Key)]),
+                ])),
+            ]
         },
     ),
     ("KV-22", "contradictory puts are rejected before any lookup", |_| {
