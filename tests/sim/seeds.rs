@@ -10,7 +10,7 @@ use clap::ValueEnum;
 
 use crate::planted_bugs::Bug;
 use crate::run::{Report, run};
-use crate::scenario::Scenario;
+use crate::scenario::{SECOND, Scenario};
 
 /// The seeds of `make test` and `make test-release`. The job `simulation` runs thousands more in an optimised build.
 const FIRST_SEEDS: Range<u64> = 1..101;
@@ -86,6 +86,17 @@ fn invariants_hold_under_random_faults() {
 #[test]
 fn invariants_hold_for_more_seeds() {
     check_seeds(MORE_SEEDS);
+}
+
+#[test]
+fn watcher_with_the_smallest_step_catches_up_with_a_long_history() {
+    let scenario = Scenario {
+        watch_step: 1,
+        compaction_odds: 0,
+        fault_duration: 20 * SECOND,
+        ..Scenario::from_seed(31_424, None)
+    };
+    run(&scenario, None).unwrap();
 }
 
 #[expect(

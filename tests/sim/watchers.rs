@@ -6,7 +6,7 @@ use holdfast_tests::random::Choices;
 use mvcc::{KeyRange, KeyValue, Revision};
 
 use crate::model::Model;
-use crate::scenario::{MILLISECOND, Scenario};
+use crate::scenario::{MILLISECOND, Micros, SECOND, Scenario};
 use crate::watches::WatchMessage;
 use crate::world::{Failure, MemberInstance, World};
 
@@ -85,8 +85,8 @@ impl Watcher {
 
 impl World {
     pub(crate) fn watcher_turn(&mut self, number: usize) -> Result<(), Failure> {
-        let is_slow = self.rng.one_in(20) && !self.faults_stopped;
-        let wait = self.random_delay(if is_slow { 1000 } else { 20 } * MILLISECOND);
+        let mean = self.watcher_interval(number);
+        let wait = self.random_delay(mean);
         self.after(wait, move |world| world.watcher_turn(number));
         let at = self.watchers[number]
             .at
@@ -102,6 +102,21 @@ impl World {
             taken.map_err(|error| format!("watcher {number} at {}: {error}", watcher.next))?;
         }
         Ok(())
+    }
+
+    /// The mean time until a watcher's next turn.
+    fn watcher_interval(&mut self, number: usize) -> Micros {
+        if self.rng.one_in(20) && !self.faults_stopped {
+            return SECOND;
+        }
+        // A turn may read only one revision of history. At the normal interval, reading the history of a whole run would
+        // then take longer than the time limit for recovery.
+        let member = self.watchers[number].at.and_then(|instance| self.member(instance));
+        let reads_history = member.is_some_and(|member| member.applier.watches.reads_history(number));
+        if reads_history && self.faults_stopped {
+            return 2 * MILLISECOND;
+        }
+        20 * MILLISECOND
     }
 
     fn move_watcher(&mut self, number: usize) {

@@ -87,6 +87,11 @@ impl Watches {
         self.clients.remove(&id);
     }
 
+    /// Whether a watcher is catching up from history.
+    pub(crate) fn reads_history(&self, id: usize) -> bool {
+        self.clients.get(&id).is_some_and(|watch| watch.reading.is_some())
+    }
+
     pub(crate) fn publish(&mut self, view: View, changes: Vec<RevisionEvents>) {
         self.all.publish(view, changes);
         self.deliver();
