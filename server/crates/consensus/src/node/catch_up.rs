@@ -71,6 +71,12 @@ impl Node {
         let Some((reads, received)) = self.followers.stored_reads(&self.raw.raft, to) else {
             return;
         };
+        // After a rejection, the raft crate goes back to the last acknowledged entry. A follower with a stalled disk
+        // has later entries, and ignores an append that begins below its commit index. Its next heartbeat response
+        // moves the position forward again.
+        if after < received {
+            return;
+        }
         if after > received {
             if probes {
                 self.push_append(to, after, &[]);

@@ -60,6 +60,28 @@ fn new_leader_sends_no_snapshot_to_a_follower_that_has_the_entries_in_memory() {
     }
 }
 
+/// The follower would ignore entries that begin below its commit index, and reject the append after them. That rejection
+/// would start the same read again.
+#[test]
+fn rejection_starts_no_read_of_entries_that_a_follower_has_in_memory() {
+    let mut members = three_members();
+    members[2].is_disk_stalled = true;
+    for _ in 0..2 * (Limits::DEFAULT.log_bytes >> 20) {
+        members[0].propose(vec![b'x'; 1 << 20]);
+        deliver(&mut members, assert_no_snapshot);
+    }
+    // The new leader has had no acknowledgement from member 3, and has the first entries only on disk.
+    members[0].node.transfer_leader(NodeId(2));
+    run_ticks(&mut members, 2, assert_no_snapshot);
+    members[1].propose("lost");
+    deliver(&mut members, without_3);
+    members[1].propose("rejected");
+    deliver(&mut members, assert_no_snapshot);
+    assert_eq!(members[1].node.take_log_reads(), []);
+    run_ticks(&mut members, 1, assert_no_snapshot);
+    assert_eq!(members[2].node.status().applied, members[1].node.status().applied);
+}
+
 #[test]
 fn entries_are_kept_for_a_follower_that_is_silent_during_and_after_its_snapshot() {
     let mut members = three_members();
