@@ -225,7 +225,7 @@ fn quota_is_not_lowered_below_the_database() {
     };
     let (code, output) = apply_with("64MiB", 60 * MIB);
     assert_eq!(code, 4, "{output}");
-    assert!(output.contains("is too low for the database file of 60"), "{output}");
+    assert!(output.contains("is too low for the database of 60"), "{output}");
     assert_eq!(apply_with("64MiB", 50 * MIB).0, 0);
     // A full database blocks neither other changes nor a higher quota.
     assert_eq!(apply_with("64MiB", 70 * MIB).0, 0);

@@ -53,28 +53,51 @@ pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
     names.into_iter().next().map_or(DataState::Empty, DataState::Foreign)
 }
 
-/// Whether one of the first two pages has the magic number of a database. One of them may be damaged after a torn
-/// write. A file without any page is an empty database.
+/// Whether one of the first two pages is a meta page. One of them may be damaged after a torn write. A file without any
+/// page is an empty database.
+fn is_database(path: &Path) -> bool {
+    // An unreadable file is not reported as damaged.
+    read_head(path).map_or(true, |head| head.is_empty() || meta_pages(&head).next().is_some())
+}
+
+/// The size that the server compares with its quota. The file can be longer, because it grows in large steps.
+pub(crate) fn database_size(path: &Path) -> std::io::Result<u64> {
+    const PAGE_SIZE_OFFSET: usize = 24;
+    const PAGE_COUNT_OFFSET: usize = 56;
+    let size_in = |page: &[u8]| {
+        let page_size = u32::from_le_bytes(*page.get(PAGE_SIZE_OFFSET..)?.first_chunk()?);
+        let pages = u64::from_le_bytes(*page.get(PAGE_COUNT_OFFSET..)?.first_chunk()?);
+        pages.checked_mul(page_size.into())
+    };
+    // Either meta page can be the current one, so take the larger size.
+    let size = meta_pages(&read_head(path)?).filter_map(size_in).max();
+    let length = path.metadata()?.len();
+    Ok(size.map_or(length, |size| size.min(length)))
+}
+
+/// The beginning of a database, with two pages of any size.
+fn read_head(path: &Path) -> std::io::Result<Vec<u8>> {
+    const PAGE_BYTES_MAX: u64 = 1 << 16;
+    let mut head = Vec::new();
+    std::fs::File::open(path)?
+        .take(2 * PAGE_BYTES_MAX)
+        .read_to_end(&mut head)?;
+    Ok(head)
+}
+
+/// Those of the first two pages that have the magic number of a database.
 ///
 /// ```text
-/// page     id 8 | flags 2 | count 2 | overflow 4 | magic 4 | …
+/// page header 16 | magic 4 | version 4 | page size 4 | flags 4 | root 16 | free list 8 | page count 8 | …
 /// ```
-fn is_database(path: &Path) -> bool {
+fn meta_pages(head: &[u8]) -> impl Iterator<Item = &[u8]> {
     const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
     const MAGIC_OFFSET: usize = 16;
-    const PAGE_BYTES_MAX: usize = 1 << 16;
-    let mut head = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| {
-        let limit = u64::try_from(2 * PAGE_BYTES_MAX).unwrap_or(u64::MAX);
-        file.take(limit).read_to_end(&mut head)
-    });
-    let has_magic = |page: usize| {
-        let at = page + MAGIC_OFFSET;
-        head.get(at..at + MAGIC.len()) == Some(&MAGIC[..])
-    };
-    let mut second_pages = (10..=16).map(|power| 1_usize << power);
-    // An unreadable file is not reported as damaged.
-    read.is_err() || head.is_empty() || has_magic(0) || second_pages.any(has_magic)
+    let second_pages = (10..=16).map(|power| 1_usize << power);
+    std::iter::once(0)
+        .chain(second_pages)
+        .filter_map(|offset| head.get(offset..))
+        .filter(|page| page.get(MAGIC_OFFSET..).is_some_and(|body| body.starts_with(&MAGIC)))
 }
 
 pub(crate) fn has_data(spec: &Spec) -> bool {
@@ -84,7 +107,39 @@ pub(crate) fn has_data(spec: &Spec) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use holdfast_tests::fixture::{PRODUCTION, block_on};
+    use holdfast_tests::member::Product;
+
     use super::*;
+    use crate::client::test_server::spec_of;
+    use crate::client::{MemberAddress, MemberClient};
+    use crate::clock;
+
+    #[test]
+    fn database_size_is_that_of_the_server_even_in_a_longer_file() {
+        let fixture = PRODUCTION.single_member("only the member's own file matters");
+        let server = block_on(fixture.start(Product::Holdfast));
+        let spec = spec_of(&server);
+        let size_of_longer_file = || {
+            let copy = server.dir().sibling_path("longer.db");
+            let length = std::fs::copy(server.dir().database(), &copy).expect("a copy");
+            let file = std::fs::File::options().write(true).open(&copy).expect("the copy");
+            file.set_len(length + (16 << 20)).expect("extended");
+            database_size(&copy).expect("a database")
+        };
+        let reported = || {
+            MemberClient::status_at(&MemberAddress::local(&spec))
+                .expect("status")
+                .size
+                .bytes()
+        };
+        // The changes of the start may not be committed yet.
+        let agrees = || (size_of_longer_file() == reported()).then_some(());
+        let agreed = clock::wait_for(Duration::from_secs(30), agrees);
+        assert!(agreed.is_some(), "{} instead of {}", size_of_longer_file(), reported());
+    }
 
     #[test]
     fn data_state_classifies_directory_contents() {

@@ -2,6 +2,7 @@
 //! would reject writes.
 
 use super::plan::{Conflict, ConflictKind};
+use crate::checks::database_size;
 use crate::config::{ByteSize, Spec};
 use crate::host::Entry;
 use crate::host::facts::Facts;
@@ -21,7 +22,7 @@ pub(crate) fn conflict(spec: &Spec, facts: &Facts) -> Option<Conflict> {
         .find_map(|line| line.strip_prefix("ETCD_QUOTA_BACKEND_BYTES="))?;
     let present: u64 = present.trim_matches('"').parse().ok()?;
     let path = format!("{}/member/snap/db", spec.data_dir);
-    let size = facts.target.path(&path).metadata().ok()?.len();
+    let size = database_size(&facts.target.path(&path)).ok()?;
     let quota = spec.quota;
     (quota.bytes() < present && size > quota.bytes() / 100 * USED_PERCENT_MAX).then_some(Conflict {
         path,

@@ -89,7 +89,7 @@ impl fmt::Display for Conflict {
             ConflictKind::OutsideSandbox(why) => formatter.write_str(why),
             ConflictKind::AboveQuota { size, quota } => write!(
                 formatter,
-                "storage.quota = \"{quota}\" is too low for the database file of {}, so the cluster would reject writes. \
+                "storage.quota = \"{quota}\" is too low for the database of {}, so the cluster would reject writes. \
                  Choose a higher quota, or first delete keys, compact, and run: provision defrag --now",
                 size.rounded()
             ),
