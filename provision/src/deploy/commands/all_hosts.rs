@@ -85,16 +85,21 @@ pub(crate) fn status(
         .map(|((name, _), it)| (name.as_str(), it.clone()))
         .collect();
     let history = History::newest(copies.iter().flatten(), &context.file);
-    let deployed = history.last().map(|last| {
-        if last.entries == context.file.entries {
-            return format!("Last deployed {last}, from this file.");
+    let plan = format!(
+        "To see what differs on the hosts, run: provision deploy {} --plan",
+        context.file_argument()
+    );
+    let deployed = match history.last() {
+        Some(last) if last.entries == context.file.entries => Some(format!("Last deployed {last}, from this file.")),
+        Some(last) => Some(format!(
+            "Last deployed {last}, from another version of the file.\n{plan}"
+        )),
+        // After an interrupted first run, the members can be healthy while authentication is still off.
+        None if hosts.iter().all(|((_, reply), _)| reply.is_ok()) => {
+            Some(format!("No finished deployment is recorded.\n{plan}"))
         }
-        format!(
-            "Last deployed {last}, from another version of the file.\n\
-             To see what differs on the hosts, run: provision deploy {} --plan",
-            context.file_argument()
-        )
-    });
+        None => None,
+    };
     Ok(ClusterStatus {
         advice: advice::for_cluster(&conditions, &context.file_argument()),
         deployed,
