@@ -186,7 +186,7 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
     }));
     if is_full {
-        output.line("The cluster is out of space (NOSPACE) and rejects writes. Raise storage.quota, or on the leader's host run: provision defrag --recover-space");
+        output.line("The cluster is out of space (NOSPACE) and rejects writes. Raise storage.quota, or discard the history with this command on the leader's host: provision defrag --recover-space");
         return Exit::Unhealthy;
     }
     if bucket.is_err() {

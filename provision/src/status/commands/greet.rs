@@ -33,7 +33,7 @@ const LOG: Hint = ("journalctl -u holdfast", "the server's log");
 const START: Hint = ("systemctl start holdfast", "start the server");
 const RESTART: Hint = ("systemctl restart holdfast", "restart the server");
 const MEMBERS: Hint = ("provision members", "which members respond");
-const RECOVER_SPACE: Hint = ("provision defrag --recover-space", "accept writes again");
+const RECOVER_SPACE: Hint = ("provision defrag --recover-space", "discard the history to free space");
 const SETTINGS: Hint = (
     "provision init-config",
     "all settings, for /etc/holdfast/provision.d/50-site.toml",

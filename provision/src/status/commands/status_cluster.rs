@@ -116,7 +116,8 @@ fn render(status: &ClusterStatus, exit: Exit, file: &Path) -> String {
     if full > 0 {
         failures.push(format!(
             "ALARM NOSPACE: the cluster serves reads and deletions, but rejects other writes.\n\
-             To recover, run: provision defrag --recover-space --cluster {}",
+             To see what takes the space, run: holdfast du. Then delete keys, or raise storage.quota.\n\
+             To discard the history that undo needs and free its space, run: provision defrag --recover-space --cluster {}",
             shell_word(&file.to_string_lossy())
         ));
     }
@@ -247,7 +248,8 @@ a     out of space  -     -        -         -
 b     out of space  -     -        -         -
 
 ALARM NOSPACE: the cluster serves reads and deletions, but rejects other writes.
-To recover, run: provision defrag --recover-space --cluster cluster.toml";
+To see what takes the space, run: holdfast du. Then delete keys, or raise storage.quota.
+To discard the history that undo needs and free its space, run: provision defrag --recover-space --cluster cluster.toml";
         assert_eq!(screen(&replies, Exit::Unhealthy), expected);
     }
 
