@@ -60,7 +60,8 @@ fn is_database(path: &Path) -> bool {
     read_head(path).map_or(true, |head| head.is_empty() || meta_pages(&head).next().is_some())
 }
 
-/// The size that the server compares with its quota. The file can be longer, because it grows in large steps.
+/// The size that the server compares with its quota. The file can be longer, because it grows in large steps. If the
+/// meta pages cannot be read, the result is the file's length, which is an upper bound.
 pub(crate) fn database_size(path: &Path) -> std::io::Result<u64> {
     const PAGE_SIZE_OFFSET: usize = 24;
     const PAGE_COUNT_OFFSET: usize = 56;
@@ -70,7 +71,9 @@ pub(crate) fn database_size(path: &Path) -> std::io::Result<u64> {
         pages.checked_mul(page_size.into())
     };
     // Either meta page can be the current one, so take the larger size.
-    let size = meta_pages(&read_head(path)?).filter_map(size_in).max();
+    let size = meta_pages(&read_head(path).unwrap_or_default())
+        .filter_map(size_in)
+        .max();
     let length = path.metadata()?.len();
     Ok(size.map_or(length, |size| size.min(length)))
 }
@@ -139,6 +142,14 @@ mod tests {
         let agrees = || (size_of_longer_file() == reported()).then_some(());
         let agreed = clock::wait_for(Duration::from_secs(30), agrees);
         assert!(agreed.is_some(), "{} instead of {}", size_of_longer_file(), reported());
+    }
+
+    #[test]
+    fn unreadable_database_counts_with_its_length() {
+        // Even root cannot read a directory as a file.
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let length = dir.path().metadata().expect("a directory").len();
+        assert_eq!(database_size(dir.path()).expect("a length"), length);
     }
 
     #[test]
