@@ -1,0 +1,180 @@
+//! The whole output of the main commands, so that a review sees every change of their text. `UPDATE_GOLDEN=1` rewrites
+//! the files in `transcripts`.
+//!
+//! These commands need neither root nor a running systemd. The output of `deploy` is in `snapshots`.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use prerequisites::require;
+
+/// Commands that run in one temporary directory, and what they have printed.
+struct Transcript {
+    dir: tempfile::TempDir,
+    text: String,
+}
+
+impl Transcript {
+    /// Begins with `tree`, the smallest root file system that systemd's tools accept.
+    fn new() -> Transcript {
+        let transcript = Transcript {
+            dir: tempfile::tempdir().expect("temporary directory"),
+            text: String::new(),
+        };
+        for dir in [
+            "tree/etc/systemd/system",
+            "tree/usr/bin",
+            "tree/var/lib",
+            "backups",
+            "state",
+        ] {
+            std::fs::create_dir_all(transcript.path(dir)).expect("directory");
+        }
+        transcript.create("tree/usr/lib/systemd/system/multi-user.target", "[Unit]\n");
+        transcript
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn create(&self, name: &str, content: &str) {
+        let path = self.path(name);
+        std::fs::create_dir_all(path.parent().expect("a parent")).expect("directory");
+        std::fs::write(path, content).expect("file");
+    }
+
+    /// Writes a file, as a visible part of the transcript.
+    fn edit(&mut self, name: &str, content: &str) {
+        self.create(name, content);
+        writeln!(self.text, "$ cat >'{name}'\n{content}").expect("a string");
+    }
+
+    /// Runs `provision` with the words of `line`.
+    fn run(&mut self, line: &str) {
+        let output = Command::new(env!("CARGO_BIN_EXE_provision"))
+            .args(line.split(' '))
+            .current_dir(self.dir.path())
+            .env_remove("COLUMNS")
+            .stdin(Stdio::null())
+            .output()
+            .expect("it runs");
+
+        writeln!(self.text, "$ provision {line}").expect("a string");
+        let dir = self.dir.path().to_str().expect("UTF-8");
+        for (stream, prefix) in [(&output.stdout, ""), (&output.stderr, "! ")] {
+            for line in String::from_utf8_lossy(stream).replace(dir, "DIR").lines() {
+                let line = format!("{prefix}{}", without_duration(line));
+                writeln!(self.text, "{}", line.trim_end()).expect("a string");
+            }
+        }
+        writeln!(self.text, "[{}]\n", output.status).expect("a string");
+    }
+
+    #[track_caller]
+    fn check(self, name: &str) {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/transcripts/{name}.txt"));
+        let actual = format!("{}\n", self.text.trim_end());
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            std::fs::write(&path, &actual).expect("written");
+        }
+
+        let expected = std::fs::read_to_string(&path).expect("a transcript");
+        let diff = similar::TextDiff::from_lines(&expected, &actual);
+        assert!(expected == actual, "UPDATE_GOLDEN=1 accepts:\n{}", diff.unified_diff());
+    }
+}
+
+/// A slow step ends with its duration, as in `  (0.3 s)`.
+fn without_duration(line: &str) -> &str {
+    match line.rsplit_once("  (") {
+        Some((step, duration)) if duration.ends_with(" s)") => step,
+        _ => line,
+    }
+}
+
+const CONFIG: &str = "tree/etc/holdfast/provision.toml";
+
+#[test]
+fn help_and_explanations_match_their_transcript() {
+    let mut transcript = Transcript::new();
+    for line in [
+        "--help",
+        "bootstrap --help",
+        "apply --help",
+        "status --help",
+        "restore --help",
+        "backup --help",
+        "explain 4",
+        "explain storage.quota",
+        "explain storage.qouta",
+    ] {
+        transcript.run(line);
+    }
+    transcript.check("help");
+}
+
+#[test]
+fn refused_command_lines_match_their_transcript() {
+    let mut transcript = Transcript::new();
+    transcript.edit("plain.toml", "profile = \"dev\"\n");
+    transcript.edit("typo.toml", "[storage]\nqouta = \"1GiB\"\n");
+    for line in [
+        "bootstrap --root tree",
+        "status --root tree",
+        "join --root tree",
+        "pki init --root tree",
+        "backup list --dir backups --root tree",
+        "deploy cluster.toml --profile dev",
+        "deploy missing.toml",
+        "restore --cluster cluster.toml",
+        "explain 4 --config plain.toml",
+        "plan --config missing.toml",
+        "plan --config missing.toml --json",
+        "bootstrap --plan --config typo.toml",
+        "pki init --config plain.toml",
+        "token list --config plain.toml",
+        "backup create --config plain.toml --state-dir missing",
+        "backup create --config plain.toml --state-dir missing --json",
+        "backup verify --config plain.toml --state-dir state --dir backups",
+        "backup prune --config plain.toml --state-dir state --dir backups --plan",
+    ] {
+        transcript.run(line);
+    }
+    transcript.check("refusals");
+}
+
+#[test]
+fn first_plan_matches_its_transcript() {
+    let mut transcript = Transcript::new();
+    transcript.run("apply --root tree --plan");
+    transcript.edit(CONFIG, "profile = \"dev\"\nstorage.quota = \"1GiB\"\n");
+    transcript.run("render --root tree --show-origin");
+    transcript.run("plan --root tree --json");
+    transcript.check("plan");
+}
+
+#[test]
+fn plans_and_their_execution_match_their_transcript() {
+    require!("systemctl", "systemd-sysusers");
+    let mut transcript = Transcript::new();
+    transcript.run("apply --root tree");
+    transcript.run("plan --root tree");
+
+    transcript.edit(CONFIG, "storage.quota = \"1GiB\"\ndefrag.enabled = false\n");
+    transcript.run("plan --root tree");
+    transcript.run("plan --root tree --json");
+
+    transcript.edit(CONFIG, "backup.retention = { hourly = 0, daily = 1, weekly = 0 }\n");
+    transcript.run("plan --root tree");
+    transcript.run("apply --root tree");
+
+    transcript.edit(CONFIG, "storage.quota = \"lots\"\n");
+    transcript.run("apply --root tree");
+
+    transcript.edit(CONFIG, "node.data_dir = \"/srv/new data\"\n");
+    transcript.edit("tree/var/lib/holdfast/member/snap/db", "");
+    transcript.run("apply --root tree");
+    transcript.check("apply");
+}
