@@ -3,8 +3,7 @@
 use crate::backup::encryption::EncryptionError;
 use crate::backup::store::StoreError;
 use crate::client::MemberError;
-use crate::command::Failure;
-use crate::exit_code::Exit;
+use crate::command::{ErrorKind, Failure};
 use crate::host::{HostError, ToolError};
 
 #[derive(Debug, thiserror::Error)]
@@ -50,13 +49,13 @@ pub(crate) enum BackupError {
 }
 
 impl Failure for BackupError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            BackupError::Member(MemberError::Unreachable { .. }) => Exit::Unhealthy,
+            BackupError::Member(MemberError::Unreachable { .. }) => ErrorKind::Unhealthy,
             BackupError::InvalidSnapshot(_) | BackupError::SuspectSource { .. } | BackupError::Damaged { .. } => {
-                Exit::VerificationFailed
+                ErrorKind::VerificationFailed
             }
-            BackupError::Refused(_) => Exit::RefusedForSafety,
+            BackupError::Refused(_) => ErrorKind::RefusedForSafety,
             BackupError::Member(_)
             | BackupError::CompactedMeanwhile
             | BackupError::Tool(_)
@@ -66,7 +65,7 @@ impl Failure for BackupError {
             | BackupError::Segment { .. }
             | BackupError::TimedOut { .. }
             | BackupError::Host(_)
-            | BackupError::InsufficientSpace { .. } => Exit::Failed,
+            | BackupError::InsufficientSpace { .. } => ErrorKind::Failed,
         }
     }
 }

@@ -179,7 +179,7 @@ impl<'a> LocalMember<'a> {
                 host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
             }
             _ if self.status().is_some() => {
-                return Err(CommandError::Usage(format!(
+                return Err(CommandError::usage(format!(
                     "a server responds at {}; stop it first",
                     self.spec.local_client()
                 )));
@@ -249,7 +249,7 @@ impl OwnUrls {
             let name = nix::unistd::gethostname().ok()?;
             name.into_string().ok()
         };
-        let unknown = || CommandError::Usage("this host has no name; set node.name".to_owned());
+        let unknown = || CommandError::usage("this host has no name; set node.name".to_owned());
         let name = match &spec.name {
             NodeName::Fixed(name) => name.to_string(),
             NodeName::HostName => host_name().ok_or_else(unknown)?,

@@ -278,7 +278,8 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Man(arguments) => manual::man(arguments, &definition(), &output),
     };
     let exit = result.unwrap_or_else(|error| {
-        output.error_with(&error.to_string(), &serde_json::json!({ "kind": error.kind() }));
+        let facts = serde_json::json!({ "kind": error.kind().json_name() });
+        output.error_with(&error.cause().to_string(), error.hints(), &facts);
         error.exit()
     });
     output.final_exit(exit)

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use crate::client::dns::listed_by_dns;
 use crate::client::{ClusterView, MemberAddress, MemberError, ProbeResult, inspect_cluster, peer_address, probe_peer};
-use crate::command::Failure;
+use crate::command::{ErrorKind, Failure};
 use crate::config::{AdvertisedUrl, Cluster, ClusterRecord, HttpUrl, Spec};
-use crate::exit_code::Exit;
 
 /// Timeout for probing a member. It is short, because another host either responds at once or is down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,10 +23,10 @@ pub(crate) enum ContactError {
 }
 
 impl Failure for ContactError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            ContactError::NoOtherMember => Exit::BadConfiguration,
-            ContactError::Refused(_) | ContactError::NoQuorum(_) => Exit::Unhealthy,
+            ContactError::NoOtherMember => ErrorKind::BadConfiguration,
+            ContactError::Refused(_) | ContactError::NoQuorum(_) => ErrorKind::Unhealthy,
         }
     }
 }

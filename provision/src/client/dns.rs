@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::client::srv::{SrvTarget, srv_targets};
-use crate::command::Failure;
+use crate::command::{ErrorKind, Failure};
 use crate::config::{AdvertisedUrl, ListedMember, MemberName, Spec};
-use crate::exit_code::Exit;
 
 /// Why DNS does not provide the initial members.
 #[derive(Debug, thiserror::Error)]
@@ -20,10 +19,10 @@ pub(crate) enum DnsError {
 }
 
 impl Failure for DnsError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            DnsError::Lookup { .. } => Exit::Unhealthy,
-            DnsError::NotListed { .. } => Exit::BadConfiguration,
+            DnsError::Lookup { .. } => ErrorKind::Unhealthy,
+            DnsError::NotListed { .. } => ErrorKind::BadConfiguration,
         }
     }
 }

@@ -10,9 +10,8 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{MemberAddress, TlsError};
 use crate::client::net::root_cause;
-use crate::command::Failure;
+use crate::command::{ErrorKind, Failure};
 use crate::config::ByteSize;
-use crate::exit_code::Exit;
 
 pub(crate) mod access;
 mod hash;
@@ -98,10 +97,10 @@ pub(crate) enum MemberError {
 }
 
 impl Failure for MemberError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            MemberError::Unreachable { .. } => Exit::Unhealthy,
-            _ => Exit::Failed,
+            MemberError::Unreachable { .. } => ErrorKind::Unhealthy,
+            _ => ErrorKind::Failed,
         }
     }
 }

@@ -15,9 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::view::ClusterView;
 use crate::client::{MemberAddress, MemberClient, MemberError, inspect_cluster};
 use crate::clock;
-use crate::command::Failure;
+use crate::command::{ErrorKind, Failure};
 use crate::config::Spec;
-use crate::exit_code::Exit;
 
 /// The lock's key, with a prefix that clients are unlikely to use.
 pub(crate) const LOCK_KEY: &str = "/provision/lock/maintenance";
@@ -78,11 +77,11 @@ pub(crate) enum LockError {
 }
 
 impl Failure for LockError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            LockError::Member(error) => error.exit(),
-            LockError::HeldBy(_) => Exit::Deferred,
-            LockError::Lost(_) => Exit::PartlyDone,
+            LockError::Member(error) => error.kind(),
+            LockError::HeldBy(_) => ErrorKind::Deferred,
+            LockError::Lost(_) => ErrorKind::PartlyDone,
         }
     }
 }

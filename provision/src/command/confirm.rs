@@ -28,7 +28,7 @@ pub(crate) fn finish_plan_only(exit: Exit, output: &Output) -> Exit {
 /// Asks a yes-or-no question on the terminal.
 pub(crate) fn prompt_yes_no(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
-        return Err(CommandError::Usage(format!(
+        return Err(CommandError::usage(format!(
             "{question} There is no terminal to confirm this; add --yes"
         )));
     }
@@ -45,7 +45,7 @@ pub(crate) fn confirm(name: &str, given: Option<&str>, what: &str, output: &Outp
         Some(given) => given.to_owned(),
         None if std::io::stdin().is_terminal() && !output.is_json() => prompt_for_name(name, what),
         None => {
-            return Err(CommandError::Usage(format!(
+            return Err(CommandError::usage(format!(
                 "{what} needs a confirmation, and there is no terminal to ask on; add --confirm {name}"
             )));
         }
@@ -53,7 +53,7 @@ pub(crate) fn confirm(name: &str, given: Option<&str>, what: &str, output: &Outp
     if answer == name {
         return Ok(());
     }
-    Err(CommandError::Usage(format!(
+    Err(CommandError::usage(format!(
         "{answer:?} is not the cluster's name {name:?} (cluster.token); nothing was changed"
     )))
 }

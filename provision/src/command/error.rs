@@ -1,85 +1,174 @@
-//! Why a command failed, and its exit code.
+//! Why a command failed, its exit code, and what the operator can do about it.
 
 use std::error::Error;
+use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use provision_base::hint::{Hint, with_hints};
 
 use crate::exit_code::Exit;
 
-/// An error of a feature that can end a command.
+/// An error of a feature whose variants a caller matches. All other code returns a [`CommandError`].
+///
+/// Its message has only the object and the cause. An error that wraps another one passes on the hints of that one.
 pub(crate) trait Failure: Error + Send + Sync + 'static {
-    /// The exit code of the command.
-    fn exit(&self) -> Exit {
-        Exit::Failed
+    fn kind(&self) -> ErrorKind {
+        ErrorKind::Failed
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        Vec::new()
     }
 }
 
-/// The key `kind` of an error in the JSON output. Other releases read it, so a kind keeps its name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+/// What kind of problem has ended a command. It alone determines the exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorKind {
+    /// No other kind describes it.
+    Failed,
+    /// A directory that the setup creates on every host is missing.
+    NotSetUp,
+    CheckFailed,
+    /// The command line is wrong, or does not suit this host.
     Usage,
     ConfigurationUnreadable,
+    BadConfiguration,
+    /// A file is in the way.
+    ChangesPending,
+    /// Another command holds a lock of this host.
     Locked,
-    NotSetUp,
-    /// The exit code says more.
-    Other,
+    Deferred,
+    Unhealthy,
+    PartlyDone,
+    RefusedForSafety,
+    VerificationFailed,
 }
 
-/// Why a command failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CommandError {
-    #[error("{0}")]
-    Usage(String),
-    #[error("cannot read the configuration {path}: {source}{hint}")]
-    ConfigUnreadable {
-        path: String,
-        source: std::io::Error,
-        hint: &'static str,
-    },
-    #[error("another provision command is changing this host; wait until it has finished (lock: {0})")]
-    Locked(String),
-    /// A directory that the setup creates on every host is missing.
-    #[error(
-        "this host is not set up: {0} is missing; run: provision bootstrap (or provision apply, which does not start the server)"
-    )]
-    NotSetUp(String),
-    #[error("{0}")]
-    Failed(Box<dyn Failure>),
-}
+impl ErrorKind {
+    pub(crate) fn exit(self) -> Exit {
+        match self {
+            ErrorKind::Failed | ErrorKind::NotSetUp => Exit::Failed,
+            ErrorKind::CheckFailed => Exit::CheckFailed,
+            ErrorKind::Usage | ErrorKind::ConfigurationUnreadable | ErrorKind::BadConfiguration => {
+                Exit::BadConfiguration
+            }
+            ErrorKind::ChangesPending => Exit::ChangesPending,
+            ErrorKind::Locked | ErrorKind::Deferred => Exit::Deferred,
+            ErrorKind::Unhealthy => Exit::Unhealthy,
+            ErrorKind::PartlyDone => Exit::PartlyDone,
+            ErrorKind::RefusedForSafety => Exit::RefusedForSafety,
+            ErrorKind::VerificationFailed => Exit::VerificationFailed,
+        }
+    }
 
-impl<F: Failure> From<F> for CommandError {
-    fn from(failure: F) -> CommandError {
-        CommandError::Failed(Box::new(failure))
+    /// The kind of an error of which only the exit code is known, such as one on another host.
+    pub(crate) fn of_exit(exit: Exit) -> ErrorKind {
+        match exit {
+            Exit::Done | Exit::Failed => ErrorKind::Failed,
+            Exit::CheckFailed => ErrorKind::CheckFailed,
+            Exit::BadConfiguration => ErrorKind::BadConfiguration,
+            Exit::ChangesPending => ErrorKind::ChangesPending,
+            Exit::Deferred => ErrorKind::Deferred,
+            Exit::Unhealthy => ErrorKind::Unhealthy,
+            Exit::PartlyDone => ErrorKind::PartlyDone,
+            Exit::RefusedForSafety => ErrorKind::RefusedForSafety,
+            Exit::VerificationFailed => ErrorKind::VerificationFailed,
+        }
+    }
+
+    /// The key `kind` in the JSON output. Other releases read it, so these names stay. For `other`, the exit code says
+    /// more.
+    pub(crate) fn json_name(self) -> &'static str {
+        match self {
+            ErrorKind::Usage => "usage",
+            ErrorKind::ConfigurationUnreadable => "configuration-unreadable",
+            ErrorKind::Locked => "locked",
+            ErrorKind::NotSetUp => "not-set-up",
+            _ => "other",
+        }
     }
 }
 
+/// The one error type that leaves a command.
+#[derive(Debug)]
+pub(crate) struct CommandError {
+    kind: ErrorKind,
+    cause: Box<dyn Error + Send + Sync>,
+    hints: Vec<Hint>,
+}
+
+#[allow(dead_code, reason = "the features move to this type one by one")]
 impl CommandError {
-    /// The exit code for this error.
-    pub(crate) fn exit(&self) -> Exit {
-        match self {
-            CommandError::Usage(_) | CommandError::ConfigUnreadable { .. } => Exit::BadConfiguration,
-            CommandError::Locked(_) => Exit::Deferred,
-            CommandError::NotSetUp(_) => Exit::Failed,
-            CommandError::Failed(failure) => failure.exit(),
+    /// `cause` is a message, or an error. It names the object and what is wrong with it; advice goes into hints.
+    pub(crate) fn new(kind: ErrorKind, cause: impl Into<Box<dyn Error + Send + Sync>>) -> CommandError {
+        CommandError {
+            kind,
+            cause: cause.into(),
+            hints: Vec::new(),
         }
+    }
+
+    pub(crate) fn failed(cause: impl Into<String>) -> CommandError {
+        CommandError::new(ErrorKind::Failed, cause.into())
+    }
+
+    pub(crate) fn usage(cause: impl Into<String>) -> CommandError {
+        CommandError::new(ErrorKind::Usage, cause.into())
+    }
+
+    /// Data, access or protection could be lost.
+    pub(crate) fn refused(cause: impl Into<String>) -> CommandError {
+        CommandError::new(ErrorKind::RefusedForSafety, cause.into())
+    }
+
+    pub(crate) fn hint(self, hint: Hint) -> CommandError {
+        self.with_hints([hint])
+    }
+
+    pub(crate) fn with_hints(mut self, hints: impl IntoIterator<Item = Hint>) -> CommandError {
+        self.hints.extend(hints);
+        self
+    }
+
+    /// Puts `context` before the cause, which becomes plain text. The kind and the hints stay.
+    pub(crate) fn context(self, context: impl fmt::Display) -> CommandError {
+        let cause = format!("{context}: {}", self.cause).into();
+        CommandError { cause, ..self }
     }
 
     pub(crate) fn kind(&self) -> ErrorKind {
-        match self {
-            CommandError::Usage(_) => ErrorKind::Usage,
-            CommandError::ConfigUnreadable { .. } => ErrorKind::ConfigurationUnreadable,
-            CommandError::Locked(_) => ErrorKind::Locked,
-            CommandError::NotSetUp(_) => ErrorKind::NotSetUp,
-            CommandError::Failed(_) => ErrorKind::Other,
-        }
+        self.kind
     }
 
-    /// The error of a feature, if it has the type `F`.
-    pub(crate) fn downcast_ref<F: Failure>(&self) -> Option<&F> {
-        match self {
-            CommandError::Failed(failure) => (&**failure as &dyn Error).downcast_ref(),
-            _ => None,
-        }
+    pub(crate) fn exit(&self) -> Exit {
+        self.kind.exit()
+    }
+
+    pub(crate) fn cause(&self) -> &(dyn Error + 'static) {
+        &*self.cause
+    }
+
+    pub(crate) fn hints(&self) -> &[Hint] {
+        &self.hints
+    }
+
+    /// The cause, if it has the type `E`.
+    pub(crate) fn downcast_ref<E: Error + 'static>(&self) -> Option<&E> {
+        self.cause.downcast_ref()
+    }
+}
+
+/// The cause with its hints, for a log or a row of a status.
+impl fmt::Display for CommandError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&with_hints(&self.cause, &self.hints))
+    }
+}
+
+impl Error for CommandError {}
+
+impl<F: Failure> From<F> for CommandError {
+    fn from(failure: F) -> CommandError {
+        let hints = failure.hints();
+        CommandError::new(failure.kind(), failure).with_hints(hints)
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::IsTerminal;
 use std::str::FromStr;
 
+use provision_base::text::shell_word;
 use serde_json::json;
 
 use super::confirm::prompt_for_name;
@@ -64,16 +65,6 @@ impl fmt::Display for Consent {
             Consent::Recreate(cluster) => write!(formatter, "--recreate={cluster}"),
             Consent::Remove(member) => write!(formatter, "--remove {member}"),
         }
-    }
-}
-
-/// The word as an operator would type it, with quotes only if a shell needs them.
-pub(crate) fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@,+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        provision_base::text::shell_quote(word)
     }
 }
 

@@ -5,3 +5,5 @@ mod error;
 pub(crate) mod guard;
 
 pub(crate) use error::{CommandError, ErrorKind, Failure};
+pub(crate) use provision_base::hint::Hint;
+pub(crate) use provision_base::shell_command;

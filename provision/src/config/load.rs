@@ -5,8 +5,7 @@ use std::fmt;
 use super::error_messages;
 use super::raw::{Profile, RawSpec};
 use super::validated::Spec;
-use crate::command::Failure;
-use crate::exit_code::Exit;
+use crate::command::{ErrorKind, Failure};
 
 /// The size limit for a configuration file. A complete configuration is about 8 KiB.
 const CONFIG_BYTES_MAX: usize = 1 << 20;
@@ -40,8 +39,8 @@ pub(crate) struct ConfigError {
 }
 
 impl Failure for ConfigError {
-    fn exit(&self) -> Exit {
-        Exit::BadConfiguration
+    fn kind(&self) -> ErrorKind {
+        ErrorKind::BadConfiguration
     }
 }
 

@@ -15,11 +15,11 @@ use super::{ClusterFile, DeployError, HostEntry};
 use crate::client::parallel_map;
 use crate::clock;
 use crate::command::CommandError;
-use crate::command::guard::shell_word;
 use crate::config::TimeSpan;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepLine, StepStatus};
+use provision_base::text::shell_word;
 
 pub(crate) const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
 pub(crate) const DEFAULT_WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
@@ -130,7 +130,7 @@ pub(crate) fn read_file(global: &GlobalArguments, path: &Path) -> Result<Cluster
     let is_local = global.config != Path::new(crate::paths::CONFIG_FILE);
     if is_local || global.root.is_some() || global.profile.is_some() {
         let text = "--config, --root and --profile are for one host; a cluster has all settings in its file";
-        return Err(CommandError::Usage(text.to_owned()));
+        return Err(CommandError::usage(text.to_owned()));
     }
     Ok(ClusterFile::read(path)?)
 }

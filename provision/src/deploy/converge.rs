@@ -7,9 +7,9 @@ use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
 use super::{DeployError, confirm, execute};
 use crate::command::CommandError;
-use crate::command::guard::shell_word;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
+use provision_base::text::shell_word;
 
 /// How often the hosts are inspected and changed in one run. The longest run starts or adopts members, changes
 /// them, upgrades those that it started, and finds nothing more to do.

@@ -1,6 +1,6 @@
 //! Why a command for a whole cluster fails.
 
-use crate::command::Failure;
+use crate::command::{ErrorKind, Failure};
 use crate::exit_code::Exit;
 
 /// Why a deployment cannot continue: for each affected host, the cause and the next step.
@@ -12,8 +12,8 @@ pub(crate) struct DeployError {
 }
 
 impl Failure for DeployError {
-    fn exit(&self) -> Exit {
-        self.exit
+    fn kind(&self) -> ErrorKind {
+        ErrorKind::of_exit(self.exit)
     }
 }
 

@@ -57,7 +57,7 @@ impl TestPaths {
 pub(crate) fn reject_root_flag(global: &GlobalArguments, command: &str) -> Result<(), CommandError> {
     match global.root {
         None => Ok(()),
-        Some(_) => Err(CommandError::Usage(format!(
+        Some(_) => Err(CommandError::usage(format!(
             "{command} works on this host only and does not accept --root"
         ))),
     }

@@ -5,6 +5,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use super::{HostError, Ownership, file_error};
+use crate::command::{CommandError, ErrorKind, Hint};
 
 /// The mode of the lock file. Anyone who may write to the file can take the lock.
 const LOCK_MODE: u32 = 0o640;
@@ -42,6 +43,15 @@ pub(crate) fn try_lock(path: &Path) -> Result<Option<FileLock>, HostError> {
 pub(crate) fn try_lock_dir(path: &Path) -> Result<Option<FileLock>, HostError> {
     let dir = File::open(path).map_err(file_error("open", path.display()))?;
     try_lock_file(dir, path)
+}
+
+/// The error of a command that cannot get the lock at `path`.
+pub(crate) fn held_by_another_command(path: &Path) -> CommandError {
+    let cause = format!(
+        "another provision command is changing this host (lock: {})",
+        path.display()
+    );
+    CommandError::new(ErrorKind::Locked, cause).hint(Hint::text("wait until it has finished"))
 }
 
 fn try_lock_file(file: File, path: &Path) -> Result<Option<FileLock>, HostError> {

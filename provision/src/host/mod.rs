@@ -57,8 +57,7 @@ use provision_base::subprocess::SubprocessError;
 use serde::{Deserialize, Serialize};
 
 use crate::client::MemberAddress;
-use crate::command::Failure;
-use crate::exit_code::Exit;
+use crate::command::{ErrorKind, Failure};
 use crate::host::render::Access;
 
 /// The kind of target.
@@ -276,11 +275,11 @@ pub(crate) enum HostError {
 }
 
 impl Failure for HostError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            HostError::NotServing(_) | HostError::ServerFailed(_) => Exit::Unhealthy,
-            HostError::NotBaked(_) | HostError::DataDiskRefused(_) => Exit::RefusedForSafety,
-            _ => Exit::Failed,
+            HostError::NotServing(_) | HostError::ServerFailed(_) => ErrorKind::Unhealthy,
+            HostError::NotBaked(_) | HostError::DataDiskRefused(_) => ErrorKind::RefusedForSafety,
+            _ => ErrorKind::Failed,
         }
     }
 }

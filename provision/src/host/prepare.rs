@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::command::CommandError;
+use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::config::{self, ClusterRecord, ConfigSource, Layer, Origin, Spec, StartMode};
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::{Facts, recorded_state};
@@ -26,6 +26,32 @@ impl Configuration {
     /// The desired state of the target.
     pub(crate) fn desired(&self) -> Result<DesiredState, RenderError> {
         Ok(render::desired(&self.spec, &self.text)?.with_drop_ins(&self.drop_ins))
+    }
+}
+
+/// A file or directory of the configuration cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read the configuration {}: {source}", path.display())]
+pub(crate) struct ConfigUnreadable {
+    path: PathBuf,
+    pub(crate) source: std::io::Error,
+}
+
+impl Failure for ConfigUnreadable {
+    fn kind(&self) -> ErrorKind {
+        ErrorKind::ConfigurationUnreadable
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        match self.source.kind() {
+            std::io::ErrorKind::NotFound => {
+                vec![Hint::run("write one with", shell_command!["provision", "init-config"])]
+            }
+            std::io::ErrorKind::PermissionDenied => {
+                vec![Hint::text("run this command with sudo, on a host of the cluster")]
+            }
+            _ => Vec::new(),
+        }
     }
 }
 
@@ -57,18 +83,7 @@ pub(crate) fn configuration(
             let text = render::commented_out_config(global.profile)?;
             return layered(global, ConfigSource::Defaults.to_string(), text);
         }
-        Err(source) => {
-            let hint = match source.kind() {
-                std::io::ErrorKind::NotFound => "; write one with: provision init-config",
-                std::io::ErrorKind::PermissionDenied => "; run this command with sudo, on a host of the cluster",
-                _ => "",
-            };
-            return Err(CommandError::ConfigUnreadable {
-                path: name,
-                source,
-                hint,
-            });
-        }
+        Err(source) => return Err(ConfigUnreadable { path, source }.into()),
     };
     let text = config::text(&ConfigSource::File(name.clone()), &bytes)?.to_owned();
     layered(global, name, text)
@@ -122,13 +137,7 @@ fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, Comm
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         // Going on without the files could drop a setting such as `encrypt_to`.
-        Err(source) => {
-            return Err(CommandError::ConfigUnreadable {
-                path: dir.display().to_string(),
-                source,
-                hint: "",
-            });
-        }
+        Err(source) => return Err(ConfigUnreadable { path: dir, source }.into()),
     };
     let mut files: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
@@ -139,12 +148,7 @@ fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, Comm
         .into_iter()
         .map(|path| {
             let name = path.display().to_string();
-            let not_read = |source| CommandError::ConfigUnreadable {
-                path: name.clone(),
-                source,
-                hint: "",
-            };
-            let bytes = std::fs::read(&path).map_err(not_read)?;
+            let bytes = std::fs::read(&path).map_err(|source| ConfigUnreadable { path, source })?;
             let text = config::text(&ConfigSource::File(name.clone()), &bytes)?.to_owned();
             Ok(Layer { name, text })
         })
@@ -217,7 +221,7 @@ pub(crate) fn lock_host(global: &GlobalArguments) -> Result<host::lock::FileLock
             (host::lock::try_lock(path)?, paths::HOST_LOCK.to_owned())
         }
     };
-    lock.ok_or(CommandError::Locked(name))
+    lock.ok_or_else(|| host::lock::held_by_another_command(name.as_ref()))
 }
 
 #[cfg(test)]

@@ -59,8 +59,7 @@ pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 
 use std::path::PathBuf;
 
-use crate::command::Failure;
-use crate::exit_code::Exit;
+use crate::command::{ErrorKind, Failure};
 use crate::host::HostError;
 
 /// Why certificates cannot be created, read or used.
@@ -96,10 +95,10 @@ pub(crate) enum PkiError {
 }
 
 impl Failure for PkiError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            PkiError::WouldLockOut(_) => Exit::RefusedForSafety,
-            _ => Exit::Failed,
+            PkiError::WouldLockOut(_) => ErrorKind::RefusedForSafety,
+            _ => ErrorKind::Failed,
         }
     }
 }

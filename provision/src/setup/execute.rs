@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use crate::command::Failure;
+use crate::command::{ErrorKind, Failure};
 use crate::config::ClusterRecord;
-use crate::exit_code::Exit;
 use crate::host::facts::{FactsError, recorded_state, write_state};
 use crate::host::render::{Access, DesiredState};
 use crate::host::state::{Sha256Hex, State, UnfinishedRun};
@@ -43,10 +42,10 @@ pub(crate) enum ApplyError {
 }
 
 impl Failure for ApplyError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            ApplyError::PartlyDone(_) => Exit::PartlyDone,
-            _ => Exit::Failed,
+            ApplyError::PartlyDone(_) => ErrorKind::PartlyDone,
+            _ => ErrorKind::Failed,
         }
     }
 }

@@ -6,6 +6,7 @@ pub mod checks;
 pub mod clock;
 pub mod elf;
 pub mod exit_code;
+pub mod hint;
 pub mod image_release;
 pub mod output;
 pub mod package;

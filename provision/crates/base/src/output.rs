@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::exit_code::Exit;
+use crate::hint::{Hint, with_hints};
 use crate::progress::{ProgressLine, ProgressTable};
 
 /// The version of the JSON output format. It is increased when a key changes its meaning.
@@ -266,11 +267,11 @@ impl Output {
 
     /// Prints to stderr why a command fails. With `--json`, also prints an event.
     pub fn error(&self, text: &str) {
-        self.error_with(text, &Value::Null);
+        self.error_with(text, &[], &Value::Null);
     }
 
-    /// Like [`Output::error`], with the fields of `facts` in the event.
-    pub fn error_with(&self, text: &str, facts: &Value) {
+    /// Like [`Output::error`], with a line for each hint, and with the fields of `facts` in the event.
+    pub fn error_with(&self, text: &str, hints: &[Hint], facts: &Value) {
         let prefix = if self.stderr_is_journal { "<3>" } else { "" };
         let label = self.paint("31", "error:");
         for (index, line) in text.lines().enumerate() {
@@ -281,7 +282,12 @@ impl Output {
             };
             print_stderr(&format!("{prefix}{label}{line}"));
         }
-        let mut event = json!({ "error": text });
+        for hint in hints {
+            print_stderr(&format!("{prefix}{} {hint}", self.paint("36", "hint:")));
+        }
+
+        // Scripts and earlier releases read only `error`, so it includes the hints.
+        let mut event = json!({ "error": with_hints(&text, hints), "cause": text, "hints": hints });
         merge(&mut event, facts);
         self.event(event);
     }

@@ -53,6 +53,17 @@ pub fn shell_quote(word: &str) -> String {
     quoted + "'"
 }
 
+/// The word as an operator would type it, with quotes only if a shell needs them.
+#[must_use]
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@,+".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        shell_quote(word)
+    }
+}
+
 /// The rows as lines, with each column as wide as its longest cell.
 #[must_use]
 pub fn align_columns<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {

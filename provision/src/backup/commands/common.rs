@@ -29,5 +29,5 @@ pub(super) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
     spec.backup
         .remote
         .as_ref()
-        .ok_or_else(|| CommandError::Usage("--remote needs backup.remote, which is not configured".to_owned()))
+        .ok_or_else(|| CommandError::usage("--remote needs backup.remote, which is not configured".to_owned()))
 }

@@ -30,7 +30,7 @@ pub(super) fn run(arguments: &KeygenArguments, output: &Output) -> Result<Exit, 
                 "{} already exists, and earlier backups may need its key; choose another name",
                 path.display()
             );
-            return Err(CommandError::Usage(text));
+            return Err(CommandError::usage(text));
         }
         file => file.map_err(file_error("create", path.display()))?,
     };

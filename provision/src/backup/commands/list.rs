@@ -9,7 +9,7 @@ use super::point_in_time::{BackupSelection, Recovery};
 use crate::backup::catalog::{Incarnation, Lineage};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::{self, RemoteBackups};
-use crate::command::CommandError;
+use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ClusterCall, TestPaths};
@@ -91,7 +91,7 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
 fn incarnations(recovery: &Recovery<'_>, is_remote: bool) -> Result<Vec<Incarnation>, CommandError> {
     if !is_remote {
         return match recovery.lineage(BackupSelection::default(), |own| !own.spans().is_empty()) {
-            Err(CommandError::Usage(_)) => Ok(Vec::new()),
+            Err(error) if error.kind() == ErrorKind::Usage => Ok(Vec::new()),
             lineage => Ok(lineage?.incarnations),
         };
     }

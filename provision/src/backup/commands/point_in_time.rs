@@ -41,7 +41,7 @@ impl RestoreTarget {
 
 pub(crate) fn parse_time(flag: &str, text: &str) -> Result<u64, CommandError> {
     let second = timespec::parse(text, clock::unix_seconds());
-    second.map_err(|what| CommandError::Usage(format!("{flag} {text}: {what}")))
+    second.map_err(|what| CommandError::usage(format!("{flag} {text}: {what}")))
 }
 
 /// The operator's selection of backup and cluster.
@@ -137,7 +137,7 @@ impl<'a> Recovery<'a> {
                 [] => {}
                 [only] => lineage = repository.lineage_of(only.id)?,
                 several => {
-                    return Err(CommandError::Usage(format!(
+                    return Err(CommandError::usage(format!(
                         "the remote has backups of several clusters; name the backup, or the cluster with --from-cluster.{}",
                         catalog::describe(several.iter().copied())
                     )));
@@ -179,10 +179,10 @@ impl<'a> Recovery<'a> {
             .unwrap_or_default();
         match &ids[..] {
             [only] => Ok(self.repository.lineage_of(*only)?),
-            [] => Err(CommandError::Usage(format!(
+            [] => Err(CommandError::usage(format!(
                 "there is no verified backup for {wanted:?}; see: provision backup list, also with --remote"
             ))),
-            several => Err(CommandError::Usage(format!(
+            several => Err(CommandError::usage(format!(
                 "several clusters have a backup {wanted}; choose one with --from-cluster: {}",
                 Vec::from_iter(several.iter().map(ToString::to_string)).join(", ")
             ))),

@@ -61,7 +61,7 @@ impl SourceArguments {
     pub(super) fn require_same_on_all_hosts(&self) -> Result<(), CommandError> {
         match self.at.as_deref() {
             None if self.name.is_some() || self.file.is_some() => Ok(()),
-            None | Some("latest") => Err(CommandError::Usage("each host has another newest backup; with --initial-cluster, give all of them the same name of a backup, --file or --at TIME".to_owned())),
+            None | Some("latest") => Err(CommandError::usage("each host has another newest backup; with --initial-cluster, give all of them the same name of a backup, --file or --at TIME".to_owned())),
             Some(at) => refuse_relative(at),
         }
     }
@@ -117,7 +117,7 @@ impl SourceArguments {
 fn refuse_relative(at: &str) -> Result<(), CommandError> {
     let now = crate::clock::unix_seconds();
     match (timespec::parse(at, now), timespec::parse(at, now + 1)) {
-        (Ok(second), Ok(later)) if second != later => Err(CommandError::Usage(format!(
+        (Ok(second), Ok(later)) if second != later => Err(CommandError::usage(format!(
             "--at {at} resolves to a different time on each host; with --initial-cluster, use on all of them: --at {}",
             timespec::format_utc(second)
         ))),

@@ -92,7 +92,7 @@ fn select_backups<'a, B>(
     }
     let find = |wanted: &String| {
         available.iter().find(|one| name(one) == wanted).ok_or_else(|| {
-            CommandError::Usage(format!(
+            CommandError::usage(format!(
                 "there is no backup {wanted:?} in {location}; see: provision backup list"
             ))
         })

@@ -50,7 +50,7 @@ impl From<ExplainError> for CommandError {
     fn from(error: ExplainError) -> CommandError {
         match error {
             ExplainError::Render(error) => error.into(),
-            unknown @ ExplainError::Unknown { .. } => CommandError::Usage(unknown.to_string()),
+            unknown @ ExplainError::Unknown { .. } => CommandError::usage(unknown.to_string()),
         }
     }
 }

@@ -58,7 +58,7 @@ pub(crate) fn run(global: &GlobalArguments, command: &LockCommand, output: &Outp
             output.result(json!({ "holder": holder }));
             Ok(Exit::Deferred)
         }
-        LockCommand::Break(BreakArguments { yes: false, .. }) => Err(CommandError::Usage(format!(
+        LockCommand::Break(BreakArguments { yes: false, .. }) => Err(CommandError::usage(format!(
             "{holder}; if the holder is dead, the lock expires by itself within a minute, or 15 minutes after a reboot began. To break it anyway: provision lock break --yes"
         ))),
         LockCommand::Break(_) => {

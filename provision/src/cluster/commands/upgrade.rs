@@ -72,7 +72,7 @@ pub(crate) fn run(
             "tls.client_auth is false, but {} was written by an earlier version, and with it this server would reject clients without a certificate. First: provision apply",
             paths::ENVIRONMENT_FILE
         );
-        return Err(CommandError::Usage(text));
+        return Err(CommandError::usage(text));
     }
     let endpoint = MemberAddress::local(&spec);
     let installed = PathBuf::from(paths::SERVER_BINARY);

@@ -1,8 +1,7 @@
 //! Why an operation on all members was not done, or not completed.
 
 use crate::client::{LockError, MemberError};
-use crate::command::Failure;
-use crate::exit_code::Exit;
+use crate::command::{ErrorKind, Failure};
 use crate::host::HostError;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,15 +30,15 @@ pub(crate) enum RollingError {
 }
 
 impl Failure for RollingError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            RollingError::Deferred(_) => Exit::Deferred,
-            RollingError::RolledBack(_) => Exit::VerificationFailed,
-            RollingError::Stopped { .. } => Exit::PartlyDone,
-            RollingError::Unhealthy { .. } => Exit::Unhealthy,
-            RollingError::Member(error) => error.exit(),
-            RollingError::Host(error) => error.exit(),
-            RollingError::Lock(error) => error.exit(),
+            RollingError::Deferred(_) => ErrorKind::Deferred,
+            RollingError::RolledBack(_) => ErrorKind::VerificationFailed,
+            RollingError::Stopped { .. } => ErrorKind::PartlyDone,
+            RollingError::Unhealthy { .. } => ErrorKind::Unhealthy,
+            RollingError::Member(error) => error.kind(),
+            RollingError::Host(error) => error.kind(),
+            RollingError::Lock(error) => error.kind(),
         }
     }
 }

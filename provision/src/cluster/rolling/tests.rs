@@ -318,7 +318,7 @@ fn defrag_stops_at_first_failure_and_resumes() {
         let mut cluster = FakeCluster::new();
         cluster.fails_at = Some(fails_at);
         let error = defragment_all(&mut cluster).expect_err("it fails");
-        assert_eq!(error.exit(), Exit::PartlyDone, "{error}");
+        assert_eq!(error.kind().exit(), Exit::PartlyDone, "{error}");
         assert_eq!(cluster.calls, ALL[..fails_at]);
         cluster.fails_at = None;
         defragment_all(&mut cluster).expect("the rest");
@@ -349,7 +349,7 @@ fn defrag_stops_when_a_member_goes_down_or_the_cluster_lock_is_lost() {
     let mut cluster = FakeCluster::new();
     cluster.view.members[0].listed.is_learner = true;
     let error = defragment_all(&mut cluster).expect_err("a learner");
-    assert_eq!(error.exit(), Exit::Deferred);
+    assert_eq!(error.kind().exit(), Exit::Deferred);
     assert!(cluster.calls.is_empty());
 }
 
@@ -394,7 +394,9 @@ fn unhealthy_upgrade_is_rolled_back_locally() {
         let mut cluster = FakeCluster::new();
         change(&mut cluster);
         let outcome = restart_or_roll_back(&mut cluster, Duration::ZERO);
-        let code = outcome.as_ref().map_or_else(RollingError::exit, |_| Exit::Done);
+        let code = outcome
+            .as_ref()
+            .map_or_else(|error| error.kind().exit(), |_| Exit::Done);
         assert_eq!(cluster.calls, expected, "{outcome:?}");
         assert_eq!(code, exit, "{outcome:?}");
     }

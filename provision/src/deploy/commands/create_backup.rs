@@ -27,7 +27,7 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     let file = read_file(global, path)?;
     if let Some(out) = arguments.out.as_ref().filter(|out| out.exists()) {
-        return Err(CommandError::Usage(format!("--out {}: the file exists", out.display())));
+        return Err(CommandError::usage(format!("--out {}: the file exists", out.display())));
     }
     let mut problems = Vec::new();
     let bar = output.bar(PHASE);

@@ -89,9 +89,9 @@ impl DeployArguments {
             (Some(file), None) => Ok((file, self.from_cluster)),
             (None, Some(file)) => Ok((Path::new(file), self.from_cluster)),
             (Some(file), Some(id)) if self.restore.is_some() && self.from_cluster.is_none() => {
-                Ok((file, Some(id.parse().map_err(CommandError::Usage)?)))
+                Ok((file, Some(id.parse().map_err(CommandError::usage)?)))
             }
-            _ => Err(CommandError::Usage(
+            _ => Err(CommandError::usage(
                 "name the cluster's file once: provision deploy FILE".to_owned(),
             )),
         }
@@ -168,21 +168,21 @@ fn check_names(file: &ClusterFile, arguments: &DeployArguments) -> Result<(), Co
     let path = file.path.display();
     if let Some(name) = arguments.remove.iter().find(is_listed) {
         let text = format!("--remove {name}: delete this host from {path} first");
-        return Err(CommandError::Usage(text));
+        return Err(CommandError::usage(text));
     }
     if let Some(name) = arguments
         .recreate
         .as_ref()
         .filter(|name| !name.is_empty() && *name != file.name.as_str())
     {
-        return Err(CommandError::Usage(format!(
+        return Err(CommandError::usage(format!(
             "--recreate={name}: {path} is for the cluster {}",
             file.name
         )));
     }
     for (flag, names) in [("--replace", &arguments.replace), ("--skip", &arguments.skip)] {
         if let Some(name) = names.iter().find(|name| !is_listed(name)) {
-            return Err(CommandError::Usage(format!("{flag} {name}: {path} has no such host")));
+            return Err(CommandError::usage(format!("{flag} {name}: {path} has no such host")));
         }
     }
     Ok(())

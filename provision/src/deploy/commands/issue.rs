@@ -33,7 +33,7 @@ pub(crate) fn run(
             "{}: the cluster has no CA of its own, because tls.mode is not \"cluster-ca\"",
             path.display()
         );
-        return Err(CommandError::Usage(text));
+        return Err(CommandError::usage(text));
     }
     issue::issue(spec, request, FileOwner::private(), output, |requests| {
         let options = Options {

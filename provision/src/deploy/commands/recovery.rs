@@ -52,7 +52,7 @@ impl Source {
             timespec::parse(text, clock::unix_seconds())
                 .map(Source::Time)
                 .map_err(|why| {
-                    CommandError::Usage(format!("--restore {text}: there is no such file, and as a time: {why}"))
+                    CommandError::usage(format!("--restore {text}: there is no such file, and as a time: {why}"))
                 })
         }
     }

@@ -14,7 +14,7 @@ use crate::pki::{Applications, CertDir};
 
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     let wanted: WantedClients = serde_json::from_reader(std::io::stdin())
-        .map_err(|error| CommandError::Usage(format!("this command is for provision deploy: {error}")))?;
+        .map_err(|error| CommandError::usage(format!("this command is for provision deploy: {error}")))?;
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let client = MemberClient::connect(&MemberAddress::local(&spec))?;
     let changes = access_changes(&client.access()?, &wanted.users);

@@ -72,7 +72,7 @@ pub(crate) fn text(
         context.remove_staged_files();
         if members.iter().all(Option::is_none) {
             let text = "--import: none of these hosts runs etcd or has the data of a member";
-            return Err(CommandError::Usage(text.to_owned()));
+            return Err(CommandError::usage(text.to_owned()));
         }
         starter.import(&members);
         parse(&starter)?;

@@ -3,7 +3,6 @@
 //! The host may run another release. So those structs keep their keys, a new key needs a default, and unknown keys and
 //! events are ignored. A missing key is an error, never a guess.
 
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -27,8 +26,8 @@ pub(crate) struct Outcome {
     pub(crate) exit: Exit,
     /// Why the command failed.
     pub(crate) error: String,
-    /// `None` without an error, or if the host names no kind that this release knows.
-    kind: Option<ErrorKind>,
+    /// `None` without an error, or if the host names no kind.
+    kind: Option<String>,
     events: Vec<Value>,
 }
 
@@ -45,7 +44,7 @@ impl Outcome {
             host: host.to_owned(),
             exit: exit_for(reply.code),
             error: error.map_or_else(|| failure_text(reply), str::to_owned),
-            kind: failure.and_then(|event| ErrorKind::deserialize(&event["kind"]).ok()),
+            kind: failure.and_then(|event| event["kind"].as_str().map(str::to_owned)),
             events,
         }
     }
@@ -73,8 +72,8 @@ impl Outcome {
 
     /// Whether the cause may be a missing configuration. The command has then changed nothing.
     pub(super) fn may_lack_config(&self) -> bool {
-        match self.kind {
-            Some(kind) => kind == ErrorKind::ConfigurationUnreadable,
+        match &self.kind {
+            Some(kind) => kind == ErrorKind::ConfigurationUnreadable.json_name(),
             None => self.exit == Exit::BadConfiguration && !self.is_unknown_request(),
         }
     }

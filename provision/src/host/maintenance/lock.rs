@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::command::CommandError;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::host::render::SCHEDULED_LOCK_WAIT;
 use crate::host::{file_error, lock};
 use crate::output::Output;
@@ -30,7 +30,13 @@ pub(crate) fn try_lock_maintenance(dir: &Path, needed: bool) -> Result<LockAttem
         return Ok(LockAttempt::NotNeeded);
     }
     if !dir.exists() {
-        return Err(CommandError::NotSetUp(dir.display().to_string()));
+        let cause = format!("this host is not set up: {} is missing", dir.display());
+        return Err(CommandError::new(ErrorKind::NotSetUp, cause)
+            .hint(Hint::run("to set it up, run", shell_command!["provision", "bootstrap"]))
+            .hint(Hint::run(
+                "to do so without starting the server",
+                shell_command!["provision", "apply"],
+            )));
     }
     if std::env::var_os(SCHEDULED_VARIABLE).is_some() {
         let held = clock::wait_for(SCHEDULED_LOCK_WAIT.as_duration(), || {
@@ -51,7 +57,7 @@ fn lock_file(dir: &Path) -> PathBuf {
 }
 
 fn locked(dir: &Path) -> CommandError {
-    CommandError::Locked(lock_file(dir).display().to_string())
+    lock::held_by_another_command(&lock_file(dir))
 }
 
 /// Waits for the lock: a rolling operation must not fail at this host's turn because a backup is running.

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, ErrorKind};
 use crate::exit_code::Exit;
 use crate::host::maintenance::lock::MAINTENANCE_BUSY;
 use crate::host::maintenance::runs;
@@ -20,7 +20,7 @@ pub(crate) fn deferred(phase: &str, output: &Output) -> Exit {
 /// Records how a maintenance command ended. A failure to write the record does not change the command's result.
 pub(crate) fn record_run(dir: &Path, runs: &str, result: &Result<Exit, CommandError>, output: &Output) {
     let exit = result.as_ref().map_or_else(CommandError::exit, |exit| *exit);
-    if let Err(CommandError::NotSetUp(_)) = result {
+    if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotSetUp) {
         return;
     }
     let path = dir.join(Path::new(runs).file_name().unwrap_or_default());

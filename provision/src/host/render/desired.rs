@@ -1,9 +1,8 @@
 //! The complete desired state of a host or directory tree.
 
 use super::{backup, monitoring, os_update, pending, repair, templates};
-use crate::command::Failure;
+use crate::command::{ErrorKind, Failure};
 use crate::config::{Cluster, Spec, TlsMode};
-use crate::exit_code::Exit;
 use crate::paths::{self, SERVER_UNIT};
 
 /// The desired state of a target.
@@ -120,8 +119,8 @@ pub(crate) struct RenderError {
 }
 
 impl Failure for RenderError {
-    fn exit(&self) -> Exit {
-        Exit::BadConfiguration
+    fn kind(&self) -> ErrorKind {
+        ErrorKind::BadConfiguration
     }
 }
 

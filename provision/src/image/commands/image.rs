@@ -63,7 +63,7 @@ fn check(path: &Path, output: &Output) -> Result<Exit, CommandError> {
     };
     let text = text.map_err(file_error("read", path.display()))?;
     let checks =
-        Checks::parse(&text).map_err(|message| CommandError::Usage(format!("{}: {message}", path.display())))?;
+        Checks::parse(&text).map_err(|message| CommandError::usage(format!("{}: {message}", path.display())))?;
     let verdicts: Vec<CheckResult> = checks.booted.iter().map(image_verdict).collect();
     for verdict in &verdicts {
         let word = if verdict.passed { "ok" } else { "FAIL" };

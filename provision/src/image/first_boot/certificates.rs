@@ -41,7 +41,7 @@ pub(super) fn get_certificates(
         let invitation: JoinTarget = token
             .trim()
             .parse()
-            .map_err(|error| CommandError::Usage(format!("provision.token: {error}")))?;
+            .map_err(|error| CommandError::usage(format!("provision.token: {error}")))?;
         let mut last_error = String::new();
         loop {
             // Lock the host only during each attempt, so that an operator can install certificates between attempts.
@@ -70,7 +70,7 @@ pub(super) fn get_certificates(
                 }
                 // The token has expired or is for other hosts. Retrying would not help.
                 Err(PkiError::Refused(why)) => {
-                    return Err(CommandError::Usage(format!(
+                    return Err(CommandError::usage(format!(
                         "this host's token was rejected: {why}. Create a new one on the host that signs (provision token create --allow NAME), and pass it to this host as provision.token"
                     )));
                 }

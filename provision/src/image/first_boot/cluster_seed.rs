@@ -33,7 +33,7 @@ pub(super) fn unpack(inputs: &mut BootInputs) -> Result<Option<SeedDocument>, Co
     };
     // The parser's own message could quote the secret.
     let seed: SeedDocument = serde_json::from_str(&text).map_err(|error| {
-        CommandError::Usage(format!(
+        CommandError::usage(format!(
             "{SEED_FILE}, line {}: this is not a seed of this version of provision; write the seeds with the image's version",
             error.line()
         ))

@@ -69,7 +69,7 @@ pub(super) fn enroll(
     };
     let enrolled = match enrollment {
         Enrollment::CreateCa { tokens } => enroller.create_ca(tokens)?,
-        Enrollment::Join { signer, token } => enroller.join(&signer.parse().map_err(CommandError::Usage)?, token)?,
+        Enrollment::Join { signer, token } => enroller.join(&signer.parse().map_err(CommandError::usage)?, token)?,
     };
     clear_announcement();
     Ok(enrolled)

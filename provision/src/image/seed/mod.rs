@@ -13,8 +13,7 @@ pub(crate) use directory::{SeedFiles, SeedSet, write_seeds};
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Failure;
-use crate::exit_code::Exit;
+use crate::command::{ErrorKind, Failure};
 use crate::host::HostError;
 use crate::pki::{PkiError, StoredToken, TokenSecret};
 
@@ -59,12 +58,12 @@ pub(crate) enum SeedError {
 }
 
 impl Failure for SeedError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
-            SeedError::Invalid(_) => Exit::BadConfiguration,
-            SeedError::Conflict(_) => Exit::RefusedForSafety,
-            SeedError::Locked(_) => Exit::Deferred,
-            SeedError::Host(_) | SeedError::Pki(_) => Exit::Failed,
+            SeedError::Invalid(_) => ErrorKind::BadConfiguration,
+            SeedError::Conflict(_) => ErrorKind::RefusedForSafety,
+            SeedError::Locked(_) => ErrorKind::Deferred,
+            SeedError::Host(_) | SeedError::Pki(_) => ErrorKind::Failed,
         }
     }
 }

@@ -134,7 +134,7 @@ pub(crate) fn issue(
 }
 
 fn requests(spec: &Spec, arguments: &IssueArguments, roles: &[LeafRole]) -> Result<Vec<CertificateSpec>, CommandError> {
-    let usage = |message: String| Err(CommandError::Usage(message));
+    let usage = |message: String| Err(CommandError::usage(message));
     if let Some(bad) = arguments.names.iter().find(|it| !is_certificate_name(it)) {
         return usage(format!("{bad:?} is neither an IP address nor a host name"));
     }
@@ -186,7 +186,7 @@ fn refuse_existing(cert_dir: &CertDir, roles: &[LeafRole]) -> Result<(), Command
     let mut paths = roles.iter().map(|role| cert_dir.certificate_path(*role));
     match paths.find(existing) {
         None => Ok(()),
-        Some(path) => Err(CommandError::Usage(format!(
+        Some(path) => Err(CommandError::usage(format!(
             "{} already exists; choose another directory, or remove the file",
             path.display()
         ))),

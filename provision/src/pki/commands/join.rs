@@ -36,7 +36,7 @@ pub(super) fn run(
         "-" => std::io::read_to_string(std::io::stdin()).map_err(file_error("read", "stdin"))?,
         given => given.to_owned(),
     };
-    let invitation: JoinTarget = invitation.trim().parse().map_err(CommandError::Usage)?;
+    let invitation: JoinTarget = invitation.trim().parse().map_err(CommandError::usage)?;
     let _lock = lock_host(global)?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let now = clock::unix_seconds();

@@ -46,7 +46,7 @@ pub(crate) enum PkiCommand {
 pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Output) -> Result<Exit, CommandError> {
     if global.root.is_some() {
         let message = "certificates belong to a single host and cannot be created in a directory tree".to_owned();
-        return Err(CommandError::Usage(message));
+        return Err(CommandError::usage(message));
     }
     let spec = || {
         let spec = configuration(global, WhenMissing::Refuse)?.spec;
@@ -78,5 +78,5 @@ fn require_tls(spec: &Spec, command: &PkiCommand) -> Result<(), CommandError> {
             "tls.mode is \"files\": the certificates are created and renewed elsewhere; with tls.mode = \"cluster-ca\" provision does this"
         }
     };
-    Err(CommandError::Usage(message.to_owned()))
+    Err(CommandError::usage(message.to_owned()))
 }

@@ -61,7 +61,7 @@ fn renew_kubeadm(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if arguments.new_keys {
-        return Err(CommandError::Usage(format!(
+        return Err(CommandError::usage(format!(
             "--new-keys does not replace kubeadm's keys; replace the keys and certificates in {}, then run: provision pki renew",
             dir.display()
         )));

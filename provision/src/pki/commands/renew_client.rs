@@ -93,7 +93,7 @@ pub(super) fn run(arguments: &RenewClientArguments, output: &Output) -> Result<E
 fn install_timer(dir: &ApplicationDir, reload: Option<&str>) -> Result<String, CommandError> {
     let name = &dir.settings.name;
     if !is_certificate_name(name) {
-        return Err(CommandError::Usage(format!("{name:?} is not the name of a client")));
+        return Err(CommandError::usage(format!("{name:?} is not the name of a client")));
     }
     let program = std::env::current_exe().map_err(file_error("find", "this program"))?;
     let service = ServiceUnit {
@@ -107,7 +107,7 @@ fn install_timer(dir: &ApplicationDir, reload: Option<&str>) -> Result<String, C
     let unit = |kind: &str| format!("holdfast-client-renew-{name}-{}.{kind}", &hash.as_str()[..6]);
     for (kind, text) in [("service", service.render()), ("timer", TimerUnit.render())] {
         let text =
-            text.map_err(|_| CommandError::Usage("a path has characters that a unit cannot contain".to_owned()))?;
+            text.map_err(|_| CommandError::usage("a path has characters that a unit cannot contain".to_owned()))?;
         replace_file(
             &Path::new(paths::UNIT_DIR).join(unit(kind)),
             format!("{text}\n").as_bytes(),

@@ -62,12 +62,12 @@ pub(crate) struct CreatedToken {
 pub(crate) fn run(global: &GlobalArguments, command: &TokenCommand, output: &Output) -> Result<Exit, CommandError> {
     if global.root.is_some() {
         let message = "tokens belong to a single host and cannot be created in a directory tree".to_owned();
-        return Err(CommandError::Usage(message));
+        return Err(CommandError::usage(message));
     }
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     if spec.tls.mode != TlsMode::ClusterCa {
         let message = "tokens need the cluster's own CA: set tls.mode = \"cluster-ca\"";
-        return Err(CommandError::Usage(message.to_owned()));
+        return Err(CommandError::usage(message.to_owned()));
     }
     let dir = CertDir::for_host(&spec.tls);
     let authority = dir.authority()?;
@@ -87,7 +87,7 @@ fn create(
 ) -> Result<Exit, CommandError> {
     if arguments.ttl > TTL_MAX || arguments.ttl.as_millis() == 0 {
         let message = format!("--ttl must be greater than 0 and at most {TTL_MAX}");
-        return Err(CommandError::Usage(message));
+        return Err(CommandError::usage(message));
     }
     let now = clock::unix_seconds();
     let expires_at = now.saturating_add(arguments.ttl.as_duration().as_secs());

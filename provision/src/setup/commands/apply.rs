@@ -104,7 +104,7 @@ fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
     let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
     let matters = ready.plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
     match checks::taken_port(spec).filter(|_| matters) {
-        Some(taken) => Err(CommandError::Usage(format!(
+        Some(taken) => Err(CommandError::usage(format!(
             "{taken}, so the server could not start again; nothing was changed. Choose another port in [listen], or stop the process that uses this one"
         ))),
         None => Ok(()),

@@ -56,7 +56,7 @@ pub(crate) fn bootstrap(
 ) -> Result<Exit, CommandError> {
     if global.root.is_some() {
         let message = "bootstrap works on this host only; for a directory tree use apply --root".to_owned();
-        return Err(CommandError::Usage(message));
+        return Err(CommandError::usage(message));
     }
     if arguments.plan {
         let prepared = prepare(global, WhenMissing::Defaults)?;
@@ -164,7 +164,7 @@ fn show_notes(prepared: &PreparedTarget, output: &Output) {
 
 fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
     match prepared.host.entry(paths::SERVER_BINARY)? {
-        Entry::Missing => Err(CommandError::Usage(format!(
+        Entry::Missing => Err(CommandError::usage(format!(
             "{} is missing; install the package or copy the binary there first",
             paths::SERVER_BINARY
         ))),

@@ -50,7 +50,7 @@ pub(crate) fn run(
     };
     let target = host::Target::Tree(global.root.clone().unwrap_or_else(|| "/".into()));
     if let Some(conflict) = sandbox::conflicts(&configuration.spec, &target).first() {
-        return Err(CommandError::Usage(conflict.to_string()));
+        return Err(CommandError::usage(conflict.to_string()));
     }
     let desired = render::desired(&configuration.spec, &configuration.text)?;
     for file in &desired.files {

@@ -16,8 +16,7 @@ pub(crate) use ready::ReadyListener;
 
 use crate::client::contact::ContactError;
 use crate::client::{DnsError, MemberError};
-use crate::command::Failure;
-use crate::exit_code::Exit;
+use crate::command::{ErrorKind, Failure};
 use crate::host::HostError;
 use crate::host::facts::FactsError;
 use crate::host::render::RenderError;
@@ -65,22 +64,22 @@ pub(crate) enum ClusterError {
 }
 
 impl Failure for ClusterError {
-    fn exit(&self) -> Exit {
+    fn kind(&self) -> ErrorKind {
         match self {
             ClusterError::Refused(BootstrapRefusal::ConfigMismatch { .. }) | ClusterError::Usage(_) => {
-                Exit::BadConfiguration
+                ErrorKind::BadConfiguration
             }
-            ClusterError::Refused(_) | ClusterError::Unsafe(_) => Exit::RefusedForSafety,
+            ClusterError::Refused(_) | ClusterError::Unsafe(_) => ErrorKind::RefusedForSafety,
             ClusterError::Unavailable(_)
             | ClusterError::NoQuorum(_)
             | ClusterError::Member(MemberError::Unreachable { .. })
-            | ClusterError::Host(HostError::NotServing(_) | HostError::ServerFailed(_)) => Exit::Unhealthy,
-            ClusterError::Contact(error) => error.exit(),
-            ClusterError::Dns(error) => error.exit(),
-            ClusterError::Busy(_) => Exit::Deferred,
-            ClusterError::Conflicts => Exit::ChangesPending,
-            ClusterError::Apply(ApplyError::PartlyDone(_)) => Exit::PartlyDone,
-            _ => Exit::Failed,
+            | ClusterError::Host(HostError::NotServing(_) | HostError::ServerFailed(_)) => ErrorKind::Unhealthy,
+            ClusterError::Contact(error) => error.kind(),
+            ClusterError::Dns(error) => error.kind(),
+            ClusterError::Busy(_) => ErrorKind::Deferred,
+            ClusterError::Conflicts => ErrorKind::ChangesPending,
+            ClusterError::Apply(ApplyError::PartlyDone(_)) => ErrorKind::PartlyDone,
+            _ => ErrorKind::Failed,
         }
     }
 }

@@ -142,7 +142,9 @@ fn healthy_member_leaves_only_if_quorum_remains() {
         let members: Vec<PeerMember> = (1..=voters).map(|id| member(id, "n", true)).collect();
         let healthy = healthy.iter().copied().collect();
         let result = check_departure(&members, &healthy, &members[0]);
-        let code = result.as_ref().map_or_else(ClusterError::exit, |()| Exit::Done);
+        let code = result
+            .as_ref()
+            .map_or_else(|error| error.kind().exit(), |()| Exit::Done);
         assert_eq!(code, exit, "{result:?}");
     }
     check(3, &[1, 2, 3], Exit::Done);
@@ -172,7 +174,7 @@ fn running_cluster_is_never_bootstrapped_again() {
             "{refusal}"
         );
         assert!(refusal.to_string().contains("provision replace a"), "{refusal}");
-        assert_eq!(ClusterError::from(refusal).exit().code(), 8);
+        assert_eq!(ClusterError::from(refusal).kind().exit().code(), 8);
     }
     let assert_refusal = |b: ProbeResult, is_expected: fn(&BootstrapRefusal) -> bool| {
         let refusal = decide(b, ready("c")).expect_err("a cluster exists");
@@ -204,7 +206,7 @@ fn mismatched_configurations_refuse_to_bootstrap() {
         let reported = BootstrapReady { name, founds };
         let refusal = decide(ProbeResult::Ready(reported), ready("c")).expect_err("they differ");
         assert!(matches!(refusal, BootstrapRefusal::ConfigMismatch { .. }), "{refusal}");
-        assert_eq!(ClusterError::from(refusal).exit(), Exit::BadConfiguration);
+        assert_eq!(ClusterError::from(refusal).kind().exit(), Exit::BadConfiguration);
     }
 }
 
@@ -556,7 +558,7 @@ fn assert_refused(fake: &FakeEnvironment, mode: JoinMode, exit: Exit, words: &st
     let mut tried = fake.clone();
     let error = join_cluster(&mut tried, mode).expect_err(words);
     assert!(error.to_string().contains(words), "{error}");
-    assert_eq!(error.exit(), exit, "{error}");
+    assert_eq!(error.kind().exit(), exit, "{error}");
     assert_eq!(tried.members, fake.members);
     assert_eq!(tried.host.calls, fake.host.calls, "nothing was changed");
 }

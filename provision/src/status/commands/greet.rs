@@ -13,7 +13,7 @@ use crate::command::CommandError;
 use crate::config::{Cluster, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, reject_root_flag};
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::host::prepare::{ConfigUnreadable, WhenMissing, configuration};
 use crate::host::unit_state;
 use crate::output::{Output, sanitize};
 use crate::paths::{self, SERVER_UNIT};
@@ -183,10 +183,9 @@ fn without_response(error: &MemberError, unit: Option<&str>, is_first_boot: bool
 }
 
 fn without_configuration(error: &CommandError, is_first_boot: bool) -> Greeting {
-    let cause = match error {
-        CommandError::ConfigUnreadable { source, .. } => Some(source.kind()),
-        _ => None,
-    };
+    let cause = error
+        .downcast_ref::<ConfigUnreadable>()
+        .map(|unreadable| unreadable.source.kind());
     match cause {
         Some(ErrorKind::NotFound) => unconfigured(is_first_boot),
         Some(ErrorKind::PermissionDenied) => {

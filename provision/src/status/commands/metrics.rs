@@ -46,7 +46,7 @@ pub(crate) fn run(
     match &spec.alerts.textfile_dir {
         Some(dir) if !arguments.stdout => {
             if let Some(missing) = spec.alerts.missing_textfile_dir() {
-                return Err(CommandError::Usage(missing));
+                return Err(CommandError::usage(missing));
             }
             write(dir, &collected, output)?;
         }

@@ -139,7 +139,7 @@ fn without_systemd(
 ) -> Result<Exit, CommandError> {
     if arguments.watch {
         let text = "status --watch also shows units, but systemd is not running on this host; run: provision status, or: provision members";
-        return Err(CommandError::Usage(text.to_owned()));
+        return Err(CommandError::usage(text.to_owned()));
     }
     let (spec, record) = spec_and_record(global)?;
     show_version(output);

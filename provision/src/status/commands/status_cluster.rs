@@ -8,13 +8,13 @@ use provision_base::text::{align_columns, pluralize};
 use serde::Deserialize;
 
 use crate::command::CommandError;
-use crate::command::guard::shell_word;
 use crate::config::ByteSize;
 use crate::deploy::Condition;
 use crate::deploy::commands::all_hosts::{self, ClusterStatus, exit_of, worst};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepEvent, StepStatus};
+use provision_base::text::shell_word;
 
 /// How long a host may take to report. Its slowest query, the listing of the archive, gives up after a minute.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(120);

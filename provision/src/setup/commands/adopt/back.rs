@@ -38,7 +38,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     let unfinished = AdoptionRecord::unfinished()?;
     let is_unfinished = unfinished.is_some();
     let Some(mut rollback) = unfinished.map_or_else(AdoptionRecord::completed, |it| Ok(Some(it)))? else {
-        return Err(CommandError::Usage(format!(
+        return Err(CommandError::usage(format!(
             "no etcd was taken over on this host ({} is missing). To run one on the data of holdfast, see \"holdfast level\", stop holdfast.service, then start etcd with the same settings on the same data directory",
             paths::ADOPTED_FILE
         )));
@@ -133,10 +133,10 @@ fn level_to_lower(rollback: &AdoptionRecord, endpoint: &MemberAddress) -> Result
     };
     let level = server_tool()
         .level(endpoint, None, LEVEL_TIMEOUT)
-        .map_err(|error| CommandError::Usage(tool_message(error)))?;
+        .map_err(|error| CommandError::usage(tool_message(error)))?;
     let is_higher = major_minor(&level) > Some((major, minor));
     if is_higher && (major, minor) < OLDEST_DOWNGRADE_TARGET {
-        return Err(CommandError::Usage(format!(
+        return Err(CommandError::usage(format!(
             "etcd {major}.{minor} cannot open the data any more: the cluster is at level {level} and cannot go below 3.5"
         )));
     }
@@ -146,7 +146,7 @@ fn level_to_lower(rollback: &AdoptionRecord, endpoint: &MemberAddress) -> Result
 fn set_level(endpoint: &MemberAddress, level: &str) -> Result<(), CommandError> {
     let set = server_tool().level(endpoint, Some(level), LEVEL_TIMEOUT);
     set.map(drop).map_err(|error| {
-        CommandError::Usage(format!(
+        CommandError::usage(format!(
             "etcd {level} cannot open the data yet: {}",
             tool_message(error)
         ))

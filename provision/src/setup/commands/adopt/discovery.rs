@@ -33,7 +33,7 @@ fn refusal(why: &str) -> String {
 }
 
 pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
-    let refused = |why: String| CommandError::Usage(refusal(&why));
+    let refused = |why: String| CommandError::usage(refusal(&why));
     let etcd = only_etcd()?;
     let dependents = check_surroundings(&etcd)?;
     let server = server_tool();
@@ -86,11 +86,11 @@ fn only_etcd() -> Result<RunningEtcd, CommandError> {
     let mut all = RunningEtcd::all()?;
     match (all.pop(), all.len()) {
         (Some(etcd), 0) => Ok(etcd),
-        (None, _) => Err(CommandError::Usage(
+        (None, _) => Err(CommandError::usage(
             "no etcd runs on this host; start it first, as its flags and members are read from the running process"
                 .to_owned(),
         )),
-        (Some(_), more) => Err(CommandError::Usage(format!(
+        (Some(_), more) => Err(CommandError::usage(format!(
             "{} etcd processes run on this host; stop all but the one to take over",
             more + 1
         ))),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, TlsFiles};
-use crate::command::Failure;
+use crate::command::{ErrorKind, Failure};
 use crate::config::HttpUrl;
 use crate::exit_code::Exit;
 use crate::paths;
@@ -39,8 +39,8 @@ pub(super) struct LoginError {
 }
 
 impl Failure for LoginError {
-    fn exit(&self) -> Exit {
-        self.exit
+    fn kind(&self) -> ErrorKind {
+        ErrorKind::of_exit(self.exit)
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) fn log_in(urls: &[HttpUrl], logins: &[TlsFiles]) -> Result<Login, Log
             match attempt(&address, tls) {
                 Ok(login) => return Ok(login),
                 Err(error) => {
-                    exit = error.exit();
+                    exit = error.kind().exit();
                     let error = error.to_string();
                     needs_user |= AUTH_ERRORS.iter().any(|words| error.contains(words));
                     attempts.push(format!("  {}: {error}", describe(address.tls.as_ref())));

@@ -278,7 +278,7 @@ fn write_configuration(discovered: &DiscoveredEtcd) -> Result<(), CommandError> 
     match std::fs::read(path) {
         Ok(existing) if existing == discovered.text.as_bytes() => {}
         Ok(_) => {
-            return Err(CommandError::Usage(format!(
+            return Err(CommandError::usage(format!(
                 "{} already exists; move it away, then run this again",
                 path.display()
             )));
