@@ -10,7 +10,7 @@ use crate::checks::preflight::{CheckOptions, FixMode, findings_and_fixes, has_fa
 use crate::command::CommandError;
 use crate::config::{HttpUrl, SkippedCheck};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::output::{Output, StepStatus};
 
@@ -52,7 +52,6 @@ enum FixAction {
 }
 
 pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: &Output) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "check")?;
     if arguments.fix == Some(FixAction::Undo) {
         return undo(global, arguments.plan, output);
     }

@@ -5,24 +5,29 @@ mod help;
 mod manual;
 #[cfg(test)]
 mod reference_tests;
+mod rules;
+#[cfg(test)]
+mod rules_tests;
+mod table;
 
 use std::ffi::OsString;
 use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use nix::sys::stat::{Mode, umask};
 
+use self::rules::Invocation;
+use self::table::OnCluster;
 use crate::backup::commands as backup;
 use crate::backup::commands::{recover_quorum, restore};
 use crate::checks::command as check;
 use crate::cluster::commands::{defrag, lock, members, restart, update_os, upgrade};
-use crate::deploy::commands::all_hosts::Scope;
+use crate::command::CommandError;
+use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::{
     all_hosts, create_backup, deploy, init_config, inspect, issue, recovery, rotate_ca, set_clients, starter, teardown,
     update_os as update_all_hosts,
 };
-use crate::deploy::{LONG_LIMIT, SHORT_LIMIT};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
 use crate::image::commands::{grow_data, image, package, seeds};
@@ -139,39 +144,6 @@ enum Command {
     Man(manual::ManArguments),
 }
 
-impl Command {
-    /// The call for the hosts, if `--cluster` only passes this command on.
-    fn forwarded(&self, command_line: &[OsString]) -> Option<(ClusterCall<'_>, Scope)> {
-        let (hosts, scope) = match self {
-            Command::Members(WithCluster { hosts, .. }) => (hosts, Scope::Any(SHORT_LIMIT)),
-            Command::Defrag(WithCluster { hosts, local }) if local.recover_space => (hosts, Scope::Leader(LONG_LIMIT)),
-            Command::Defrag(WithCluster { hosts, .. }) => (hosts, Scope::Any(LONG_LIMIT)),
-            Command::Check(WithCluster { hosts, .. })
-            | Command::Pki(pki::PkiCommand::Status(hosts) | pki::PkiCommand::Renew(WithCluster { hosts, .. })) => {
-                (hosts, Scope::Each)
-            }
-            Command::Restart(WithCluster { hosts, .. }) => (hosts, Scope::Rolling),
-            _ => return None,
-        };
-        Some((hosts.forward(command_line)?, scope))
-    }
-
-    /// Whether the command's files belong to the caller rather than to the host, so that the caller's umask applies.
-    fn writes_for_caller(&self) -> bool {
-        matches!(
-            self,
-            Command::InitConfig(_)
-                | Command::Deploy(_)
-                | Command::Seeds(_)
-                | Command::Report(_)
-                | Command::Pki(pki::PkiCommand::Issue(_))
-                | Command::Image(_)
-                | Command::Package(_)
-                | Command::Man(_)
-        )
-    }
-}
-
 /// The whole command line, also for completions and manual pages.
 pub(crate) fn definition() -> clap::Command {
     help::with_grouped_commands(CommandLine::command())
@@ -203,86 +175,102 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let parsed = definition()
         .try_get_matches_from(&arguments)
-        .and_then(|matches| CommandLine::from_arg_matches(&matches));
-    let line = match parsed {
-        Ok(line) => line,
+        .and_then(|matches| Ok((CommandLine::from_arg_matches(&matches)?, matches)));
+    let (mut line, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => return print_clap_error(&explain_cluster_flag(error, &arguments)),
     };
-    if nix::unistd::geteuid().is_root() && !line.command.writes_for_caller() {
-        // The service user must be able to use what root and its child processes create, also on a host with umask 027.
-        // Private files get their mode explicitly.
-        umask(Mode::S_IWGRP | Mode::S_IWOTH);
-    }
+
+    let invocation = Invocation::new(&matches);
+    line.global.config_version = invocation.config_version();
     let output = Output::from_process(line.global.json);
-    let global = &line.global;
-    let result = match &line.command {
-        command if let Some((call, scope)) = command.forwarded(&arguments) => {
-            all_hosts::run_in_turn(global, &call, scope, &output)
+    let exit = match execute(&invocation, &line, &arguments, &output) {
+        Ok(exit) => invocation.exit(exit, &output),
+        Err(error) => {
+            let facts = serde_json::json!({ "kind": error.kind().json_name() });
+            output.error_with(&error.cause().to_string(), error.hints(), &facts);
+            error.exit()
         }
-        Command::InitConfig(arguments) => init_config::run(global, arguments, &output),
-        Command::Deploy(arguments) => deploy::run(global, arguments, &output),
-        Command::SetClients => set_clients::run(global, &output),
-        Command::Teardown(arguments) => teardown::run(global, arguments, &output),
-        Command::Inspect => inspect::run(global, &output),
-        Command::Render(arguments) => render::run(global, arguments, &output),
-        Command::Plan(arguments) => plan::run(global, arguments, &output),
-        Command::Apply(arguments) => apply::run(global, arguments, &output),
-        Command::Check(arguments) => check::run(global, &arguments.local, &output),
-        Command::Bootstrap(arguments) => bootstrap::run(global, arguments, &output),
-        Command::Join(arguments) => join::run_join(global, arguments, &output),
-        Command::Replace(arguments) => join::run_replace(global, arguments, &output),
-        Command::Repair => repair::run(global, &output),
-        Command::Remove(arguments) => remove::run(global, arguments, &output),
-        Command::Adopt(arguments) => adopt::run(global, arguments, &output),
-        Command::Members(arguments) => members::run(global, &arguments.local, &output),
-        Command::Seeds(arguments) => seeds::run(arguments, &output),
-        Command::FirstBoot(arguments) => first_boot::run(global, arguments, &output),
-        Command::GrowData => grow_data::run(global, &output),
-        Command::Status(arguments) => status::run(global, arguments, &output),
+    };
+    output.final_exit(exit)
+}
+
+/// `words` is the command line as it was typed.
+fn execute(
+    invocation: &Invocation<'_>,
+    line: &CommandLine,
+    words: &[OsString],
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    invocation.check_global_flags()?;
+    invocation.begin();
+
+    if let Some(OnCluster::Forward(scope)) = invocation.properties.cluster
+        && let Some(file) = invocation.cluster_file()
+    {
+        return all_hosts::run_in_turn(&ClusterCall::forwarding(file, words), scope, output);
+    }
+
+    let global = &line.global;
+    match &line.command {
+        Command::InitConfig(arguments) => init_config::run(global, arguments, output),
+        Command::Deploy(arguments) => deploy::run(arguments, output),
+        Command::SetClients => set_clients::run(global, output),
+        Command::Teardown(arguments) => teardown::run(arguments, output),
+        Command::Inspect => inspect::run(global, output),
+        Command::Render(arguments) => render::run(global, arguments, output),
+        Command::Plan(arguments) => plan::run(global, arguments, output),
+        Command::Apply(arguments) => apply::run(global, arguments, output),
+        Command::Check(arguments) => check::run(global, &arguments.local, output),
+        Command::Bootstrap(arguments) => bootstrap::run(global, arguments, output),
+        Command::Join(arguments) => join::run_join(global, arguments, output),
+        Command::Replace(arguments) => join::run_replace(global, arguments, output),
+        Command::Repair => repair::run(global, output),
+        Command::Remove(arguments) => remove::run(global, arguments, output),
+        Command::Adopt(arguments) => adopt::run(global, arguments, output),
+        Command::Members(arguments) => members::run(global, &arguments.local, output),
+        Command::Seeds(arguments) => seeds::run(arguments, output),
+        Command::FirstBoot(arguments) => first_boot::run(global, arguments, output),
+        Command::GrowData => grow_data::run(global, output),
+        Command::Status(arguments) => status::run(global, arguments, output),
         Command::Greet(arguments) if arguments.console => console::run(global),
-        Command::Greet(_) => greet::run(global, &output),
-        Command::Report(arguments) => report::run(global, arguments, &output),
-        Command::Defrag(arguments) => defrag::run(global, &arguments.local, &output),
-        Command::Restart(arguments) => restart::run(global, &arguments.local, &output),
-        Command::Upgrade(arguments) => upgrade::run(global, arguments, &output),
+        Command::Greet(_) => greet::run(global, output),
+        Command::Report(arguments) => report::run(global, arguments, output),
+        Command::Defrag(arguments) => defrag::run(global, &arguments.local, output),
+        Command::Restart(arguments) => restart::run(global, &arguments.local, output),
+        Command::Upgrade(arguments) => upgrade::run(global, arguments, output),
         Command::UpdateOs(arguments) => match arguments.cluster_call() {
-            Some(call) => update_all_hosts::run(global, &call, arguments.plan, &output),
-            None => update_os::run(global, arguments, &output),
+            Some(call) => update_all_hosts::run(&call, arguments.plan, output),
+            None => update_os::run(global, arguments, output),
         },
-        Command::Lock(command) => lock::run(global, command, &output),
+        Command::Lock(command) => lock::run(global, command, output),
         Command::Backup(backup::BackupCommand::List(arguments)) if let Some(call) = arguments.cluster_call() => {
-            all_hosts::run(global, &call, SHORT_LIMIT, &output)
+            all_hosts::run(&call, SHORT_LIMIT, output)
         }
         Command::Backup(backup::BackupCommand::Create(arguments)) if let Some(file) = &arguments.cluster => {
-            create_backup::run(global, file, arguments, &output)
+            create_backup::run(file, arguments, output)
         }
-        Command::Backup(command) => backup::run(global, command, &output),
-        Command::Restore(arguments) => restore::run(global, arguments, &output),
+        Command::Backup(command) => backup::run(global, command, output),
+        Command::Restore(arguments) => restore::run(global, arguments, output),
         Command::RecoverQuorum(arguments) => match &arguments.cluster {
-            Some(file) => recovery::recover_quorum(global, file, arguments, &output),
-            None => recover_quorum::run(global, arguments, &output),
+            Some(file) => recovery::recover_quorum(file, arguments, output),
+            None => recover_quorum::run(global, arguments, output),
         },
-        Command::Metrics(arguments) => metrics::run(global, arguments, &output),
+        Command::Metrics(arguments) => metrics::run(global, arguments, output),
         Command::Pki(pki::PkiCommand::RotateCa(arguments)) if let Some(file) = &arguments.cluster => {
-            rotate_ca::run(global, file, arguments, &output)
+            rotate_ca::run(file, arguments, output)
         }
         Command::Pki(pki::PkiCommand::Issue(arguments)) if let Some(file) = &arguments.cluster => {
-            issue::run(global, file, arguments, &output)
+            issue::run(file, arguments, output)
         }
-        Command::Pki(command) => pki::run(global, command, &output),
-        Command::Token(command) => token::run(global, command, &output),
-        Command::Image(command) => image::run(command, &arguments, &output),
-        Command::Package(arguments) => package::run(arguments, &definition(), &output),
-        Command::Explain(arguments) => explain::command::run(arguments, &output),
-        Command::Completion(arguments) => manual::completion(arguments, &definition(), &output),
-        Command::Man(arguments) => manual::man(arguments, &definition(), &output),
-    };
-    let exit = result.unwrap_or_else(|error| {
-        let facts = serde_json::json!({ "kind": error.kind().json_name() });
-        output.error_with(&error.cause().to_string(), error.hints(), &facts);
-        error.exit()
-    });
-    output.final_exit(exit)
+        Command::Pki(command) => pki::run(global, command, output),
+        Command::Token(command) => token::run(global, command, output),
+        Command::Image(command) => image::run(command, words, output),
+        Command::Package(arguments) => package::run(arguments, &definition(), output),
+        Command::Explain(arguments) => explain::command::run(arguments, output),
+        Command::Completion(arguments) => manual::completion(arguments, &definition(), output),
+        Command::Man(arguments) => manual::man(arguments, &definition(), output),
+    }
 }
 
 #[cfg(test)]

@@ -3,14 +3,19 @@
 use std::fs;
 use std::path::Path;
 
+use super::table::{COMMANDS, Changes, PlanExit, Properties};
 use crate::config::{self, CheckId};
+use crate::host::arguments::ConfigVersion;
 use crate::host::render;
 use crate::status::metrics::METRICS;
 
 #[test]
 fn generated_reference_pages_are_current() {
     let pages = [
-        ("provision.md", commands("provision", &super::definition())),
+        (
+            "provision.md",
+            properties() + &commands("provision", &super::definition()),
+        ),
         ("checks.md", checks()),
         ("alerts.md", alerts() + &host_metrics()),
     ];
@@ -36,6 +41,53 @@ fn table<const COLUMNS: usize>(titles: [&str; COLUMNS], rows: impl Iterator<Item
         return rows;
     }
     format!("\n| {} |\n{}|\n{rows}", titles.join(" | "), "|---".repeat(COLUMNS))
+}
+
+fn properties() -> String {
+    let program = super::definition();
+    let is_visible = |row: &&Properties| {
+        let command = row.name.split(' ').try_fold(&program, clap::Command::find_subcommand);
+        command.is_some_and(|command| !command.is_hide_set())
+    };
+
+    let rows = COMMANDS.iter().filter(is_visible).map(|row| {
+        let changes = match row.changes {
+            Changes::Nothing => "nothing",
+            Changes::CallerFiles => "your files",
+            Changes::Hosts => "hosts",
+            Changes::HostsAndCallerFiles => "hosts, your files",
+        };
+        let config = match row.config {
+            Some(ConfigVersion::Edited) => "edited",
+            Some(ConfigVersion::Applied) => "applied",
+            None => "",
+        };
+        let plan = match row.plan {
+            Some(PlanExit::Pending) => "4 if pending",
+            Some(PlanExit::Readiness) => "0 if possible",
+            None => "",
+        };
+        let mark = |is_accepted| if is_accepted { "yes" } else { "" };
+        let locks: Vec<String> = row
+            .locks
+            .iter()
+            .map(|lock| format!("{lock:?}").to_lowercase())
+            .collect();
+
+        let (name, locks) = (format!("`{}`", row.name), locks.join(", "));
+        let (root, cluster) = (mark(row.accepts_root), mark(row.cluster.is_some()));
+        [&name, changes, config, root, cluster, plan, &locks].map(str::to_owned)
+    });
+    let titles = [
+        "command",
+        "changes",
+        "configuration",
+        "`--root`",
+        "`--cluster`",
+        "`--plan`",
+        "locks",
+    ];
+    table(titles, rows)
 }
 
 fn commands(name: &str, command: &clap::Command) -> String {

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::view::ClusterView;
 use crate::client::{MemberAddress, MemberClient, MemberError, inspect_cluster};
 use crate::clock;
+use crate::command::locks::Lock;
 use crate::command::{ErrorKind, Failure};
 use crate::config::Spec;
 
@@ -181,6 +182,7 @@ pub(crate) fn acquire_lock(
     endpoint: &MemberAddress,
     op: &str,
 ) -> Result<AcquireResult, MemberError> {
+    Lock::Cluster.assert_declared();
     if view.members.len() == 1 {
         return Ok(AcquireResult::Acquired(ClusterLock::SingleMember));
     }

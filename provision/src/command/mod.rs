@@ -1,8 +1,9 @@
-//! What all commands share: their error type, and confirmations.
+//! What all commands share: their error type, their locks, and confirmations.
 
 pub(crate) mod confirm;
 mod error;
 pub(crate) mod guard;
+pub(crate) mod locks;
 
 pub(crate) use error::{CommandError, ErrorKind, Failure};
 pub(crate) use provision_base::hint::Hint;

@@ -1,7 +1,6 @@
 //! What every command for a whole cluster starts with: its file, its options, and the connections to its hosts.
 
 use std::cell::Cell;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -14,10 +13,9 @@ use super::secrets::SecretsDir;
 use super::{ClusterFile, DeployError, HostEntry};
 use crate::client::parallel_map;
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::locks::Lock;
 use crate::config::TimeSpan;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepLine, StepStatus};
 use provision_base::text::shell_word;
 
@@ -123,16 +121,6 @@ impl Options {
             ..Options::reading()
         }
     }
-}
-
-/// Reads a cluster's file.
-pub(crate) fn read_file(global: &GlobalArguments, path: &Path) -> Result<ClusterFile, CommandError> {
-    let is_local = global.config != Path::new(crate::paths::CONFIG_FILE);
-    if is_local || global.root.is_some() || global.profile.is_some() {
-        let text = "--config, --root and --profile are for one host; a cluster has all settings in its file";
-        return Err(CommandError::usage(text.to_owned()));
-    }
-    Ok(ClusterFile::read(path)?)
 }
 
 impl<'a> Context<'a> {
@@ -276,6 +264,7 @@ impl<'a> Context<'a> {
 
     /// Returns whether it has waited for another run.
     fn lock_run(&mut self) -> Result<bool, DeployError> {
+        Lock::Deploy.assert_declared();
         let has_waited = Cell::new(false);
         let on_wait = |line: &str| {
             if !has_waited.replace(true) {

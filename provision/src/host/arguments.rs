@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::command::CommandError;
 use crate::config::{AbsolutePath, Profile};
 use crate::host::ServerTool;
 use crate::paths;
 
-/// Arguments that every command takes.
-#[derive(Debug, Args)]
+/// Arguments that may stand before or after a command. `cli/table.rs` says which commands accept them.
+#[derive(Clone, Debug, Args)]
 pub(crate) struct GlobalArguments {
     /// Print JSON for machines, one object per line
     #[arg(long, global = true)]
@@ -22,14 +21,46 @@ pub(crate) struct GlobalArguments {
     /// Override the profile of the configuration
     #[arg(long, global = true, value_name = "PROFILE")]
     pub(crate) profile: Option<Profile>,
-    /// Work on the directory tree DIR instead of this host: write files and unit links, start nothing. --root / is
-    /// this host's own tree, for example inside an image that is being baked
+    /// With plan, apply and render: work on the directory tree DIR instead of this host, and start nothing. --root /
+    /// is this host's own tree, for example inside an image that is being baked
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) root: Option<PathBuf>,
     /// Replaces tls.dir, for tests that run without root and units: the setting rejects all directories that they can
     /// write to
     #[arg(long, global = true, hide = true, value_parser = |text: &str| AbsolutePath::try_from(text.to_owned()))]
     pub(crate) tls_dir: Option<AbsolutePath>,
+    /// What the command reads unless `--config` names another file.
+    #[arg(skip = ConfigVersion::Edited)]
+    pub(crate) config_version: ConfigVersion,
+}
+
+impl GlobalArguments {
+    /// The arguments for this host's own configuration.
+    pub(crate) fn for_this_host(config_version: ConfigVersion) -> GlobalArguments {
+        GlobalArguments {
+            json: false,
+            config: paths::CONFIG_FILE.into(),
+            profile: None,
+            root: None,
+            tls_dir: None,
+            config_version,
+        }
+    }
+}
+
+/// One of the two versions of a host's configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConfigVersion {
+    /// The files in `/etc/holdfast` as they are now.
+    Edited,
+    /// The settings that are in force.
+    Applied,
+}
+
+/// Whether one of our units has started this command. They say so in a variable, because an earlier release, which may
+/// be installed again, would refuse an unknown flag.
+pub(crate) fn is_run_by_unit() -> bool {
+    std::env::var_os("PROVISION_SCHEDULED").is_some()
 }
 
 /// Paths that tests replace.
@@ -51,15 +82,6 @@ impl TestPaths {
     /// The file in the state directory that corresponds to `path` on a host.
     pub(crate) fn state_file(&self, path: &str) -> PathBuf {
         self.state_dir.join(Path::new(path).file_name().unwrap_or_default())
-    }
-}
-
-pub(crate) fn reject_root_flag(global: &GlobalArguments, command: &str) -> Result<(), CommandError> {
-    match global.root {
-        None => Ok(()),
-        Some(_) => Err(CommandError::usage(format!(
-            "{command} works on this host only and does not accept --root"
-        ))),
     }
 }
 
@@ -86,21 +108,23 @@ pub(crate) struct ClusterCall<'a> {
     pub(crate) arguments: Vec<String>,
 }
 
-impl ClusterArgument {
-    /// The call with this process's command line, if `--cluster` is given.
-    pub(crate) fn forward(&self, command_line: &[OsString]) -> Option<ClusterCall<'_>> {
-        let mut call = self.call(&[])?;
+impl ClusterCall<'_> {
+    /// The call that passes this process's command line on to the hosts in `file`.
+    pub(crate) fn forwarding<'a>(file: &'a Path, command_line: &[OsString]) -> ClusterCall<'a> {
+        let mut arguments = Vec::new();
         let mut words = command_line.iter().skip(1).map(|word| word.to_string_lossy());
         while let Some(word) = words.next() {
             if word == "--cluster" {
                 words.next();
             } else if word != "--json" && !word.starts_with("--cluster=") {
-                call.arguments.push(word.into_owned());
+                arguments.push(word.into_owned());
             }
         }
-        Some(call)
+        ClusterCall { file, arguments }
     }
+}
 
+impl ClusterArgument {
     /// The call of `provision` with `arguments` on all hosts, if `--cluster` is given.
     pub(crate) fn call(&self, arguments: &[&str]) -> Option<ClusterCall<'_>> {
         Some(ClusterCall {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use crate::command::locks::Lock;
 use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::config::{self, ClusterRecord, ConfigSource, Layer, Origin, Spec, StartMode};
 use crate::host::arguments::GlobalArguments;
@@ -210,6 +211,7 @@ pub(crate) fn prepare(global: &GlobalArguments, when_missing: WhenMissing) -> Re
 /// Locks the target against other commands that change it. From here on this command also survives the loss of its
 /// terminal, because it must restart the services that it stops.
 pub(crate) fn lock_host(global: &GlobalArguments) -> Result<host::lock::FileLock, CommandError> {
+    Lock::Host.assert_declared();
     host::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
     let (lock, name) = match &global.root {
         // Lock the tree's root directory itself, so that no lock file is left in the tree.
@@ -227,14 +229,12 @@ pub(crate) fn lock_host(global: &GlobalArguments) -> Result<host::lock::FileLock
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::arguments::ConfigVersion;
 
     fn global(root: &Path) -> GlobalArguments {
         GlobalArguments {
-            json: false,
-            config: paths::CONFIG_FILE.into(),
-            profile: None,
             root: Some(root.to_owned()),
-            tls_dir: None,
+            ..GlobalArguments::for_this_host(ConfigVersion::Edited)
         }
     }
 

@@ -40,6 +40,7 @@ fn with_root(child: Subprocess, target: &Target) -> Subprocess {
 
 pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> {
     match target {
+        Target::Tree(_) if !has_link(target, name) => Ok(UnitFacts::default()),
         Target::Tree(_) => {
             // The exit code is 1 for a disabled or missing unit.
             let finished = systemctl(target).arg("is-enabled").arg(name).run_unchecked()?;
@@ -50,6 +51,16 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
         }
         Target::Live => Ok(parse_unit(&show(name, UNIT_PROPERTIES)?)),
     }
+}
+
+/// Whether a directory such as `multi-user.target.wants` has an entry for the unit. Without one it cannot be enabled, so
+/// the plan for a new tree needs none of systemd's tools.
+fn has_link(target: &Target, name: &str) -> bool {
+    let mut dirs = std::fs::read_dir(target.path(crate::paths::UNIT_DIR))
+        .into_iter()
+        .flatten()
+        .flatten();
+    dirs.any(|dir| dir.path().join(name).is_symlink())
 }
 
 /// Like [`unit()`], with a single request to a running systemd.

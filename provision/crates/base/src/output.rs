@@ -5,6 +5,7 @@
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -95,6 +96,7 @@ pub struct Output {
     stderr_is_journal: bool,
     /// The first error while writing to stdout.
     write_error: Arc<OnceLock<io::Error>>,
+    has_pending_steps: Arc<AtomicBool>,
 }
 
 impl Output {
@@ -118,6 +120,7 @@ impl Output {
             journal,
             stderr_is_journal: is_journal(&io::stderr()),
             write_error: Arc::default(),
+            has_pending_steps: Arc::default(),
         }
     }
 
@@ -141,6 +144,16 @@ impl Output {
         self.write_error.get().is_some()
     }
 
+    /// Whether a step has been printed as pending.
+    pub fn has_pending_steps(&self) -> bool {
+        self.has_pending_steps.load(Ordering::Relaxed)
+    }
+
+    fn record_status(&self, status: StepStatus) {
+        self.has_pending_steps
+            .fetch_or(status == StepStatus::Pending, Ordering::Relaxed);
+    }
+
     /// Whether the output is JSON.
     pub fn is_json(&self) -> bool {
         self.json
@@ -149,6 +162,7 @@ impl Output {
     /// Prints one step of the work: `ok  files  /etc/x (0.1 s)`. With `--json`, prints an event with the same content
     /// plus the fields of `facts`.
     pub fn step(&self, line: &StepLine<'_>) {
+        self.record_status(line.status);
         if self.json {
             let mut event = json!(StepEvent {
                 phase: line.phase.to_owned(),
@@ -204,6 +218,7 @@ impl Output {
                 facts,
             });
         } else {
+            self.record_status(status);
             self.stdout(&format!("{}{phase}: {text}", self.priority(status.priority())));
         }
     }

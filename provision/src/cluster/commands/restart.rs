@@ -16,7 +16,7 @@ use crate::cluster::rolling::{self, LiveCluster};
 use crate::command::CommandError;
 use crate::config::TimeSpan;
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::output::{Output, StepStatus};
@@ -50,7 +50,6 @@ pub(crate) fn run(
     arguments: &RestartArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "restart")?;
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let endpoint = MemberAddress::local(&spec);
     if arguments.plan {

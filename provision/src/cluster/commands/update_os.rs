@@ -14,7 +14,7 @@ use crate::cluster::rolling::{self, LiveCluster, RollingError};
 use crate::command::CommandError;
 use crate::config::{RebootPolicy, Spec, TimeSpan};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterArgument, ClusterCall, GlobalArguments, reject_root_flag};
+use crate::host::arguments::{ClusterArgument, ClusterCall, GlobalArguments};
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::os_update::apt::{self, Update};
 use crate::host::os_update::{OsUpdateError, kernel_fallback, reboot_reason, window};
@@ -61,7 +61,6 @@ pub(crate) fn run(
     arguments: &UpdateOsArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, PHASE)?;
     if !apt::is_installed() {
         return Err(OsUpdateError::NoApt.into());
     }

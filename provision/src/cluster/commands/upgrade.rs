@@ -18,7 +18,7 @@ use crate::command::CommandError;
 use crate::command::confirm::finish_plan_only;
 use crate::config::{Spec, TimeSpan};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::host::render::{ARCHIVE_UNIT, PKI_UNIT};
@@ -64,7 +64,6 @@ pub(crate) fn run(
     arguments: &UpgradeArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "upgrade")?;
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let environment = std::fs::read_to_string(paths::ENVIRONMENT_FILE).unwrap_or_default();
     if would_require_client_certs(&spec, &environment) {

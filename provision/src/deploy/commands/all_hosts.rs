@@ -13,12 +13,13 @@ use crate::client::parallel_map;
 use crate::command::CommandError;
 use crate::deploy::DeployError;
 use crate::deploy::advice::{self, Condition};
-use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, read_file};
+use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
+use crate::deploy::file::ClusterFile;
 use crate::deploy::history::{self, History};
 use crate::deploy::observe::inspect;
 use crate::deploy::remote::{Presence, Reply, SHORT_LIMIT, exit_for};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterCall, GlobalArguments};
+use crate::host::arguments::ClusterCall;
 use crate::output::Output;
 
 const PHASE: &str = "hosts";
@@ -30,13 +31,12 @@ pub(crate) type HostReply = (String, Result<Reply, DeployError>);
 
 /// Runs `provision` with `arguments` on all hosts in parallel. A host that needs longer than `limit` has failed.
 pub(crate) fn collect(
-    global: &GlobalArguments,
     path: &Path,
     arguments: &[&str],
     limit: Duration,
     output: &Output,
 ) -> Result<Vec<HostReply>, CommandError> {
-    let context = Context::new(read_file(global, path)?, reading_within(limit), output)?;
+    let context = Context::new(ClusterFile::read(path)?, reading_within(limit), output)?;
     let bar = output.bar(PHASE);
     bar.message(WAITING_FOR_ALL);
     Ok(parallel_map(&context.remotes, |host| {
@@ -55,13 +55,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) deployed: Option<String>,
 }
 
-pub(crate) fn status(
-    global: &GlobalArguments,
-    path: &Path,
-    limit: Duration,
-    output: &Output,
-) -> Result<ClusterStatus, CommandError> {
-    let context = Context::new(read_file(global, path)?, reading_within(limit), output)?;
+pub(crate) fn status(path: &Path, limit: Duration, output: &Output) -> Result<ClusterStatus, CommandError> {
+    let context = Context::new(ClusterFile::read(path)?, reading_within(limit), output)?;
     let bar = output.bar(PHASE);
     bar.message(WAITING_FOR_ALL);
     let (hosts, copies): (Vec<_>, Vec<Option<History>>) = parallel_map(&context.remotes, |host| {
@@ -145,14 +140,9 @@ impl Scope {
 }
 
 /// Runs the command on all hosts in parallel, and prints the output of each under its name.
-pub(crate) fn run(
-    global: &GlobalArguments,
-    call: &ClusterCall<'_>,
-    limit: Duration,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(call: &ClusterCall<'_>, limit: Duration, output: &Output) -> Result<Exit, CommandError> {
     let mut results = Results::default();
-    for (name, reply) in collect(global, call.file, &command_line(call, output), limit, output)? {
+    for (name, reply) in collect(call.file, &command_line(call, output), limit, output)? {
         show_heading(&name, output);
         if let Ok(reply) = &reply {
             output.line(&format!("{}{}", reply.stdout, reply.stderr));
@@ -163,13 +153,8 @@ pub(crate) fn run(
 }
 
 /// Runs the command on one host at a time, and prints its output as it arrives.
-pub(crate) fn run_in_turn(
-    global: &GlobalArguments,
-    call: &ClusterCall<'_>,
-    scope: Scope,
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let file = read_file(global, call.file)?;
+pub(crate) fn run_in_turn(call: &ClusterCall<'_>, scope: Scope, output: &Output) -> Result<Exit, CommandError> {
+    let file = ClusterFile::read(call.file)?;
     let context = match scope {
         Scope::Rolling => Context::open(
             file,

@@ -10,22 +10,17 @@ use crate::backup::commands::create::{CreateArguments, SavedBackup};
 use crate::backup::hash_file;
 use crate::command::CommandError;
 use crate::deploy::DeployError;
-use crate::deploy::context::{Context, Options, read_file};
+use crate::deploy::context::{Context, Options};
+use crate::deploy::file::ClusterFile;
 use crate::deploy::remote::{Remote, Request};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::host::{file_error, remove_if_present, sync_parent};
 use crate::output::{Output, StepStatus};
 
 const PHASE: &str = "backup";
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    path: &Path,
-    arguments: &CreateArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let file = read_file(global, path)?;
+pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> Result<Exit, CommandError> {
+    let file = ClusterFile::read(path)?;
     if let Some(out) = arguments.out.as_ref().filter(|out| out.exists()) {
         return Err(CommandError::usage(format!("--out {}: the file exists", out.display())));
     }

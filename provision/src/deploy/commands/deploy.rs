@@ -8,14 +8,11 @@ use super::recovery::{self, RestoreRequest, Source};
 use crate::command::CommandError;
 use crate::command::guard::Consent;
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
-use crate::deploy::context::{
-    AbsentHosts, Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions, read_file,
-};
+use crate::deploy::context::{AbsentHosts, Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions};
 use crate::deploy::converge::{Run, converge, with_next_step};
 use crate::deploy::plan::Intent;
 use crate::deploy::{ClusterFile, DeployError};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::output::Output;
 
 #[derive(Debug, Args)]
@@ -133,13 +130,9 @@ impl DeployArguments {
     }
 }
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    arguments: &DeployArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(arguments: &DeployArguments, output: &Output) -> Result<Exit, CommandError> {
     let (path, storage_prefix) = arguments.file_and_source()?;
-    let file = read_file(global, path)?;
+    let file = ClusterFile::read(path)?;
     check_names(&file, arguments)?;
     let source = arguments.restore.as_deref().map(Source::parse).transpose()?;
     let mut run = Run::new(arguments.intent(), arguments.plan);

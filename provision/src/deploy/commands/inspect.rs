@@ -13,7 +13,7 @@ use crate::config::{self, ClusterId, MemberId, Spec};
 use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, MemberState, SeenClient};
 use crate::deploy::remote::PROTOCOL;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
 use crate::host::os_update::kernel_fallback;
 use crate::host::prepare::{WhenMissing, configuration};
@@ -29,13 +29,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `--config` names the intended configuration, which determines the certificates that the host needs.
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
-    let own = GlobalArguments {
-        json: global.json,
-        config: paths::CONFIG_FILE.into(),
-        profile: None,
-        root: None,
-        tls_dir: None,
-    };
+    let own = GlobalArguments::for_this_host(ConfigVersion::Applied);
     // `deploy` can replace an invalid configuration.
     let present = configuration(&own, WhenMissing::Refuse)
         .ok()

@@ -8,25 +8,20 @@ use crate::client::parallel_map;
 use crate::command::CommandError;
 use crate::config::{LeafRole, TlsMode};
 use crate::deploy::DeployError;
-use crate::deploy::context::{Context, Options, read_file};
+use crate::deploy::context::{Context, Options};
 use crate::deploy::converge::Run;
 use crate::deploy::execute::{Credentials, sign};
+use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{Host, observe};
 use crate::deploy::plan::{refuse_foreign, signing_host};
 use crate::deploy::remote::SHORT_LIMIT;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::output::Output;
 use crate::pki::FileOwner;
 use crate::pki::commands::issue::{self, IssueArguments};
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    path: &Path,
-    request: &IssueArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let file = read_file(global, path)?;
+pub(crate) fn run(path: &Path, request: &IssueArguments, output: &Output) -> Result<Exit, CommandError> {
+    let file = ClusterFile::read(path)?;
     let spec = &file.hosts[0].spec;
     if spec.tls.mode != TlsMode::ClusterCa {
         let text = format!(

@@ -15,14 +15,14 @@ use crate::clock;
 use crate::command::CommandError;
 use crate::command::confirm::{confirm, finish_plan_only};
 use crate::config::StoragePrefix;
-use crate::deploy::context::{AbsentHosts, Context, Options, PackageUse, STAGING_DIR, read_file};
+use crate::deploy::context::{AbsentHosts, Context, Options, PackageUse, STAGING_DIR};
 use crate::deploy::converge::{Run, converge, same_command, with_next_step};
+use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
 use crate::deploy::plan::{self, Action, Intent, Step};
 use crate::deploy::remote::{Execution, Outcome, Request, Script};
 use crate::deploy::{DeployError, confirm, execute};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepStatus};
 
 const RESTORE: &str = "restore";
@@ -197,18 +197,13 @@ pub(super) fn restore(
 }
 
 /// Runs `provision recover-quorum --cluster PATH`.
-pub(crate) fn recover_quorum(
-    global: &GlobalArguments,
-    path: &Path,
-    request: &RecoverArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn recover_quorum(path: &Path, request: &RecoverArguments, output: &Output) -> Result<Exit, CommandError> {
     let options = Options {
         packages: PackageUse::WhereMissing,
         absent_hosts: AbsentHosts::BareOrUnreachable,
         ..Options::changing()
     };
-    let context = Context::open(read_file(global, path)?, options, output)?;
+    let context = Context::open(ClusterFile::read(path)?, options, output)?;
     let intent = Intent {
         consents: request.allow.clone(),
         ..Intent::default()

@@ -11,15 +11,15 @@ use serde_json::json;
 use crate::clock::{self, Deadline};
 use crate::command::CommandError;
 use crate::command::guard::{self, Consent, Loss};
-use crate::deploy::context::{AbsentHosts, Context, Options, read_file};
+use crate::deploy::context::{AbsentHosts, Context, Options};
 use crate::deploy::converge::{Run, same_command};
 use crate::deploy::execute::{self, Credentials, read_authority_file, write_authority_file};
+use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{Host, observe};
 use crate::deploy::plan::rotation::{self, Next};
 use crate::deploy::remote::{Readers, Request, Script};
 use crate::deploy::{DeployError, confirm};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepStatus};
 use crate::pki::commands::rotate::RotateArguments;
 use crate::pki::{CertDir, CertificateAuthority, Rotation, RotationPhase};
@@ -41,17 +41,12 @@ struct Rotator<'a> {
     is_done: bool,
 }
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    path: &Path,
-    request: &RotateArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(path: &Path, request: &RotateArguments, output: &Output) -> Result<Exit, CommandError> {
     let options = Options {
         absent_hosts: AbsentHosts::Bare,
         ..Options::changing()
     };
-    let context = &Context::open(read_file(global, path)?, options, output)?;
+    let context = &Context::open(ClusterFile::read(path)?, options, output)?;
     let mut rotator = Rotator {
         context,
         request,

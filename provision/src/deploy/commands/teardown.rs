@@ -8,14 +8,14 @@ use serde_json::json;
 use crate::command::CommandError;
 use crate::command::confirm::{confirm, finish_plan_only};
 use crate::deploy::DeployError;
-use crate::deploy::context::{Context, Options, read_file};
+use crate::deploy::context::{Context, Options};
 use crate::deploy::converge::Run;
 use crate::deploy::execute::send_until_unlocked;
+use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::observe;
 use crate::deploy::plan::refuse_foreign;
 use crate::deploy::remote::{Request, Script};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepStatus};
 
 const PHASE: &str = "teardown";
@@ -36,16 +36,12 @@ pub(crate) struct TeardownArguments {
     no_backup: bool,
 }
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    request: &TeardownArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(request: &TeardownArguments, output: &Output) -> Result<Exit, CommandError> {
     let options = Options {
         takes_locks: !request.plan,
         ..Options::changing()
     };
-    let context = Context::open(read_file(global, &request.file)?, options, output)?;
+    let context = Context::open(ClusterFile::read(&request.file)?, options, output)?;
     let hosts = observe(&context)?;
     refuse_foreign(&hosts, &Run::default().intent(&context)?)?;
     let saving = hosts.iter().find(|host| host.state.is_leader() && !request.no_backup);

@@ -9,11 +9,12 @@ use crate::clock::{self, Deadline};
 use crate::cluster::commands::update_os::UpdateResult;
 use crate::command::CommandError;
 use crate::deploy::DeployError;
-use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, read_file};
+use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
+use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{HostState, inspect};
 use crate::deploy::remote::{Progress, Remote, Request};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterCall, GlobalArguments};
+use crate::host::arguments::ClusterCall;
 use crate::output::{Output, StepStatus};
 
 const PHASE: &str = "update-os";
@@ -21,18 +22,13 @@ const PHASE: &str = "update-os";
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    call: &ClusterCall<'_>,
-    is_plan: bool,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Result<Exit, CommandError> {
     let options = Options {
         takes_locks: !is_plan,
         wait: LOCK_TIMEOUT,
         ..Options::changing()
     };
-    let context = Context::open(read_file(global, call.file)?, options, output)?;
+    let context = Context::open(ClusterFile::read(call.file)?, options, output)?;
     let mut hosts = context.on_all("inspect", |host, progress| Ok((host.clone(), inspect(host, progress)?)))?;
     let health = hosts.iter().map(|(host, state)| match unhealthy(state) {
         Some(why) if !is_plan => Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated"))),

@@ -3,15 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::command::locks::Lock;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::host::arguments::is_run_by_unit;
 use crate::host::render::SCHEDULED_LOCK_WAIT;
 use crate::host::{file_error, lock};
 use crate::output::Output;
 use crate::{clock, paths};
-
-/// Units set this variable. Their next run may be a week away, so they wait for the lock, and fail if they never get
-/// it.
-const SCHEDULED_VARIABLE: &str = "PROVISION_SCHEDULED";
 
 /// The reason for deferring a command that no unit has started.
 pub(crate) const MAINTENANCE_BUSY: &str = "another maintenance command is running on this host; try again later";
@@ -29,6 +27,7 @@ pub(crate) fn try_lock_maintenance(dir: &Path, needed: bool) -> Result<LockAttem
     if !needed {
         return Ok(LockAttempt::NotNeeded);
     }
+    Lock::Maintenance.assert_declared();
     if !dir.exists() {
         let cause = format!("this host is not set up: {} is missing", dir.display());
         return Err(CommandError::new(ErrorKind::NotSetUp, cause)
@@ -38,7 +37,8 @@ pub(crate) fn try_lock_maintenance(dir: &Path, needed: bool) -> Result<LockAttem
                 shell_command!["provision", "apply"],
             )));
     }
-    if std::env::var_os(SCHEDULED_VARIABLE).is_some() {
+    // The next run of a unit may be a week away, so it waits for the lock, and fails if it never gets it.
+    if is_run_by_unit() {
         let held = clock::wait_for(SCHEDULED_LOCK_WAIT.as_duration(), || {
             lock::try_lock(&lock_file(dir)).transpose()
         });

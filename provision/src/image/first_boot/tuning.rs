@@ -75,6 +75,7 @@ fn quota_layer(quota: ByteSize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::arguments::ConfigVersion;
 
     /// The configuration of a host with these files.
     fn configuration_of(files: &[(&str, &str)]) -> Configuration {
@@ -83,11 +84,8 @@ mod tests {
             write(&format!("{}{path}", root.path().display()), text, 0o644).expect("file");
         }
         let global = GlobalArguments {
-            json: false,
-            config: paths::CONFIG_FILE.into(),
-            profile: None,
             root: Some(root.path().to_owned()),
-            tls_dir: None,
+            ..GlobalArguments::for_this_host(ConfigVersion::Edited)
         };
         configuration(&global, WhenMissing::Defaults).expect("configuration")
     }

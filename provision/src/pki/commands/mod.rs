@@ -44,10 +44,6 @@ pub(crate) enum PkiCommand {
 }
 
 pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Output) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "certificates belong to a single host and cannot be created in a directory tree".to_owned();
-        return Err(CommandError::usage(message));
-    }
     let spec = || {
         let spec = configuration(global, WhenMissing::Refuse)?.spec;
         require_tls(&spec, command).map(|()| spec)

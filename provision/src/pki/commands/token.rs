@@ -60,10 +60,6 @@ pub(crate) struct CreatedToken {
 }
 
 pub(crate) fn run(global: &GlobalArguments, command: &TokenCommand, output: &Output) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "tokens belong to a single host and cannot be created in a directory tree".to_owned();
-        return Err(CommandError::usage(message));
-    }
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     if spec.tls.mode != TlsMode::ClusterCa {
         let message = "tokens need the cluster's own CA: set tls.mode = \"cluster-ca\"";

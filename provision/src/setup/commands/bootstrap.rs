@@ -54,10 +54,6 @@ pub(crate) fn bootstrap(
     arguments: &BootstrapArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "bootstrap works on this host only; for a directory tree use apply --root".to_owned();
-        return Err(CommandError::usage(message));
-    }
     if arguments.plan {
         let prepared = prepare(global, WhenMissing::Defaults)?;
         let plan = planning::make(&prepared, Goal::Serving, arguments.overwrite_drift);

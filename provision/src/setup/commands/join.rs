@@ -18,7 +18,7 @@ use crate::command::CommandError;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
 use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, RecordedMember, Stage, size_warning};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::{Host, UnitAction, attach_data_disk, set_aside};
 use crate::output::{Output, StepLine, StepStatus};
@@ -78,7 +78,6 @@ pub(crate) fn run_join(
     arguments: &JoinArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "join")?;
     let _lock = lock_host(global)?;
     if !arguments.membership.plan {
         attach_data_disk(&configuration(global, WhenMissing::Refuse)?.spec)?;
@@ -100,7 +99,6 @@ pub(crate) fn run_replace(
     arguments: &ReplaceArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "replace")?;
     let _lock = lock_host(global)?;
     let prepared = prepare(global, WhenMissing::Refuse)?;
     if prepared.configuration.spec.fixed_name() != Some(&arguments.name) {

@@ -14,7 +14,7 @@ use crate::command::CommandError;
 use crate::command::confirm::{finish_plan_only, prompt_yes_no, show_steps};
 use crate::config::{Spec, TlsMode, size_warning};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::output::{Output, StepStatus};
 use crate::paths;
@@ -39,7 +39,6 @@ pub(crate) fn run(
     arguments: &RemoveArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "remove")?;
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let spec = &prepared.configuration.spec;
     let peer = arguments.membership.peer.as_ref();

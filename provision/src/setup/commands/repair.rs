@@ -12,7 +12,7 @@ use crate::client::{
 use crate::clock;
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::server_damage;
 use crate::output::{Output, StepStatus};
@@ -25,7 +25,6 @@ use crate::setup::repair::{LastRepair, require_agreeing_majority};
 const REMOVED: &str = "this member has been removed from its cluster";
 
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "repair")?;
     let now = clock::unix_seconds();
     let last = LastRepair::read()?;
     let resumed = last.clone().filter(|last| last.is_in_progress(now));

@@ -15,7 +15,7 @@ use super::greet;
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::HostError;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::os_update::kernel_fallback;
 use crate::host::systemd::has_replaced_executable;
 use crate::output::{sanitize, wrap_text};
@@ -35,7 +35,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Ends when the binary is replaced, because only the new one may understand the configuration. The unit restarts it.
 pub(crate) fn run(global: &GlobalArguments) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "greet")?;
     let mut shown = String::new();
     while !has_replaced_executable(std::process::id()) {
         let is_first_boot = greet::is_first_boot();

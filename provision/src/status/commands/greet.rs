@@ -12,7 +12,7 @@ use crate::client::{Alarm, MemberAddress, MemberClient, MemberError, MemberStatu
 use crate::command::CommandError;
 use crate::config::{Cluster, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{ConfigUnreadable, WhenMissing, configuration};
 use crate::host::unit_state;
 use crate::output::{Output, sanitize};
@@ -65,7 +65,6 @@ pub(crate) struct GreetArguments {
 
 /// Succeeds in every state of the member; `provision status` has exit codes for scripts.
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "greet")?;
     let Greeting { state, usage, hints } = find(global);
     let state = match usage {
         Some(usage) => format!("{state}, {usage}."),

@@ -9,7 +9,7 @@ use crate::client::{Alarm, MemberAddress, MemberClient, MemberError};
 use crate::command::CommandError;
 use crate::config::{AbsolutePath, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration, prepare};
 use crate::host::{Ownership, replace_file, server_damage};
 use crate::output::Output;
@@ -31,7 +31,6 @@ pub(crate) fn run(
     arguments: &MetricsArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "metrics")?;
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
     let sources = MetricSources {
         spec: &spec,

@@ -15,7 +15,7 @@ use crate::command::CommandError;
 use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag};
+use crate::host::arguments::{ClusterArgument, GlobalArguments};
 use crate::host::file_error;
 use crate::output::{Output, sanitize};
 use crate::{clock, paths};
@@ -55,7 +55,6 @@ pub(crate) fn run(
     arguments: &ReportArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "report")?;
     let host = nix::unistd::gethostname()
         .map(|name| name.to_string_lossy().into_owned())
         .map_err(|error| file_error("read", "the host name")(error.into()))?;
@@ -78,7 +77,7 @@ pub(crate) fn run(
     };
 
     let text = match &arguments.all_hosts.cluster {
-        Some(cluster) => cluster_report(global, cluster, arguments, output),
+        Some(cluster) => cluster_report(cluster, arguments, output),
         None => host_report(global, &format!("{host}, {time}"), arguments, output),
     };
     let text = text.inspect_err(|_| {
@@ -129,18 +128,13 @@ fn host_report(
 }
 
 /// The reports of all hosts, or why a host has none.
-fn cluster_report(
-    global: &GlobalArguments,
-    cluster: &Path,
-    arguments: &ReportArguments,
-    output: &Output,
-) -> Result<String, CommandError> {
+fn cluster_report(cluster: &Path, arguments: &ReportArguments, output: &Output) -> Result<String, CommandError> {
     let lines = format!("--lines={}", arguments.lines);
     let mut line = vec!["report", "--out=-", &lines];
     line.extend(arguments.no_checks.then_some("--no-checks"));
     output.progress("Collecting the report of each host");
     let mut text = String::new();
-    for (name, reply) in all_hosts::collect(global, cluster, &line, SHORT_LIMIT, output)? {
+    for (name, reply) in all_hosts::collect(cluster, &line, SHORT_LIMIT, output)? {
         let report = match reply {
             Ok(reply) if reply.code == 0 => Ok(reply.stdout),
             Ok(reply) => Err(format!("{name}: {}", reply.stderr.trim_end())),

@@ -17,7 +17,7 @@ use crate::command::CommandError;
 use crate::config::{ByteSize, ClusterRecord, HttpUrl, Spec, TimeSpan};
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterArgument, GlobalArguments, reject_root_flag};
+use crate::host::arguments::{ClusterArgument, GlobalArguments};
 use crate::host::os_update::kernel_fallback;
 use crate::host::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use crate::host::render::{
@@ -61,15 +61,14 @@ pub(crate) fn run(
     arguments: &StatusArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "status")?;
     if arguments.describe_unit {
         return super::status_unit::run(global);
     }
     if let Some(call) = arguments.all_hosts.call(&["status"]) {
         return if output.is_json() || arguments.all {
-            all_hosts::run(global, &call, super::status_cluster::TIME_LIMIT, output)
+            all_hosts::run(&call, super::status_cluster::TIME_LIMIT, output)
         } else {
-            super::status_cluster::run(global, call.file, output)
+            super::status_cluster::run(call.file, output)
         };
     }
     let prepared = match prepare(global, WhenMissing::Refuse) {

@@ -12,7 +12,6 @@ use crate::config::ByteSize;
 use crate::deploy::Condition;
 use crate::deploy::commands::all_hosts::{self, ClusterStatus, exit_of, worst};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::output::{Output, StepEvent, StepStatus};
 use provision_base::text::shell_word;
 
@@ -33,8 +32,8 @@ struct Facts {
     image_version: Option<String>,
 }
 
-pub(super) fn run(global: &GlobalArguments, file: &Path, output: &Output) -> Result<Exit, CommandError> {
-    let status = all_hosts::status(global, file, TIME_LIMIT, output)?;
+pub(super) fn run(file: &Path, output: &Output) -> Result<Exit, CommandError> {
+    let status = all_hosts::status(file, TIME_LIMIT, output)?;
     let exit = worst(status.hosts.iter().map(|((_, reply), _)| exit_of(reply)));
     output.line(&render(&status, exit, file));
     Ok(exit)

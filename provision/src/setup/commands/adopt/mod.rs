@@ -15,12 +15,11 @@ pub(crate) use common::AdoptArguments;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, reject_root_flag};
+use crate::host::arguments::GlobalArguments;
 use crate::output::Output;
 use crate::setup::adopt::RunningEtcd;
 
 pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
-    reject_root_flag(global, "adopt")?;
     if arguments.back {
         back::run(global, arguments, output)
     } else {

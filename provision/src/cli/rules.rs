@@ -1,0 +1,112 @@
+//! The rules that hold for all commands. They follow from each command's row in [`super::table`].
+
+use std::path::{Path, PathBuf};
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use nix::sys::stat::{Mode, umask};
+
+use super::table::{COMMANDS, Changes, PlanExit, Properties};
+use crate::command::{CommandError, Hint, locks, shell_command};
+use crate::exit_code::Exit;
+use crate::host::arguments::{ConfigVersion, is_run_by_unit};
+use crate::output::Output;
+
+/// A parsed command line, with the properties of its command.
+pub(super) struct Invocation<'a> {
+    pub(super) properties: &'static Properties,
+    /// The arguments of the innermost subcommand, including the global ones.
+    arguments: &'a ArgMatches,
+}
+
+impl<'a> Invocation<'a> {
+    pub(super) fn new(mut arguments: &'a ArgMatches) -> Invocation<'a> {
+        let mut words = Vec::new();
+        while let Some((word, inner)) = arguments.subcommand() {
+            words.push(word);
+            arguments = inner;
+        }
+
+        let name = words.join(" ");
+        let applies = |row: &&Properties| {
+            let (command, flag) = row.command_and_flag();
+            command == name && flag.is_none_or(|flag| arguments.get_flag(&flag.replace('-', "_")))
+        };
+        let properties = COMMANDS
+            .iter()
+            .find(applies)
+            .expect("a test finds a row for every command");
+        Invocation { properties, arguments }
+    }
+
+    /// The value of `--cluster`.
+    pub(super) fn cluster_file(&self) -> Option<&'a Path> {
+        self.properties.cluster?;
+        self.arguments.get_one("cluster").map(PathBuf::as_path)
+    }
+
+    /// Refuses the global flags that the command does not declare. It would ignore them, and so act on another target
+    /// or with other settings than the operator intends.
+    pub(super) fn check_global_flags(&self) -> Result<(), CommandError> {
+        let row = self.properties;
+        let (name, _) = row.command_and_flag();
+        let flags = [
+            ("root", row.accepts_root),
+            ("config", row.config.is_some()),
+            ("profile", row.accepts_profile),
+        ];
+
+        for (flag, is_declared) in flags {
+            if self.arguments.value_source(flag) != Some(ValueSource::CommandLine) {
+                continue;
+            }
+            if self.cluster_file().is_some() {
+                let cause = format!("--{flag} is for one host, and cannot be combined with --cluster");
+                return Err(CommandError::usage(cause).hint(Hint::text("a cluster has all settings in its file")));
+            }
+            if !is_declared {
+                let hint = if flag == "root" {
+                    let apply = shell_command!["provision", "apply", "--root", "DIR"];
+                    Hint::run("only plan, apply and render work on a directory tree, as in", apply)
+                } else {
+                    Hint::text("this command does not read a host's configuration, so leave the flag out")
+                };
+                return Err(CommandError::usage(format!("{name} does not accept --{flag}")).hint(hint));
+            }
+        }
+        Ok(())
+    }
+
+    /// A command that a unit runs never reads edits that nobody has applied.
+    pub(super) fn config_version(&self) -> ConfigVersion {
+        match self.properties.config {
+            Some(version) if !is_run_by_unit() => version,
+            _ => ConfigVersion::Applied,
+        }
+    }
+
+    /// Prepares the process for the command.
+    pub(super) fn begin(&self) {
+        locks::declare(self.properties.locks);
+
+        // The service user must be able to use what root and its child processes create, also on a host with umask 027.
+        // Private files get their mode explicitly. The caller's own files keep the caller's umask.
+        let writes_for_caller = matches!(
+            self.properties.changes,
+            Changes::CallerFiles | Changes::HostsAndCallerFiles
+        );
+        if nix::unistd::geteuid().is_root() && !writes_for_caller {
+            umask(Mode::S_IWGRP | Mode::S_IWOTH);
+        }
+    }
+
+    /// The exit code of the process, if the command has ended with `exit`.
+    pub(super) fn exit(&self, exit: Exit, output: &Output) -> Exit {
+        let reports_pending = self.properties.plan == Some(PlanExit::Pending) && self.arguments.get_flag("plan");
+        if exit == Exit::Done && reports_pending && output.has_pending_steps() {
+            Exit::ChangesPending
+        } else {
+            exit
+        }
+    }
+}
