@@ -1,6 +1,6 @@
 //! The rules that hold for all commands. They follow from each command's row in [`super::table`].
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -42,7 +42,7 @@ impl<'a> Invocation<'a> {
     /// The value of `--cluster`.
     pub(super) fn cluster_file(&self) -> Option<&'a Path> {
         self.properties.cluster?;
-        self.arguments.get_one("cluster").map(PathBuf::as_path)
+        self.arguments.get_raw("cluster")?.next().map(Path::new)
     }
 
     /// Refuses the global flags that the command does not declare. It would ignore them, and so act on another target
