@@ -9,7 +9,7 @@ use clap::Args;
 use crate::backup::{BackupError, MemberDirs, NewMember};
 use crate::client::contact::own_peer;
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint};
 use crate::config::{
     AdvertisedUrl, Cluster, ClusterId, ClusterRecord, MemberId, NodeName, RecordedMember, Spec, Stage,
 };
@@ -179,10 +179,10 @@ impl<'a> LocalMember<'a> {
                 host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
             }
             _ if self.status().is_some() => {
-                return Err(CommandError::usage(format!(
-                    "a server responds at {}; stop it first",
-                    self.spec.local_client()
-                )));
+                return Err(
+                    CommandError::usage(format!("a server responds at {}", self.spec.local_client()))
+                        .hint(Hint::text("stop it first")),
+                );
             }
             _ => {}
         }
@@ -249,7 +249,7 @@ impl OwnUrls {
             let name = nix::unistd::gethostname().ok()?;
             name.into_string().ok()
         };
-        let unknown = || CommandError::usage("this host has no name; set node.name".to_owned());
+        let unknown = || CommandError::usage("this host has no name").hint(Hint::text("set node.name"));
         let name = match &spec.name {
             NodeName::Fixed(name) => name.to_string(),
             NodeName::HostName => host_name().ok_or_else(unknown)?,

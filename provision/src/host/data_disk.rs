@@ -10,6 +10,7 @@ use provision_base::subprocess::Subprocess;
 
 use super::partition::grow_partition;
 use super::{HostError, Ownership, data_move, file_error, replace_file, systemd};
+use crate::command::CommandError;
 use crate::config::{DataDisk, Spec};
 use crate::host::render::{RenderError, data_mount};
 use crate::paths;
@@ -26,13 +27,13 @@ const GROW_FILE_SYSTEM: &str = "/usr/lib/systemd/systemd-growfs";
 /// # Errors
 /// When the disk is missing and formatting is not allowed, or it would hide data. The server must not start without the
 /// disk.
-pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
+pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), CommandError> {
     let Some(disk) = &spec.data_disk else {
         return Ok(());
     };
     let (label, dir) = (&disk.label, &spec.data_dir);
     if data_move::pending(spec).is_some() {
-        return Err(HostError::DataDiskRefused(format!(
+        return Err(CommandError::refused(format!(
             "the data in {dir} is not on the disk {label} yet. To move it there: provision apply"
         )));
     }
@@ -43,7 +44,7 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
     // After the next boot, the configured disk would take the place of the mounted one.
     let is_other_disk = !by_label(disk).exists() || is_data_disk_unmounted(spec);
     if is_other_disk && dir.as_path().join("member").exists() {
-        return Err(HostError::DataDiskRefused(format!(
+        return Err(CommandError::refused(format!(
             "the data in {dir} is on a mounted disk that is not {label}. To keep that disk, give it this label with e2label. To change disks, stop the server, copy the data to {label}, and unmount {dir}"
         )));
     }
@@ -56,7 +57,7 @@ pub(super) fn is_mount_point(dir: &Path) -> bool {
 }
 
 /// Formats the disk, unless a file system has its label.
-pub(super) fn ensure_file_system(disk: &DataDisk) -> Result<(), HostError> {
+pub(super) fn ensure_file_system(disk: &DataDisk) -> Result<(), CommandError> {
     if by_label(disk).exists() {
         return Ok(());
     }
@@ -64,8 +65,8 @@ pub(super) fn ensure_file_system(disk: &DataDisk) -> Result<(), HostError> {
 }
 
 /// Installs and starts the mount unit. From then on the server's unit requires it.
-pub(super) fn mount(spec: &Spec, disk: &DataDisk) -> Result<(), HostError> {
-    let refused = |error: RenderError| HostError::NoDataDisk(error.to_string());
+pub(super) fn mount(spec: &Spec, disk: &DataDisk) -> Result<(), CommandError> {
+    let refused = |error: RenderError| CommandError::failed(error.to_string());
     let (name, text) = data_mount(spec, disk).map_err(refused)?;
     let unit = Path::new(paths::UNIT_DIR).join(&name);
     replace_file(&unit, text.as_bytes(), Ownership::current_user(0o644))?;
@@ -102,9 +103,9 @@ pub(super) fn by_label(disk: &DataDisk) -> PathBuf {
     Path::new("/dev/disk/by-label").join(disk.label.as_str())
 }
 
-fn format_blank_disk(disk: &DataDisk) -> Result<(), HostError> {
+fn format_blank_disk(disk: &DataDisk) -> Result<(), CommandError> {
     let label = &disk.label;
-    let missing = |why: String| HostError::NoDataDisk(format!("no disk has the label {label}: {why}"));
+    let missing = |why: String| CommandError::failed(format!("no disk has the label {label}: {why}"));
     let Some(device) = &disk.format_blank else {
         let why = "attach it, or set node.format_blank to a blank disk to have it formatted".to_owned();
         return Err(missing(why));

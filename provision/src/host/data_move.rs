@@ -16,6 +16,7 @@ use super::{
     sync_parent, systemd, tree_bytes,
 };
 use crate::clock;
+use crate::command::{CommandError, Hint};
 use crate::config::{ByteSize, DataDisk, Spec};
 use crate::paths::SERVER_UNIT;
 
@@ -37,7 +38,7 @@ pub(crate) fn pending(spec: &Spec) -> Option<&DataDisk> {
 ///
 /// # Errors
 /// When the disk is missing, too small or has other data, or the copy fails. The member then stays on its old disk.
-pub(crate) fn run(spec: &Spec, disk: &DataDisk) -> Result<Option<PathBuf>, HostError> {
+pub(crate) fn run(spec: &Spec, disk: &DataDisk) -> Result<Option<PathBuf>, CommandError> {
     let dir = spec.data_dir.as_path();
     let must_start = Path::new(GUARD).exists() || systemd::unit(&Target::Live, SERVER_UNIT)?.active;
     let resume_server = || {
@@ -62,16 +63,17 @@ pub(crate) fn run(spec: &Spec, disk: &DataDisk) -> Result<Option<PathBuf>, HostE
     }
     mount(spec, disk)?;
     if !dir.join("member").exists() {
-        return Err(HostError::DataDiskRefused(format!(
-            "an interrupted move has copied the data to another disk than {}; attach that one",
+        return Err(CommandError::refused(format!(
+            "an interrupted move has copied the data to another disk than {}",
             disk.label
-        )));
+        ))
+        .hint(Hint::text("attach that one")));
     }
     resume_server()?;
     Ok(old)
 }
 
-fn copy_to_disk(dir: &Path, disk: &DataDisk) -> Result<(), HostError> {
+fn copy_to_disk(dir: &Path, disk: &DataDisk) -> Result<(), CommandError> {
     let (staging, device) = (Path::new(STAGING), by_label(disk));
     let unmount = || Subprocess::new("umount").arg(staging).run();
     if is_mount_point(staging) {
@@ -86,7 +88,7 @@ fn copy_to_disk(dir: &Path, disk: &DataDisk) -> Result<(), HostError> {
     copied
 }
 
-fn copy_member(from: &Path, to: &Path, disk: &DataDisk, guard: &str) -> Result<(), HostError> {
+fn copy_member(from: &Path, to: &Path, disk: &DataDisk, guard: &str) -> Result<(), CommandError> {
     let entries = fs::read_dir(from).map_err(file_error("read", from.display()))?;
     let copies: Vec<PathBuf> = entries.flatten().map(|entry| to.join(entry.file_name())).collect();
     let remove_copies = || Subprocess::new("rm").args(["-rf", "--"]).args(&copies).run();
@@ -95,12 +97,17 @@ fn copy_member(from: &Path, to: &Path, disk: &DataDisk, guard: &str) -> Result<(
         remove_copies()?;
     }
     if let Some(existing) = copies.iter().find(|copy| copy.symlink_metadata().is_ok()) {
-        return Err(HostError::DataDiskRefused(format!(
-            "both {} and the disk {} have data ({}), so nothing was moved. Use a blank disk; or, to keep the data on the disk, stop the server and rename {0}",
+        return Err(CommandError::refused(format!(
+            "both {} and the disk {} have data ({}), so nothing was moved",
             from.display(),
             disk.label,
             existing.file_name().unwrap_or_default().display()
-        )));
+        ))
+        .hint(Hint::text("use a blank disk"))
+        .hint(Hint::text(format!(
+            "to keep the data on the disk instead, stop the server and rename {}",
+            from.display()
+        ))));
     }
     check_space(from, to, disk)?;
 
@@ -116,14 +123,14 @@ fn copy_member(from: &Path, to: &Path, disk: &DataDisk, guard: &str) -> Result<(
     })
 }
 
-fn check_space(from: &Path, to: &Path, disk: &DataDisk) -> Result<(), HostError> {
+fn check_space(from: &Path, to: &Path, disk: &DataDisk) -> Result<(), CommandError> {
     let needed = ByteSize::from_bytes(tree_bytes(from)?);
     let space = nix::sys::statvfs::statvfs(to).map_err(|error| file_error("examine", to.display())(error.into()))?;
     let free = ByteSize::from_bytes(space.blocks_available().saturating_mul(space.fragment_size()));
     if free.bytes() > needed.bytes() {
         return Ok(());
     }
-    Err(HostError::NoDataDisk(format!(
+    Err(CommandError::failed(format!(
         "the disk {} has {} free, but the data needs {}; nothing was moved",
         disk.label,
         free.rounded(),
@@ -132,7 +139,7 @@ fn check_space(from: &Path, to: &Path, disk: &DataDisk) -> Result<(), HostError>
 }
 
 /// Copies with owners and modes, including those of the directory itself, and syncs the copy.
-fn copy_contents(from: &Path, to: &Path) -> Result<(), HostError> {
+fn copy_contents(from: &Path, to: &Path) -> Result<(), CommandError> {
     let copy = Subprocess::new("cp").args(["--archive", "--no-target-directory", "--"]);
     copy.args([from, to]).timeout(COPY_TIMEOUT).run()?;
     let sync = Subprocess::new("sync").arg("--file-system").arg(to);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::Failure;
+use crate::command::{Failure, Hint};
 use crate::config::Stage;
 use crate::host::render::{Access, DesiredState};
 use crate::host::state::{State, StateError};
@@ -35,7 +35,17 @@ pub(crate) enum FactsError {
     State(#[from] StateError),
 }
 
-impl Failure for FactsError {}
+impl Failure for FactsError {
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            FactsError::Host(error) => error.hints(),
+            FactsError::State(StateError::Damaged { .. }) => vec![Hint::text(
+                "move it away to start over: every file that differs from the configuration then counts as edited by hand",
+            )],
+            FactsError::State(StateError::TooNew { .. }) => vec![Hint::text("use the newer version")],
+        }
+    }
+}
 
 impl Facts {
     /// Examines everything that `desired` or an earlier run names.

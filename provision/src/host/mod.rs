@@ -57,7 +57,7 @@ use provision_base::subprocess::SubprocessError;
 use serde::{Deserialize, Serialize};
 
 use crate::client::MemberAddress;
-use crate::command::{ErrorKind, Failure};
+use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::host::render::Access;
 
 /// The kind of target.
@@ -156,7 +156,7 @@ impl UnitAction {
 }
 
 /// A callback that issues certificates.
-pub(crate) type IssueCertificates<'a> = &'a dyn Fn() -> Result<(), Box<dyn Error + Send + Sync>>;
+pub(crate) type IssueCertificates<'a> = &'a dyn Fn() -> Result<(), CommandError>;
 
 /// A target that can be queried and changed.
 pub(crate) trait Host {
@@ -208,14 +208,14 @@ pub(crate) trait Host {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HostError {
     /// An I/O error.
-    #[error("cannot {attempt} {path}: {source}{}", hint(.source))]
+    #[error("cannot {attempt} {path}: {source}")]
     File {
         attempt: &'static str,
         path: String,
         source: std::io::Error,
     },
     /// A path leads outside the directory tree that is being provisioned.
-    #[error("a symbolic link in {path} leads out of the tree {root}; make the link relative")]
+    #[error("a symbolic link in {path} leads out of the tree {root}")]
     LeavesTree { path: String, root: String },
     /// The service account does not exist, although it was created.
     #[error(
@@ -226,21 +226,17 @@ pub(crate) enum HostError {
     #[error(transparent)]
     Child(#[from] SubprocessError),
     /// systemd rejects a unit.
-    #[error(
-        "systemd rejects the rendered units; nothing was installed. Correct the configuration value that it names:\n{0}"
-    )]
+    #[error("systemd rejects the rendered units; nothing was installed:\n{0}")]
     UnitsRejected(String),
     /// A missing systemd credential.
-    #[error(
-        "the credential {0} does not exist; store it in /etc/credstore/{0} (mode 0600). If it is encrypted in /etc/credstore.encrypted, only the unit can read it: systemctl start holdfast-backup.service"
-    )]
+    #[error("the credential {0} does not exist")]
     NoCredential(String),
-    #[error("the history {path} is damaged ({cause}); remove it: the next run creates a new one")]
+    #[error("the history {path} is damaged ({cause})")]
     DamagedHistory { path: String, cause: serde_json::Error },
     /// The image builder is not installed; production hosts do not need it.
     #[error(
-        "{program}, which builds images and packages, is neither beside this program nor in PATH; install the Debian package {package}, or in a checkout of the sources run: cargo build -p {program}",
-        program = builder::PROGRAM, package = builder::PACKAGE
+        "{program}, which builds images and packages, is neither beside this program nor in PATH",
+        program = builder::PROGRAM
     )]
     NoImageBuilder,
     /// Sysprep runs only in a guest that is being baked.
@@ -248,20 +244,12 @@ pub(crate) enum HostError {
         "refused: this empties logs, keys and identity of the host it runs on, and {0} does not say that the host is being baked"
     )]
     NotBaked(&'static str),
-    /// The data disk is missing or unusable.
-    #[error("{0}")]
-    NoDataDisk(String),
-    /// Using the data disk would hide or replace data.
-    #[error("{0}")]
-    DataDiskRefused(String),
     /// A live host that was not booted with systemd.
-    #[error(
-        "systemd is not running on this host; to write only the files (for an image, a container, a chroot) use --root DIR, or --root / for this tree"
-    )]
+    #[error("systemd is not running on this host")]
     NoSystemd,
     /// The certificates could not be issued.
-    #[error("{0}")]
-    Certificates(Box<dyn Error + Send + Sync>),
+    #[error("{}", .0.cause())]
+    Certificates(CommandError),
     /// The server did not start.
     #[error("{0}")]
     NotServing(String),
@@ -274,22 +262,50 @@ pub(crate) enum HostError {
     PowerOff,
 }
 
+impl Failure for SubprocessError {}
+
 impl Failure for HostError {
     fn kind(&self) -> ErrorKind {
         match self {
             HostError::NotServing(_) | HostError::ServerFailed(_) => ErrorKind::Unhealthy,
-            HostError::NotBaked(_) | HostError::DataDiskRefused(_) => ErrorKind::RefusedForSafety,
+            HostError::NotBaked(_) => ErrorKind::RefusedForSafety,
             _ => ErrorKind::Failed,
         }
     }
-}
 
-fn hint(source: &std::io::Error) -> &'static str {
-    match source.kind() {
-        std::io::ErrorKind::PermissionDenied => "; run the command as root",
-        std::io::ErrorKind::StorageFull => "; free some disk space",
-        std::io::ErrorKind::ReadOnlyFilesystem => "; mount the file system writable",
-        _ => "",
+    fn hints(&self) -> Vec<Hint> {
+        let advice = |text: &str| vec![Hint::text(text)];
+        match self {
+            HostError::File { source, .. } => match source.kind() {
+                std::io::ErrorKind::PermissionDenied => advice("run the command as root"),
+                std::io::ErrorKind::StorageFull => advice("free some disk space"),
+                std::io::ErrorKind::ReadOnlyFilesystem => advice("mount the file system writable"),
+                _ => Vec::new(),
+            },
+            HostError::LeavesTree { .. } => advice("make the link relative"),
+            HostError::UnitsRejected(_) => advice("correct the configuration value that systemd names"),
+            HostError::NoCredential(name) => vec![
+                Hint::text(format!("store it in /etc/credstore/{name} (mode 0600)")),
+                Hint::run(
+                    "if it is encrypted in /etc/credstore.encrypted, only the unit can read it",
+                    shell_command!["systemctl", "start", "holdfast-backup.service"],
+                ),
+            ],
+            HostError::DamagedHistory { .. } => advice("remove it: the next run creates a new one"),
+            HostError::NoImageBuilder => vec![
+                Hint::text(format!("install the Debian package {}", builder::PACKAGE)),
+                Hint::run(
+                    "or, in a checkout of the sources, run",
+                    shell_command!["cargo", "build", "-p", builder::PROGRAM],
+                ),
+            ],
+            HostError::NoSystemd => vec![Hint::run(
+                "to write only the files, for an image, a container or a chroot",
+                shell_command!["provision", "apply", "--root", "/"],
+            )],
+            HostError::Certificates(error) => error.hints().to_vec(),
+            _ => Vec::new(),
+        }
     }
 }
 

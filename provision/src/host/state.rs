@@ -56,15 +56,13 @@ impl Sha256Hex {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StateError {
     /// The file is damaged, or was not written by provision.
-    #[error(
-        "{path} is not a state file of provision ({cause}); move it away to start over: every file that differs from the configuration then counts as edited by hand"
-    )]
+    #[error("{path} is not a state file of provision ({cause})")]
     Damaged {
         path: &'static str,
         cause: serde_json::Error,
     },
     /// The file was written by a later version of provision.
-    #[error("{path} has schema {found}, but this version of provision reads {STATE_SCHEMA}; use the newer version")]
+    #[error("{path} has schema {found}, but this version of provision reads {STATE_SCHEMA}")]
     TooNew { path: &'static str, found: u32 },
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::command::{ErrorKind, Failure};
+use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::ClusterRecord;
 use crate::host::facts::{FactsError, recorded_state, write_state};
 use crate::host::render::{Access, DesiredState};
@@ -27,7 +27,7 @@ pub(crate) struct ExecutedStep<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApplyError {
     /// All changes of the run were rolled back.
-    #[error("cannot {step}: {cause}\nThe earlier changes of this run were rolled back{}; correct the cause and run the command again", kept_suffix(.kept))]
+    #[error("cannot {step}: {cause}\nThe earlier changes of this run were rolled back{}", kept_suffix(.kept))]
     RolledBack {
         step: Box<Step>,
         cause: HostError,
@@ -48,17 +48,26 @@ impl Failure for ApplyError {
             _ => ErrorKind::Failed,
         }
     }
+
+    fn hints(&self) -> Vec<Hint> {
+        let (cause, next) = match self {
+            ApplyError::RolledBack { cause, .. } => (cause, Hint::text("correct the cause and run the command again")),
+            ApplyError::PartlyDone(partly) => (&partly.cause, partly.hint.clone()),
+            ApplyError::State(error) => return error.hints(),
+        };
+        cause.hints().into_iter().chain([next]).collect()
+    }
 }
 
 /// The completed and the missing steps of a run that stopped.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {step}: {cause}\nDone and kept:\n{}\nNot done:\n{}\n{hint}", bullet_list(.done), bullet_list(.not_done))]
+#[error("cannot {step}: {cause}\nDone and kept:\n{}\nNot done:\n{}", bullet_list(.done), bullet_list(.not_done))]
 pub(crate) struct PartlyDone {
     step: Step,
     cause: HostError,
     done: Vec<String>,
     not_done: Vec<String>,
-    hint: &'static str,
+    hint: Hint,
 }
 
 impl PartlyDone {
@@ -367,23 +376,25 @@ fn handle_failure(
             cause,
             done: failed,
             not_done: plan.steps[index..].iter().map(Step::to_string).collect(),
-            hint: "These changes could not be rolled back. Correct the cause and run the command again: it resumes here",
+            hint: Hint::text(
+                "these changes could not be rolled back. Correct the cause and run the command again: it resumes here",
+            ),
         }));
     }
     // The server may not have been started with the new inputs, so keep the previously recorded inputs.
     let inputs = before.server_started_with.clone();
-    let hint = match finish(host, desired, plan, before, inputs) {
-        Ok(()) => "Correct the cause (journalctl -u holdfast), then run: provision bootstrap. It resumes here",
+    let purpose = match finish(host, desired, plan, before, inputs) {
+        Ok(()) => "correct the cause (journalctl -u holdfast); the run resumes here with",
         // The state file still has the record of the unfinished run, so the next run recognises the files that this run
         // wrote.
-        Err(_) => "The completed steps could not be recorded. Correct the cause, then run: provision bootstrap",
+        Err(_) => "the completed steps could not be recorded. Correct the cause, then run",
     };
     ApplyError::PartlyDone(Box::new(PartlyDone {
         step: step.clone(),
         cause,
         done: plan.steps[..index].iter().map(Step::to_string).collect(),
         not_done: plan.steps[index..].iter().map(Step::to_string).collect(),
-        hint,
+        hint: Hint::run(purpose, shell_command!["provision", "bootstrap"]),
     }))
 }
 

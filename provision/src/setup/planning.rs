@@ -5,6 +5,7 @@ use serde_json::json;
 
 use crate::client::{MemberAddress, peer_address};
 use crate::clock;
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::exit_code::Exit;
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::PENDING_UNIT;
@@ -13,7 +14,6 @@ use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
-use crate::setup::membership::ClusterError;
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
 use crate::setup::{hidden_files, lowered_quota, sandbox};
 
@@ -175,11 +175,14 @@ pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
 }
 
 /// Makes a plan and executes it. If the plan has conflicts, prints them and fails.
-pub(crate) fn apply(prepared: &mut PreparedTarget, goal: Goal, output: &Output) -> Result<(), ClusterError> {
+pub(crate) fn apply(prepared: &mut PreparedTarget, goal: Goal, output: &Output) -> Result<(), CommandError> {
     let plan = make(prepared, goal, false);
     if !plan.conflicts.is_empty() {
         show_conflicts(&plan, output);
-        return Err(ClusterError::Conflicts);
+        let cause = "some files conflict with the configuration, see above; nothing was started";
+        return Err(CommandError::new(ErrorKind::ChangesPending, cause).hint(Hint::text(
+            "resolve the conflicts and run the command again: it resumes from here",
+        )));
     }
     Ok(execute_plan(prepared, &plan, output)?)
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use majority::{Verdict, Vote};
 use serde::{Deserialize, Serialize};
 
-use super::membership::ClusterError;
 use crate::client::hash_votes::{Witness, collect_votes};
 use crate::client::{ClusterView, MemberClient, MemberHealth};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::quorum;
 use crate::host::HostError;
 use crate::host::maintenance::runs::{read_history, write_history};
@@ -59,13 +59,13 @@ impl LastRepair {
 
 /// Checks that a majority is healthy without the member `damaged`, and that all healthy members have the same data.
 /// The new member gets the data of whichever of them leads.
-pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Result<(), ClusterError> {
+pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Result<(), CommandError> {
     let others = || view.members.iter().filter(|it| it.listed.id != damaged);
     if let Some(learner) = others().find(|it| it.listed.is_learner) {
-        return Err(ClusterError::Busy(format!(
-            "{} is a learner; promote or remove it",
-            learner.name()
-        )));
+        return Err(
+            CommandError::new(ErrorKind::Deferred, format!("not now: {} is a learner", learner.name()))
+                .hint(Hint::text("promote or remove it")),
+        );
     }
     let healthy: Vec<_> = others()
         .filter(|it| it.health() == MemberHealth::Healthy)
@@ -73,10 +73,14 @@ pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Res
         .collect();
     let needed = quorum(view.voters()).max(2);
     if healthy.len() < needed {
-        return Err(ClusterError::NoQuorum(format!(
-            "{} of the other members are healthy, but {needed} must agree; see: provision members",
-            healthy.len()
-        )));
+        return Err(CommandError::new(
+            ErrorKind::Unhealthy,
+            format!(
+                "{} of the other members are healthy, but {needed} must agree",
+                healthy.len()
+            ),
+        )
+        .hint(Hint::run("see", shell_command!["provision", "members"])));
     }
     let mut witnesses = Vec::new();
     for (member, address) in healthy {
@@ -88,8 +92,9 @@ pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Res
     }
     let votes = collect_votes(&mut witnesses, || HASH_TIMEOUT).map_or_else(Vec::new, |it| it.votes);
     if votes.len() < witnesses.len() {
-        return Err(ClusterError::Busy(
-            "compactions or failed requests prevent a comparison of the members".to_owned(),
+        return Err(CommandError::new(
+            ErrorKind::Deferred,
+            "not now: compactions or failed requests prevent a comparison of the members",
         ));
     }
     let is_suspect = |(_, vote): &(&Witness, &Vote<u32>)| {
@@ -107,7 +112,7 @@ pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Res
     if suspects.is_empty() {
         return Ok(());
     }
-    Err(ClusterError::Unsafe(format!(
+    Err(CommandError::refused(format!(
         "the data of {} differs too, so nothing was changed",
         suspects.join(" and ")
     )))
@@ -160,12 +165,12 @@ mod tests {
         require_agreeing_majority(&view, damaged).expect("the others agree");
         assert!(matches!(
             require_agreeing_majority(&view, healthy),
-            Err(ClusterError::Unsafe(_))
+            Err(error) if error.kind() == ErrorKind::RefusedForSafety
         ));
         view.members.retain(|member| member.listed.id != healthy);
         assert!(matches!(
             require_agreeing_majority(&view, damaged),
-            Err(ClusterError::NoQuorum(_))
+            Err(error) if error.kind() == ErrorKind::Unhealthy
         ));
     }
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::client::{ClusterLock, MemberAddress, MemberClient};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
-use crate::command::CommandError;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{Cluster, HttpUrl, Spec};
 use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
@@ -110,21 +110,17 @@ fn running_endpoint(prepared: &PreparedTarget) -> MemberAddress {
 }
 
 fn suggest_now_flag(error: CommandError) -> CommandError {
-    match error.downcast_ref() {
-        Some(RollingError::Deferred(blockers)) => {
-            let mut blockers = blockers.clone();
-            blockers.push(
-                "nothing was changed. To restart this member without waiting for the others: provision apply --now"
-                    .to_owned(),
-            );
-            RollingError::Deferred(blockers).into()
-        }
-        _ => error,
+    if error.kind() != ErrorKind::Deferred {
+        return error;
     }
+    error.hint(Hint::run(
+        "nothing was changed; to restart this member without waiting for the others",
+        shell_command!["provision", "apply", "--now"],
+    ))
 }
 
 /// Mounts the data disk, unless the data has to move there: that stops the server, so it waits for the host's turn.
-pub(crate) fn attach_unless_moving(spec: &Spec) -> Result<(), HostError> {
+pub(crate) fn attach_unless_moving(spec: &Spec) -> Result<(), CommandError> {
     if data_move::pending(spec).is_some() {
         return Ok(());
     }

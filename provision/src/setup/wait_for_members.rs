@@ -12,7 +12,7 @@ use crate::client::{
     listed_by_dns, parallel_map, peer_address, probe_peer,
 };
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{
     Cluster, ClusterId, ClusterRecord, ListedMember, MemberId, RecordedMember, Spec, Stage, StartMode,
     initial_cluster_id, quorum,
@@ -22,7 +22,7 @@ use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::execute::record_cluster;
 use crate::setup::membership::{
-    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, ReadyListener, decide_bootstrap, unknown_members,
+    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ReadyListener, decide_bootstrap, unknown_members,
 };
 use crate::setup::plan::Goal;
 use crate::setup::planning;
@@ -37,12 +37,15 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// When the host has lost its member's data, or is configured to become a member in another way.
-pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, ClusterError> {
+pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, CommandError> {
     let spec = &prepared.configuration.spec;
     if spec.cluster == Cluster::Unset {
-        return Err(ClusterError::Usage(
-            "cluster.mode is \"unset\": set it in the configuration. See: provision explain cluster.mode".to_owned(),
-        ));
+        return Err(
+            CommandError::new(ErrorKind::BadConfiguration, "cluster.mode is \"unset\"").hint(Hint::run(
+                "set it in the configuration; see",
+                shell_command!["provision", "explain", "cluster.mode"],
+            )),
+        );
     }
     if spec.cluster == Cluster::Single || has_data(spec) {
         return Ok(false);
@@ -57,16 +60,20 @@ pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, ClusterE
             data_dir: spec.data_dir.to_string(),
         }
         .into()),
-        Some(record) if record.stage == Stage::Joining => Err(ClusterError::Usage(
-            "this host has started to join a running cluster. To resume: provision join".to_owned(),
-        )),
-        _ if matches!(spec.cluster, Cluster::Join { .. }) => Err(ClusterError::Usage(
-            "cluster.mode is \"join\": this host joins a running cluster. Next: provision join --peer URL, with the peer URL of one of its members".to_owned(),
-        )),
-        _ => Ok(matches!(
-            spec.cluster,
-            Cluster::Static { .. } | Cluster::Srv { .. }
-        )),
+        Some(record) if record.stage == Stage::Joining => Err(CommandError::new(
+            ErrorKind::BadConfiguration,
+            "this host has started to join a running cluster",
+        )
+        .hint(Hint::run("to resume", shell_command!["provision", "join"]))),
+        _ if matches!(spec.cluster, Cluster::Join { .. }) => Err(CommandError::new(
+            ErrorKind::BadConfiguration,
+            "cluster.mode is \"join\": this host joins a running cluster",
+        )
+        .hint(Hint::run(
+            "with the peer URL of one of its members, run",
+            shell_command!["provision", "join", "--peer", "http://HOST:2380"],
+        ))),
+        _ => Ok(matches!(spec.cluster, Cluster::Static { .. } | Cluster::Srv { .. })),
     }
 }
 
@@ -75,15 +82,22 @@ pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, ClusterE
 ///
 /// # Errors
 /// When DNS lists no members, or does not list this host.
-pub(crate) fn resolve_srv_members(prepared: &mut PreparedTarget) -> Result<(), ClusterError> {
+pub(crate) fn resolve_srv_members(prepared: &mut PreparedTarget) -> Result<(), CommandError> {
     let spec = &mut prepared.configuration.spec;
     if let Cluster::Srv { domain, size } = &spec.cluster {
         let members = listed_by_dns(spec, domain.as_str())?;
         if let Some(size) = size.filter(|size| *size != members.len()) {
-            return Err(ClusterError::Unavailable(format!(
-                "DNS lists {} members of {}, but cluster.size is {size}; no cluster was created. Correct the records, and run provision bootstrap again",
-                members.len(),
-                domain.as_str()
+            return Err(CommandError::new(
+                ErrorKind::Unhealthy,
+                format!(
+                    "DNS lists {} members of {}, but cluster.size is {size}; no cluster was created",
+                    members.len(),
+                    domain.as_str()
+                ),
+            )
+            .hint(Hint::run(
+                "correct the records, and run again",
+                shell_command!["provision", "bootstrap"],
             )));
         }
         spec.cluster = Cluster::Static {
@@ -103,7 +117,7 @@ pub(crate) fn wait_for_others(
     prepared: &mut PreparedTarget,
     limit: Duration,
     output: &Output,
-) -> Result<(), ClusterError> {
+) -> Result<(), CommandError> {
     let start_time = clock::now();
     let spec = &prepared.configuration.spec;
     let Some(bootstrap) = bootstrap_spec(spec) else {
@@ -177,7 +191,7 @@ fn others<'a>(bootstrap: &BootstrapSpec<'a>) -> Vec<&'a ListedMember> {
 ///
 /// # Errors
 /// When the cluster already exists, or the hosts are configured for different clusters.
-pub(crate) fn refuse_existing_cluster(spec: &Spec) -> Result<(), ClusterError> {
+pub(crate) fn refuse_existing_cluster(spec: &Spec) -> Result<(), CommandError> {
     if let Some(bootstrap) = bootstrap_spec(spec) {
         decide_bootstrap(&bootstrap, &probe_all(spec, &others(&bootstrap)))?;
     }
@@ -189,7 +203,7 @@ fn poll_until_ready(
     bootstrap: &BootstrapSpec<'_>,
     deadline: Instant,
     output: &Output,
-) -> Result<usize, ClusterError> {
+) -> Result<usize, CommandError> {
     let others = others(bootstrap);
     let start_time = clock::now();
     let mut last_reported = String::new();
@@ -207,9 +221,12 @@ fn poll_until_ready(
             missing.join(", ")
         );
         if clock::now() >= deadline {
-            return Err(ClusterError::Unavailable(format!(
-                "{text}. No server was started. Run provision bootstrap on the other hosts too, in any order; it waits for them (--wait)"
-            )));
+            return Err(
+                CommandError::new(ErrorKind::Unhealthy, format!("{text}. No server was started")).hint(Hint::run(
+                    "each host waits for the others (--wait), so run on all of them, in any order",
+                    shell_command!["provision", "bootstrap"],
+                )),
+            );
         }
         if text != last_reported {
             output.progress(&text);
@@ -242,7 +259,7 @@ pub(crate) fn require_own_cluster(
     prepared: &PreparedTarget,
     client: &mut MemberClient,
     status: &MemberStatus,
-) -> Result<(), ClusterError> {
+) -> Result<(), CommandError> {
     let cluster = ClusterId(status.cluster_id);
     let record = prepared.facts.state.cluster.as_ref();
     // An earlier run already verified this cluster. Its members may have changed since, so they are not compared again.
@@ -270,7 +287,7 @@ pub(crate) fn record_member(
     prepared: &mut PreparedTarget,
     status: &MemberStatus,
     output: &Output,
-) -> Result<(), ClusterError> {
+) -> Result<(), CommandError> {
     let spec = &prepared.configuration.spec;
     if spec.cluster == Cluster::Single || status.is_learner {
         return Ok(());
@@ -333,7 +350,7 @@ fn try_update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) -> 
 
 impl PreparedTarget {
     /// Renders the files and gathers the facts again, after the recorded cluster has changed.
-    pub(crate) fn refresh(&mut self) -> Result<(), ClusterError> {
+    pub(crate) fn refresh(&mut self) -> Result<(), CommandError> {
         let state = recorded_state(&self.host)?;
         let configuration = &mut self.configuration;
         configuration.spec.start = StartMode::from_record(state.cluster.as_ref(), &configuration.spec);

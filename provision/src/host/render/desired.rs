@@ -1,7 +1,7 @@
 //! The complete desired state of a host or directory tree.
 
 use super::{backup, monitoring, os_update, pending, repair, templates};
-use crate::command::{ErrorKind, Failure};
+use crate::command::{ErrorKind, Failure, Hint};
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::paths::{self, SERVER_UNIT};
 
@@ -111,9 +111,7 @@ impl Account {
 
 /// A value that the format of a template cannot represent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{template}: a configuration value contains a character that this file format cannot represent; check the strings for quotes, line breaks and other control characters"
-)]
+#[error("{template}: a configuration value contains a character that this file format cannot represent")]
 pub(crate) struct RenderError {
     pub(crate) template: &'static str,
 }
@@ -121,6 +119,12 @@ pub(crate) struct RenderError {
 impl Failure for RenderError {
     fn kind(&self) -> ErrorKind {
         ErrorKind::BadConfiguration
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        vec![Hint::text(
+            "check the strings for quotes, line breaks and other control characters",
+        )]
     }
 }
 

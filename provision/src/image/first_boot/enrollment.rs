@@ -19,7 +19,6 @@ use crate::image::seed::{Enrollment, SeedDocument};
 use crate::output::Output;
 use crate::pki::{self, CertDir, PkiError, SIGNER_PORT, SeedJoin, StoredToken, TokenSecret};
 use crate::setup::first_boot_state::clear_announcement;
-use crate::setup::membership::ClusterError;
 
 /// Pause between two attempts. The signing host accepts one connection a second from each address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -218,7 +217,7 @@ impl Enroller<'_> {
 
 /// An error after which systemd does not restart the first boot.
 fn refusal(why: String) -> CommandError {
-    ClusterError::Unsafe(why).into()
+    CommandError::refused(why)
 }
 
 fn listen() -> Result<TcpListener, CommandError> {

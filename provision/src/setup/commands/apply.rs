@@ -6,7 +6,7 @@ use serde_json::json;
 use super::bootstrap;
 use crate::checks;
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint};
 use crate::config::{CheckId, Stage, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -105,7 +105,10 @@ fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
     let matters = ready.plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
     match checks::taken_port(spec).filter(|_| matters) {
         Some(taken) => Err(CommandError::usage(format!(
-            "{taken}, so the server could not start again; nothing was changed. Choose another port in [listen], or stop the process that uses this one"
+            "{taken}, so the server could not start again; nothing was changed"
+        ))
+        .hint(Hint::text(
+            "choose another port in [listen], or stop the process that uses this one",
         ))),
         None => Ok(()),
     }

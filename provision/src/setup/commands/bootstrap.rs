@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::checks::preflight;
 use crate::client::{self, MemberAddress, MemberClient};
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{self, TimeSpan, TlsMode};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -123,7 +123,7 @@ fn ensure_certificates(
     let plan = planning::make(prepared, Goal::Configured, overwrite_drift);
     planning::execute_plan(prepared, &plan, output)?;
     token::start_signing(&prepared.configuration.spec, output);
-    Ok(prepared.refresh()?)
+    prepared.refresh()
 }
 
 /// Shows the host check as the first step of the plan. A host that already matches its configuration is not checked.
@@ -160,10 +160,8 @@ fn show_notes(prepared: &PreparedTarget, output: &Output) {
 
 fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
     match prepared.host.entry(paths::SERVER_BINARY)? {
-        Entry::Missing => Err(CommandError::usage(format!(
-            "{} is missing; install the package or copy the binary there first",
-            paths::SERVER_BINARY
-        ))),
+        Entry::Missing => Err(CommandError::usage(format!("{} is missing", paths::SERVER_BINARY))
+            .hint(Hint::text("install the package, or copy the binary there"))),
         _ => Ok(()),
     }
 }
@@ -182,9 +180,12 @@ pub(crate) fn client_usage_hint(url: &MemberAddress) -> String {
 fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<Exit, CommandError> {
     let url = MemberAddress::local(&prepared.configuration.spec);
     let health = client::health(&url).map_err(|error| {
-        HostError::NotServing(format!(
-            "everything is installed, but {error}; see: systemctl status {SERVER_UNIT}, journalctl -u {SERVER_UNIT}"
-        ))
+        CommandError::new(ErrorKind::Unhealthy, format!("everything is installed, but {error}"))
+            .hint(Hint::run("see", shell_command!["systemctl", "status", SERVER_UNIT]))
+            .hint(Hint::run(
+                "for the log",
+                shell_command!["journalctl", "-u", SERVER_UNIT],
+            ))
     })?;
     if !health.is_healthy() {
         let text = format!("{url} answers, {}", health.problem());
@@ -200,7 +201,7 @@ fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -
             prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Disable)?;
             prepared.host.reload_manager()?;
         }
-        return Err(refusal.into());
+        return Err(refusal);
     }
     wait_for_members::record_member(prepared, &status, output)?;
     wait_for_members::update_peer_urls(&prepared.configuration.spec, &status, output);

@@ -14,8 +14,8 @@ use crate::client::{
     health,
 };
 use crate::clock;
-use crate::command::CommandError;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, RecordedMember, Stage, size_warning};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -25,8 +25,7 @@ use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::record_cluster;
 use crate::setup::membership::{
-    ClusterError, DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_removal, join_cluster,
-    plan_steps,
+    DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_removal, join_cluster, plan_steps,
 };
 use crate::setup::plan::Goal;
 use crate::setup::{first_boot_state, planning};
@@ -265,12 +264,14 @@ impl<'a> HostJoinEnvironment<'a> {
         prepared: PreparedTarget,
         membership: &'a MembershipArguments,
         output: &'a Output,
-    ) -> Result<HostJoinEnvironment<'a>, ClusterError> {
+    ) -> Result<HostJoinEnvironment<'a>, CommandError> {
         let spec = &prepared.configuration.spec;
         let needs = |key: &str| {
-            ClusterError::Usage(format!(
-                "a member of a cluster needs {key}, which is not configured on this host; see cluster.mode"
-            ))
+            CommandError::new(
+                ErrorKind::BadConfiguration,
+                format!("a member of a cluster needs {key}, which is not configured on this host"),
+            )
+            .hint(Hint::run("see", shell_command!["provision", "explain", "cluster.mode"]))
         };
         let name = spec.fixed_name().ok_or_else(|| needs("node.name"))?.to_owned();
         let peer = own_peer(spec).ok_or_else(|| needs("listen.advertise_peer"))?;
@@ -290,7 +291,7 @@ impl<'a> HostJoinEnvironment<'a> {
     }
 
     /// Shows the remaining steps, if any.
-    fn show_plan(&mut self, mode: JoinMode) -> Result<Exit, ClusterError> {
+    fn show_plan(&mut self, mode: JoinMode) -> Result<Exit, CommandError> {
         let left = plan_steps(&self.observe()?, mode)?;
         if left.is_empty() {
             return Ok(Exit::Done);
@@ -315,30 +316,32 @@ impl<'a> HostJoinEnvironment<'a> {
     }
 
     /// Holds the cluster's lock: two hosts that join or replace members at the same time could cause a loss of quorum.
-    fn hold_cluster_lock(&mut self) -> Result<(), ClusterError> {
+    fn hold_cluster_lock(&mut self) -> Result<(), CommandError> {
         let spec = &self.prepared.configuration.spec;
         let held = match &self.lock {
-            Some(Some(lock)) => lock.still_held(),
-            Some(None) => Ok(()),
+            Some(lock) => ensure_held(lock.as_ref()).map_err(CommandError::from),
             None => acquire_lock_unless_full(spec, self.via(), "a new member")
                 .map(|lock| self.lock = Some(lock))
-                .map_err(|error| error.to_string()),
+                .map_err(CommandError::from),
         };
-        held.map_err(ClusterError::Busy)
+        held.map_err(|error| {
+            CommandError::new(ErrorKind::Deferred, format!("not now: {}", error.cause()))
+                .with_hints(error.hints().to_vec())
+        })
     }
 
-    fn back_up(&mut self) -> Result<(), ClusterError> {
+    fn back_up(&mut self) -> Result<(), CommandError> {
         let server = paths::SERVER_BINARY.as_ref();
         backup::before_change(self.global, self.via(), server, self.output).map_err(|error| {
-            ClusterError::Unsafe(format!(
-                "the backup before the change failed: {error}. To continue without a backup: --no-backup"
-            ))
+            CommandError::refused(format!("the backup before the change failed: {}", error.cause()))
+                .with_hints(error.hints().to_vec())
+                .hint(Hint::text("to continue without a backup, add --no-backup"))
         })?;
         self.has_backup = true;
         Ok(())
     }
 
-    fn record_membership(&mut self, stage: Stage, id: u64) -> Result<(), ClusterError> {
+    fn record_membership(&mut self, stage: Stage, id: u64) -> Result<(), CommandError> {
         let list = self.cluster()?.list()?;
         let mut members = Vec::new();
         for member in &list.members {
@@ -353,10 +356,11 @@ impl<'a> HostJoinEnvironment<'a> {
                 // Validate the URL, because it is written to the server's member list, in a file that every command
                 // reads.
                 let peer: HttpUrl = peer.parse().map_err(|why| {
-                    ClusterError::Unsafe(format!(
-                        "member {:x} of the cluster has a peer URL that this host cannot use: {why}; correct it with holdfast member update",
+                    CommandError::refused(format!(
+                        "member {:x} of the cluster has a peer URL that this host cannot use: {why}",
                         member.id
                     ))
+                    .hint(Hint::text("correct it with holdfast member update"))
                 })?;
                 members.push(RecordedMember {
                     name: name.clone(),
@@ -374,12 +378,12 @@ impl<'a> HostJoinEnvironment<'a> {
         self.prepared.refresh()
     }
 
-    fn start(&mut self) -> Result<(), ClusterError> {
+    fn start(&mut self) -> Result<(), CommandError> {
         planning::apply(&mut self.prepared, Goal::Serving, self.output)?;
         self.prepared.refresh()
     }
 
-    fn move_data_aside(&mut self) -> Result<(), ClusterError> {
+    fn move_data_aside(&mut self) -> Result<(), CommandError> {
         let prepared = &mut self.prepared;
         if prepared.host.unit(SERVER_UNIT)?.active {
             prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
@@ -394,15 +398,13 @@ impl<'a> HostJoinEnvironment<'a> {
             }
         }
         if has_data(spec) {
-            return Err(ClusterError::Unsafe(format!(
-                "{} is not empty; move its content away and run the command again",
-                spec.data_dir
-            )));
+            return Err(CommandError::refused(format!("{} is not empty", spec.data_dir))
+                .hint(Hint::text("move its content away and run the command again")));
         }
         prepared.refresh()
     }
 
-    fn promote(&mut self, id: u64) -> Result<(), ClusterError> {
+    fn promote(&mut self, id: u64) -> Result<(), CommandError> {
         let deadline = clock::now() + CATCH_UP_TIMEOUT;
         let mut last_error = String::new();
         let bar = self.output.bar("catch up");
@@ -448,11 +450,30 @@ impl<'a> HostJoinEnvironment<'a> {
             .as_ref()
             .is_some_and(|record| record.stage == Stage::Joining);
         if state.data != DataDirContent::Empty || state.serving.is_some() {
-            return Err(ClusterError::Unsafe(
-                "this host has already started as a member, so its addition cannot be cancelled; to remove it, run on another host: provision replace NAME".to_owned(),
+            return Err(CommandError::refused(
+                "this host has already started as a member, so its addition cannot be cancelled",
             )
-            .into());
+            .hint(Hint::run(
+                "to remove it, run on another host",
+                shell_command!["provision", "replace", self.name],
+            )));
         }
+
+        if self.membership.plan {
+            let mut steps =
+                Vec::from_iter(own.map(|own| ("remove", format!("remove the unstarted member {:x}", own.id))));
+            if is_joining {
+                steps.push(("record", "forget that this host was joining".to_owned()));
+            }
+            show_steps(&steps, self.output);
+            let exit = if steps.is_empty() {
+                Exit::Done
+            } else {
+                Exit::ChangesPending
+            };
+            return Ok(finish_plan_only(exit, self.output));
+        }
+
         if let Some(own) = own {
             self.cluster()?.remove(own.id)?;
         }
@@ -470,7 +491,7 @@ impl<'a> HostJoinEnvironment<'a> {
 }
 
 impl JoinEnvironment for HostJoinEnvironment<'_> {
-    fn observe(&mut self) -> Result<JoinState, ClusterError> {
+    fn observe(&mut self) -> Result<JoinState, CommandError> {
         let spec = &self.prepared.configuration.spec;
         let record = self.prepared.record();
         let contact = contact(spec, record, self.membership.peer.as_ref())?;
@@ -490,16 +511,21 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         if let Some(own) = own.as_ref().filter(|own| own.cluster_id != cluster_id)
             && own.leader_id.is_some()
         {
-            return Err(ClusterError::Unsafe(format!(
-                "this host's member serves cluster {:x}, but {} belongs to cluster {cluster_id:x}. If the member's data is not needed: systemctl stop holdfast.service, and run this again",
+            return Err(CommandError::refused(format!(
+                "this host's member serves cluster {:x}, but {} belongs to cluster {cluster_id:x}",
                 own.cluster_id, contact.via
+            ))
+            .hint(Hint::run(
+                "if the member's data is not needed, run this again after",
+                shell_command!["systemctl", "stop", SERVER_UNIT],
             )));
         }
         if *self.cluster_id.get_or_insert(cluster_id) != cluster_id {
-            return Err(ClusterError::Unsafe(format!(
-                "{} belongs to cluster {cluster_id:x}, but the member contacted earlier belongs to another; name a member of the right cluster with --peer URL",
+            return Err(CommandError::refused(format!(
+                "{} belongs to cluster {cluster_id:x}, but the member contacted earlier belongs to another",
                 contact.via
-            )));
+            ))
+            .hint(Hint::text("name a member of the right cluster with --peer URL")));
         }
         let own = own.filter(|own| own.cluster_id == cluster_id);
         // An unhealthy member does not count as serving, whatever its status says.
@@ -522,16 +548,16 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         })
     }
 
-    fn execute(&mut self, next: &JoinStep) -> Result<(), ClusterError> {
+    fn execute(&mut self, next: &JoinStep) -> Result<(), CommandError> {
         if !self.checked {
             let output = self.output;
             output.progress("Checking this host (the disk probe takes up to ten seconds)");
-            let findings = preflight::findings(&self.prepared.configuration.spec, output)
-                .map_err(|error| ClusterError::Unsafe(error.to_string()))?;
-            if preflight::has_failed(&findings) {
-                return Err(ClusterError::Unsafe(
-                    "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip".to_owned(),
-                ));
+            if preflight::has_failed(&preflight::findings(&self.prepared.configuration.spec, output)?) {
+                return Err(
+                    CommandError::new(ErrorKind::CheckFailed, "a check failed, so nothing was changed").hint(
+                        Hint::text("fix what is named above, or override the check in [preflight] skip"),
+                    ),
+                );
             }
             self.checked = true;
         }

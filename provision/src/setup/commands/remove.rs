@@ -10,8 +10,8 @@ use crate::client::{
     ClusterView, MemberAddress, MemberClient, MembershipClient, PeerMember, acquire_lock_unless_full, ensure_held,
     inspect_cluster,
 };
-use crate::command::CommandError;
 use crate::command::confirm::{finish_plan_only, prompt_yes_no, show_steps};
+use crate::command::{CommandError, ErrorKind};
 use crate::config::{Spec, TlsMode, size_warning};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -19,7 +19,7 @@ use crate::host::prepare::{WhenMissing, prepare};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::setup::commands::join::MembershipArguments;
-use crate::setup::membership::{ClusterError, check_departure};
+use crate::setup::membership::check_departure;
 
 const PHASE: &str = "remove";
 
@@ -59,7 +59,7 @@ pub(crate) fn run(
         .iter()
         .filter(stays)
         .find_map(|member| contact.view.member(member.id)?.address.clone())
-        .ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
+        .ok_or_else(|| CommandError::new(ErrorKind::Unhealthy, "no other member serves clients"))?;
     let mut steps = preparations(&arguments.membership);
     if leader(&contact.view, leaving.id).is_some() {
         steps.push((PHASE, format!("hand leadership over from {name}")));

@@ -10,14 +10,14 @@ use crate::client::{
     ClusterLock, ClusterView, MembershipClient, acquire_lock_unless_full, ensure_held, inspect_cluster,
 };
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::server_damage;
 use crate::output::{Output, StepStatus};
 use crate::paths;
-use crate::setup::membership::{ClusterError, check_removal};
+use crate::setup::membership::check_removal;
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 use crate::setup::repair::{LastRepair, require_agreeing_majority};
@@ -48,8 +48,10 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let spec = &prepared.configuration.spec;
     let via = match contact(spec, prepared.record(), None) {
         Err(ContactError::NoOtherMember) => {
-            let why = "no other member is known to have the data; restore a backup: provision restore";
-            return Err(ClusterError::Unsafe(why.to_owned()).into());
+            let why = "no other member is known to have the data";
+            return Err(
+                CommandError::refused(why).hint(Hint::run("restore a backup", shell_command!["provision", "restore"]))
+            );
         }
         contact => contact?.via,
     };
@@ -126,5 +128,6 @@ fn check_host(prepared: &PreparedTarget, view: &ClusterView) -> Result<(), Comma
 }
 
 fn refusal(why: &str) -> CommandError {
-    ClusterError::Unsafe(format!("not repaired: {why}. By hand: provision replace NAME")).into()
+    CommandError::refused(format!("not repaired: {why}"))
+        .hint(Hint::run("by hand", shell_command!["provision", "replace", "NAME"]))
 }

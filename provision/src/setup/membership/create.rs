@@ -10,6 +10,7 @@
 //! of them.
 
 use crate::client::{PeerMember, ProbeResult};
+use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::ListedMember;
 
 /// The cluster that this host is about to create.
@@ -41,7 +42,7 @@ pub(crate) enum BootstrapDecision {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BootstrapRefusal {
     #[error(
-        "{name} has served cluster {cluster:x} as member {member:x}, according to {reported_by}, but this host does not have its data. An empty member of that name would forget its votes. Put the data back if it exists; otherwise, on this host: provision replace {name}"
+        "{name} has served cluster {cluster:x} as member {member:x}, according to {reported_by}, but this host does not have its data. An empty member of that name would forget its votes"
     )]
     LostData {
         name: String,
@@ -49,16 +50,14 @@ pub(crate) enum BootstrapRefusal {
         cluster: u64,
         reported_by: String,
     },
-    #[error(
-        "cluster {cluster:x} at {reported_by} already lists {name} as a member, so no new cluster was created. To join as that member, on this host: provision join --peer {reported_by}"
-    )]
+    #[error("cluster {cluster:x} at {reported_by} already lists {name} as a member, so no new cluster was created")]
     AlreadyAdded {
         name: String,
         cluster: u64,
         reported_by: String,
     },
     #[error(
-        "{reported_by} belongs to cluster {cluster:x}, in which {name} is not a member, so no new cluster was created. To join it, on this host: provision join --peer {reported_by}. If it is the wrong cluster, correct cluster.members"
+        "{reported_by} belongs to cluster {cluster:x}, in which {name} is not a member, so no new cluster was created"
     )]
     NotAMember {
         name: String,
@@ -75,7 +74,7 @@ pub(crate) enum BootstrapRefusal {
         own: u64,
     },
     #[error(
-        "this host was member {member} of cluster {cluster}, but {data_dir} is empty. An empty member would forget its votes. Put the data back or mount its disk; if it is lost, on this host: provision replace {name}"
+        "this host was member {member} of cluster {cluster}, but {data_dir} is empty. An empty member would forget its votes"
     )]
     LostOwnData {
         name: String,
@@ -84,13 +83,53 @@ pub(crate) enum BootstrapRefusal {
         data_dir: String,
     },
     #[error(
-        "the data in {data_dir} belongs to cluster {cluster}, which does not match cluster.members: {unknown_members} are not in it. To keep this data, set cluster.mode = \"single\" on this host and let the others join it (cluster.mode = \"join\", provision join); otherwise stop holdfast.service, move the data away and run provision bootstrap again"
+        "the data in {data_dir} belongs to cluster {cluster}, which does not match cluster.members: {unknown_members} are not in it"
     )]
     AnotherCluster {
         cluster: String,
         unknown_members: String,
         data_dir: String,
     },
+}
+
+impl Failure for BootstrapRefusal {
+    fn kind(&self) -> ErrorKind {
+        match self {
+            BootstrapRefusal::ConfigMismatch { .. } => ErrorKind::BadConfiguration,
+            _ => ErrorKind::RefusedForSafety,
+        }
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        let join = |peer: &str| shell_command!["provision", "join", "--peer", peer];
+        match self {
+            BootstrapRefusal::LostData { name, .. } | BootstrapRefusal::LostOwnData { name, .. } => vec![
+                Hint::text("put the data back, or mount its disk"),
+                Hint::run(
+                    "if it is lost, on this host",
+                    shell_command!["provision", "replace", name],
+                ),
+            ],
+            BootstrapRefusal::AlreadyAdded { reported_by, .. } => {
+                vec![Hint::run("to join as that member, on this host", join(reported_by))]
+            }
+            BootstrapRefusal::NotAMember { reported_by, .. } => vec![
+                Hint::run("to join it, on this host", join(reported_by)),
+                Hint::text("if it is the wrong cluster, correct cluster.members"),
+            ],
+            BootstrapRefusal::ConfigMismatch { .. } => Vec::new(),
+            BootstrapRefusal::AnotherCluster { .. } => vec![
+                Hint::run(
+                    "to keep this data, set cluster.mode = \"single\" here, and \"join\" on the others; there run",
+                    shell_command!["provision", "join"],
+                ),
+                Hint::run(
+                    "otherwise stop holdfast.service, move the data away, and run",
+                    shell_command!["provision", "bootstrap"],
+                ),
+            ],
+        }
+    }
 }
 
 /// Listed members that the cluster does not have, neither by name nor by peer URL.

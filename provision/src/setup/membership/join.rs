@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{BootstrapRefusal, ClusterError};
+use super::BootstrapRefusal;
 use crate::client::PeerMember;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, Stage, quorum};
 
 /// A step limit above the length of any valid sequence; reaching it means that the steps loop.
@@ -81,24 +82,28 @@ pub(crate) enum JoinStep {
 /// The environment in which [`join_cluster`] takes its steps.
 pub(crate) trait JoinEnvironment {
     /// The present state.
-    fn observe(&mut self) -> Result<JoinState, ClusterError>;
+    fn observe(&mut self) -> Result<JoinState, CommandError>;
     /// Executes one step. The step may be completed only in part.
-    fn execute(&mut self, step: &JoinStep) -> Result<(), ClusterError>;
+    fn execute(&mut self, step: &JoinStep) -> Result<(), CommandError>;
 }
 
 /// Takes all steps; returns how many there were.
 ///
 /// # Errors
 /// When a step fails or is not safe. The next run resumes from there.
-pub(crate) fn join_cluster(environment: &mut dyn JoinEnvironment, mode: JoinMode) -> Result<usize, ClusterError> {
+pub(crate) fn join_cluster(environment: &mut dyn JoinEnvironment, mode: JoinMode) -> Result<usize, CommandError> {
     for taken in 0..STEPS_MAX {
         match next_step(&environment.observe()?, mode)? {
             JoinStep::Done => return Ok(taken),
             step => environment.execute(&step)?,
         }
     }
-    Err(ClusterError::Unavailable(format!(
-        "after {STEPS_MAX} steps this host is still not a member; is another provision command working on the same cluster?"
+    Err(CommandError::new(
+        ErrorKind::Unhealthy,
+        format!("after {STEPS_MAX} steps this host is still not a member"),
+    )
+    .hint(Hint::text(
+        "check whether another provision command is working on the same cluster",
     )))
 }
 
@@ -106,7 +111,7 @@ pub(crate) fn join_cluster(environment: &mut dyn JoinEnvironment, mode: JoinMode
 ///
 /// # Errors
 /// When one of the steps is not safe.
-pub(crate) fn plan_steps(state: &JoinState, mode: JoinMode) -> Result<Vec<JoinStep>, ClusterError> {
+pub(crate) fn plan_steps(state: &JoinState, mode: JoinMode) -> Result<Vec<JoinStep>, CommandError> {
     let mut state = state.clone();
     let mut steps = Vec::new();
     while steps.len() < STEPS_MAX {
@@ -125,7 +130,7 @@ pub(crate) fn plan_steps(state: &JoinState, mode: JoinMode) -> Result<Vec<JoinSt
 ///
 /// # Errors
 /// When no step is safe.
-fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError> {
+fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, CommandError> {
     let recorded = |stage| {
         let record = state.record.as_ref()?;
         let id = record.member_id?.0;
@@ -158,13 +163,17 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError
             return Ok(JoinStep::Remove { id: old.id });
         }
         (Some(_), JoinMode::Join) if state.data == DataDirContent::Member => {
-            return Err(ClusterError::Unavailable(format!(
-                "{} is a member of the cluster and its data is on this host, but its server does not respond. Next: provision bootstrap",
-                state.name
-            )));
+            return Err(CommandError::new(
+                ErrorKind::Unhealthy,
+                format!(
+                    "{} is a member of the cluster and its data is on this host, but its server does not respond",
+                    state.name
+                ),
+            )
+            .hint(Hint::run("to start it", shell_command!["provision", "bootstrap"])));
         }
         (Some(old), JoinMode::Join) => {
-            return Err(ClusterError::Refused(BootstrapRefusal::LostData {
+            return Err(CommandError::from(BootstrapRefusal::LostData {
                 name: state.name.clone(),
                 member: old.id,
                 cluster: state.cluster_id,
@@ -178,9 +187,13 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError
         (DataDirContent::Empty, _) => {}
         (_, JoinMode::Replace) => return Ok(JoinStep::MoveDataAside),
         (DataDirContent::Member, JoinMode::Join) => {
-            return Err(ClusterError::Unsafe(format!(
-                "this host has data of a member that is not in cluster {:x}. If the data is not needed: provision replace {}, which moves it aside",
-                state.cluster_id, state.name
+            return Err(CommandError::refused(format!(
+                "this host has data of a member that is not in cluster {:x}",
+                state.cluster_id
+            ))
+            .hint(Hint::run(
+                "if the data is not needed, this moves it aside",
+                shell_command!["provision", "replace", state.name],
             )));
         }
         (DataDirContent::Other(what), JoinMode::Join) => return Err(foreign_data_error(what)),
@@ -196,13 +209,17 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError
 
 /// Refuses to join from another host if a member has only loopback peer URLs. A former single-node cluster may
 /// advertise such a URL, which only its own host can reach.
-fn refuse_unreachable(state: &JoinState) -> Result<(), ClusterError> {
+fn refuse_unreachable(state: &JoinState) -> Result<(), CommandError> {
     let is_local = |url: &String| url.parse().is_ok_and(|url: HttpUrl| url.is_loopback());
     let only_local = |member: &&PeerMember| !member.peer_urls.is_empty() && member.peer_urls.iter().all(is_local);
     match state.members.iter().find(only_local) {
-        Some(member) if !is_local(&state.peer) => Err(ClusterError::Unsafe(format!(
-            "{} advertises the peer URL {}, which only its own host can reach. On that host, set listen.peer and listen.advertise_peer to an address that this host can reach, and run provision apply; then run this again",
+        Some(member) if !is_local(&state.peer) => Err(CommandError::refused(format!(
+            "{} advertises the peer URL {}, which only its own host can reach",
             member.name, member.peer_urls[0]
+        ))
+        .hint(Hint::run(
+            "on that host, set listen.peer and listen.advertise_peer to an address that this host can reach, and run",
+            shell_command!["provision", "apply"],
         ))),
         _ => Ok(()),
     }
@@ -213,9 +230,9 @@ fn is_unstarted(member: &PeerMember) -> bool {
     member.name.is_empty() && member.client_urls.is_empty()
 }
 
-fn foreign_data_error(what: &str) -> ClusterError {
-    ClusterError::Unsafe(format!(
-        "{what}; if it is not needed, move it away, then run the command again"
+fn foreign_data_error(what: &str) -> CommandError {
+    CommandError::refused(what).hint(Hint::text(
+        "if it is not needed, move it away, then run the command again",
     ))
 }
 
@@ -227,12 +244,13 @@ pub(crate) fn check_removal(
     members: &[PeerMember],
     healthy: &BTreeSet<u64>,
     old: &PeerMember,
-) -> Result<(), ClusterError> {
+) -> Result<(), CommandError> {
     if healthy.contains(&old.id) {
-        return Err(ClusterError::Unsafe(format!(
-            "member {:x} ({}) is healthy, so it is not replaced; stop it first if it must be removed",
+        return Err(CommandError::refused(format!(
+            "member {:x} ({}) is healthy, so it is not replaced",
             old.id, old.name
-        )));
+        ))
+        .hint(Hint::text("stop it first if it must be removed")));
     }
     if old.is_learner {
         return Ok(());
@@ -241,19 +259,24 @@ pub(crate) fn check_removal(
     let healthy = voters.iter().filter(|it| healthy.contains(&it.id)).count();
     let left = voters.len() - 1;
     if left == 0 {
-        return Err(ClusterError::Unsafe(format!(
-            "{} is the only voting member, so its data is the cluster. Restore a backup instead",
+        return Err(CommandError::refused(format!(
+            "{} is the only voting member, so its data is the cluster",
             old.name
-        )));
+        ))
+        .hint(Hint::text("restore a backup instead")));
     }
     // The present members must agree on the removal, and the remaining ones must keep a quorum.
     let needed = quorum(voters.len()).max(quorum(left));
     if healthy < needed {
-        return Err(ClusterError::NoQuorum(format!(
-            "{healthy} of {} voting members are healthy, but {needed} are needed to remove {}; bring other members back first",
-            voters.len(),
-            old.name
-        )));
+        return Err(CommandError::new(
+            ErrorKind::Unhealthy,
+            format!(
+                "{healthy} of {} voting members are healthy, but {needed} are needed to remove {}",
+                voters.len(),
+                old.name
+            ),
+        )
+        .hint(Hint::text("bring other members back first")));
     }
     Ok(())
 }
@@ -266,7 +289,7 @@ pub(crate) fn check_departure(
     members: &[PeerMember],
     healthy: &BTreeSet<u64>,
     leaving: &PeerMember,
-) -> Result<(), ClusterError> {
+) -> Result<(), CommandError> {
     if leaving.is_learner {
         return Ok(());
     }
@@ -275,17 +298,21 @@ pub(crate) fn check_departure(
     let left = remaining().count();
     let healthy_left = remaining().filter(|it| healthy.contains(&it.id)).count();
     if left == 0 {
-        return Err(ClusterError::Unsafe(format!(
+        return Err(CommandError::refused(format!(
             "{} is the only voting member, so its data is the cluster",
             leaving.name
         )));
     }
     if healthy_left < quorum(left) {
-        return Err(ClusterError::NoQuorum(format!(
-            "without {}, {healthy_left} of {left} voting members would be healthy, but {} are needed; bring other members back first",
-            leaving.name,
-            quorum(left)
-        )));
+        return Err(CommandError::new(
+            ErrorKind::Unhealthy,
+            format!(
+                "without {}, {healthy_left} of {left} voting members would be healthy, but {} are needed",
+                leaving.name,
+                quorum(left)
+            ),
+        )
+        .hint(Hint::text("bring other members back first")));
     }
     Ok(())
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::{
-    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, DataDirContent, JoinEnvironment, JoinMode,
-    JoinState, JoinStep, check_departure, decide_bootstrap, join_cluster, plan_steps, unknown_members,
+    BootstrapDecision, BootstrapRefusal, BootstrapSpec, DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep,
+    check_departure, decide_bootstrap, join_cluster, plan_steps, unknown_members,
 };
 use crate::client::{BootstrapReady, MemberAddress, PeerMember, ProbeResult};
-use crate::command::Failure;
+use crate::command::{CommandError, Failure};
 use crate::config::{self, Cluster, ClusterId, ClusterRecord, MemberId, StartMode, initial_cluster_id};
 use crate::config::{RecordedMember, Stage};
 use crate::exit_code::Exit;
@@ -174,7 +174,7 @@ fn running_cluster_is_never_bootstrapped_again() {
             "{refusal}"
         );
         assert!(refusal.to_string().contains("provision replace a"), "{refusal}");
-        assert_eq!(ClusterError::from(refusal).kind().exit().code(), 8);
+        assert_eq!(CommandError::from(refusal).kind().exit().code(), 8);
     }
     let assert_refusal = |b: ProbeResult, is_expected: fn(&BootstrapRefusal) -> bool| {
         let refusal = decide(b, ready("c")).expect_err("a cluster exists");
@@ -206,7 +206,7 @@ fn mismatched_configurations_refuse_to_bootstrap() {
         let reported = BootstrapReady { name, founds };
         let refusal = decide(ProbeResult::Ready(reported), ready("c")).expect_err("they differ");
         assert!(matches!(refusal, BootstrapRefusal::ConfigMismatch { .. }), "{refusal}");
-        assert_eq!(ClusterError::from(refusal).kind().exit(), Exit::BadConfiguration);
+        assert_eq!(CommandError::from(refusal).kind().exit(), Exit::BadConfiguration);
     }
 }
 
@@ -246,9 +246,9 @@ impl FakeEnvironment {
         }
     }
 
-    fn count_change(&mut self) -> Result<(), ClusterError> {
+    fn count_change(&mut self) -> Result<(), CommandError> {
         match &mut self.changes_left {
-            Some(0) => Err(ClusterError::Interrupted),
+            Some(0) => Err(CommandError::failed("cut off")),
             Some(changes_left) => {
                 *changes_left -= 1;
                 Ok(())
@@ -261,7 +261,7 @@ impl FakeEnvironment {
         recorded_state(&self.host).expect("state").cluster
     }
 
-    fn record_stage(&mut self, stage: Stage, id: u64) -> Result<(), ClusterError> {
+    fn record_stage(&mut self, stage: Stage, id: u64) -> Result<(), CommandError> {
         let name = |member: &PeerMember| {
             if member.id == id {
                 self.name.to_owned()
@@ -287,7 +287,7 @@ impl FakeEnvironment {
         Ok(())
     }
 
-    fn desired_and_facts(&self) -> Result<(DesiredState, Facts), ClusterError> {
+    fn desired_and_facts(&self) -> Result<(DesiredState, Facts), CommandError> {
         let config = config(self.name);
         let mut spec = config::parse(&config, None).expect("valid configuration");
         spec.start = StartMode::from_record(self.record().as_ref(), &spec);
@@ -296,7 +296,7 @@ impl FakeEnvironment {
         Ok((desired, facts))
     }
 
-    fn bring_up(&mut self) -> Result<(), ClusterError> {
+    fn bring_up(&mut self) -> Result<(), CommandError> {
         let (desired, facts) = self.desired_and_facts()?;
         let options = PlanOptions {
             goal: Goal::Serving,
@@ -342,7 +342,7 @@ impl FakeEnvironment {
 }
 
 impl JoinEnvironment for FakeEnvironment {
-    fn observe(&mut self) -> Result<JoinState, ClusterError> {
+    fn observe(&mut self) -> Result<JoinState, CommandError> {
         let is_up = self.host.active.contains(SERVER_UNIT) && self.data == DataDirContent::Member;
         let serving = if is_up {
             self.own().filter(|own| !own.client_urls.is_empty()).map(|own| own.id)
@@ -363,7 +363,7 @@ impl JoinEnvironment for FakeEnvironment {
         })
     }
 
-    fn execute(&mut self, next: &JoinStep) -> Result<(), ClusterError> {
+    fn execute(&mut self, next: &JoinStep) -> Result<(), CommandError> {
         self.taken.push(next.to_string());
         match next {
             JoinStep::Remove { id } => {
@@ -509,7 +509,7 @@ fn replace_resumes_after_any_interruption() {
 }
 
 /// What `provision bootstrap` does once enough hosts are ready.
-fn run_bootstrap(fake: &mut FakeEnvironment) -> Result<(), ClusterError> {
+fn run_bootstrap(fake: &mut FakeEnvironment) -> Result<(), CommandError> {
     if fake.data == DataDirContent::Empty {
         let before = fake.record().map(|record| record.stage);
         assert_ne!(before, Some(Stage::Member), "it would start again as an empty member");

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use provision_base::text::shell_word;
 use serde::{Deserialize, Serialize};
 
 use crate::config::ByteSize;
@@ -78,13 +79,15 @@ impl fmt::Display for Conflict {
             }
             ConflictKind::WithoutData(old) => write!(
                 formatter,
-                "{0} is empty, and this member's data is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/member {0}/ (or correct node.data_dir)",
-                self.path
+                "{} is empty, and this member's data is in {old}. To move it: {} (or correct node.data_dir)",
+                self.path,
+                move_commands(old, "member", &self.path)
             ),
             ConflictKind::WithoutLog(old) => write!(
                 formatter,
-                "{0} has no log, and this member's log is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/*.wal {0}/ (or correct node.wal_dir)",
-                self.path
+                "{} has no log, and this member's log is in {old}. To move it: {} (or correct node.wal_dir)",
+                self.path,
+                move_commands(old, "*.wal", &self.path)
             ),
             ConflictKind::OutsideSandbox(why) => formatter.write_str(why),
             ConflictKind::AboveQuota { size, quota } => write!(
@@ -102,6 +105,12 @@ impl fmt::Display for Conflict {
             }
         }
     }
+}
+
+/// The shell expands `pattern`, so only the directories are quoted.
+fn move_commands(from: &str, pattern: &str, to: &str) -> String {
+    let (from, to) = (shell_word(from), shell_word(to));
+    format!("systemctl stop holdfast.service; mkdir -p {to}; mv {from}/{pattern} {to}/")
 }
 
 pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {

@@ -13,7 +13,7 @@ use super::status_conditions::{self, Severity};
 use crate::client::contact::other_peer_urls;
 use crate::client::{self, MemberAddress, MemberClient, MemberStatus, reach_member};
 use crate::cluster::fragmentation;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, ClusterRecord, HttpUrl, Spec, TimeSpan};
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
@@ -137,8 +137,11 @@ fn without_systemd(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if arguments.watch {
-        let text = "status --watch also shows units, but systemd is not running on this host; run: provision status, or: provision members";
-        return Err(CommandError::usage(text.to_owned()));
+        let text = "status --watch also shows units, but systemd is not running on this host";
+        return Err(CommandError::usage(text).hint(Hint::run(
+            "without --watch, it shows the rest",
+            shell_command!["provision", "status"],
+        )));
     }
     let (spec, record) = spec_and_record(global)?;
     show_version(output);
