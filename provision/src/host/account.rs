@@ -29,7 +29,8 @@ fn can_access(account: &str, option: &str, path: &Path) -> Option<bool> {
     let result = Subprocess::new("setpriv")
         .arg(format!("--reuid={}", user.uid))
         .arg(format!("--regid={}", user.gid))
-        .args(["--init-groups", "--", "test", option])
+        // The shell's built-in asks the kernel. The `test` of uutils ignores ACLs and supplementary groups.
+        .args(["--init-groups", "--", "sh", "-c", r#"test "$@""#, "sh", option])
         .arg(path)
         .run_unchecked()
         .ok()?;

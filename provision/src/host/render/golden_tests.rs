@@ -311,6 +311,24 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
     }
 }
 
+/// A hardened kernel refuses new namespaces with ENOSPC, and systemd then fails the unit. Without capabilities, and with
+/// the filter of system calls, these options would add little.
+#[test]
+fn units_need_only_mount_namespaces() {
+    let options = [
+        "PrivateUsers=",
+        "PrivateNetwork=",
+        "PrivateIPC=",
+        "PrivatePIDs=",
+        "ProtectHostname=",
+    ];
+    let templates = tree(&golden().join("../../../templates/etc/systemd"));
+    assert!(templates.contains_key("/system/holdfast.service"));
+    for (path, text) in templates {
+        assert_eq!(options.iter().find(|option| text.contains(**option)), None, "{path}");
+    }
+}
+
 /// If the server of an image started automatically, two hosts would create two clusters.
 #[test]
 fn cluster_image_enables_no_unit_and_sets_no_initial_cluster() {
