@@ -16,6 +16,9 @@ const VENDOR_UNIT_DIR: &str = "/usr/lib/systemd/system";
 /// The package's preset file. Its name sorts after the preset that provision writes, so that units enabled by provision
 /// stay enabled.
 const PRESET: &str = "/usr/lib/systemd/system-preset/90-holdfast.preset";
+/// needrestart runs at the end of an upgrade, before any `provision apply`. dpkg would ask about a file that provision has
+/// written too, so this copy has its own name.
+const NEEDRESTART_FILE: &str = "/etc/needrestart/conf.d/holdfast.conf";
 const DOC_DIR: &str = "/usr/share/doc/holdfast";
 const BUILDER_DOC_DIR: &str = "/usr/share/doc/holdfast-image";
 const MANUAL_DIR: &str = "/usr/share/man/man8";
@@ -43,6 +46,8 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
                 file.content
             };
             add(format!("{VENDOR_UNIT_DIR}/{name}"), content, false);
+        } else if file.path == paths::NEEDRESTART_FILE {
+            add(NEEDRESTART_FILE.to_owned(), file.content, false);
         } else if render::PACKAGED.contains(&file.path.as_str()) {
             add(file.path, file.content, false);
         }

@@ -81,6 +81,8 @@ pub const SYSUSERS_FILE: &str = "/usr/lib/sysusers.d/holdfast.conf";
 pub const TMPFILES_FILE: &str = "/usr/lib/tmpfiles.d/holdfast.conf";
 /// Kernel settings.
 pub const SYSCTL_FILE: &str = "/etc/sysctl.d/60-holdfast.conf";
+/// Keeps needrestart from restarting the server.
+pub const NEEDRESTART_FILE: &str = "/etc/needrestart/conf.d/60-holdfast.conf";
 /// Which units a first boot enables.
 pub const PRESET_FILE: &str = "/usr/lib/systemd/system-preset/60-holdfast.preset";
 /// Directory of the files of systemd-networkd.

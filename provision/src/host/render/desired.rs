@@ -261,6 +261,12 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
             PUBLIC,
             FileRole::Exported,
         ),
+        file(
+            paths::NEEDRESTART_FILE,
+            templates::NEEDRESTART.to_owned(),
+            PUBLIC,
+            FileRole::Exported,
+        ),
         unit(SERVER_UNIT, templates::server_unit(spec)?),
         unit("holdfast-defrag.service", templates::defrag_service(spec)?),
         unit(DEFRAG_TIMER, templates::defrag_timer(spec)?),

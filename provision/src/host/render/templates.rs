@@ -27,6 +27,8 @@ const MEMBERS_MAX: u32 = 7;
 /// that of a member.
 pub(crate) const PEER_COMMON_NAME: &str = "holdfast-peer";
 
+pub(super) const NEEDRESTART: &str = include_str!("../../../../templates/etc/needrestart/conf.d/60-holdfast.conf");
+
 #[derive(Template)]
 #[template(path = "etc/systemd/system/holdfast.service")]
 struct ServerUnit<'a> {

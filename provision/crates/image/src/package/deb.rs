@@ -97,6 +97,11 @@ impl Package<'_> {
             kibibytes: sums.kibibytes,
         });
         write_file(&root, "DEBIAN/control", control.as_bytes(), 0o644)?;
+        let in_etc = self.files.iter().filter(|file| file.path.starts_with("/etc/"));
+        let conffiles: String = in_etc.map(|file| format!("{}\n", file.path)).collect();
+        if !conffiles.is_empty() {
+            write_file(&root, "DEBIAN/conffiles", conffiles.as_bytes(), 0o644)?;
+        }
         for (name, text) in self.scripts {
             write_file(&root, &format!("DEBIAN/{name}"), text.as_bytes(), 0o755)?;
         }

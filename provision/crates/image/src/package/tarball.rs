@@ -31,7 +31,10 @@ pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Res
         install_program(&root, program)?;
     }
     for file in &request.host_files {
-        install_file(&root, file.path.trim_start_matches("/usr/"), file)?;
+        // The tarball is unpacked into /usr. `provision apply` writes the files in /etc.
+        if let Some(path) = file.path.strip_prefix("/usr/") {
+            install_file(&root, path, file)?;
+        }
     }
     let tar = work.join(format!("{name}.tar"));
     archive(&root, &[&format!("--transform=s,^\\.,{name},"), "."], &tar)?;
