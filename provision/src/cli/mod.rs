@@ -212,6 +212,7 @@ fn execute(
     }
 
     let global = &line.global;
+    invocation.mention_ignored_edits(global, output);
     match &line.command {
         Command::InitConfig(arguments) => init_config::run(global, arguments, output),
         Command::Deploy(arguments) => deploy::run(arguments, output),

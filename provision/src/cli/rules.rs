@@ -9,7 +9,8 @@ use nix::sys::stat::{Mode, umask};
 use super::table::{COMMANDS, Changes, PlanExit, Properties};
 use crate::command::{CommandError, Hint, locks, shell_command};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ConfigVersion, is_run_by_unit};
+use crate::host::arguments::{ConfigVersion, GlobalArguments, is_run_by_unit};
+use crate::host::prepare::ignores_edits;
 use crate::output::Output;
 
 /// A parsed command line, with the properties of its command.
@@ -97,6 +98,14 @@ impl<'a> Invocation<'a> {
         );
         if nix::unistd::geteuid().is_root() && !writes_for_caller {
             umask(Mode::S_IWGRP | Mode::S_IWOTH);
+        }
+    }
+
+    /// An operator who has just edited the configuration may expect this command to use the new values.
+    pub(super) fn mention_ignored_edits(&self, global: &GlobalArguments, output: &Output) {
+        let is_for_this_host = self.properties.config.is_some() && self.cluster_file().is_none();
+        if is_for_this_host && !is_run_by_unit() && ignores_edits(global) {
+            output.progress("Using the applied configuration. To see the edits that are not applied: provision plan");
         }
     }
 

@@ -10,6 +10,7 @@ use super::rules::Invocation;
 use super::table::{COMMANDS, Changes, PlanExit, Properties};
 use crate::command::locks::Lock;
 use crate::exit_code::Exit;
+use crate::host::arguments::ConfigVersion;
 use crate::output::{Output, StepStatus};
 
 /// Every command without subcommands, hidden ones included, with the words that lead to it.
@@ -163,4 +164,22 @@ fn only_commands_that_change_hosts_have_plans_or_block_changes() {
         assert!(changes_hosts || (row.plan.is_none() && !blocks_changes), "{}", row.name);
         assert!(row.plan.is_none() || !row.locks.is_empty(), "{}", row.name);
     }
+}
+
+#[test]
+fn units_read_only_the_applied_configuration() {
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../templates/etc/systemd/system");
+    let mut checked = 0;
+    for entry in std::fs::read_dir(dir).expect("the templates") {
+        let unit = std::fs::read_to_string(entry.expect("an entry").path()).expect("a unit");
+        for (_, line) in unit.lines().filter_map(|line| line.split_once("/usr/bin/provision ")) {
+            // The unit for a reboot passes on the file of the command that has installed it.
+            let line = line.trim_start_matches(r#"--config "{{ config }}" "#);
+            let row = COMMANDS.iter().find(|row| line.starts_with(row.name)).expect(line);
+            let is_marked = unit.contains("\nEnvironment=PROVISION_SCHEDULED=1\n");
+            assert!(is_marked || row.config != Some(ConfigVersion::Edited), "{line}");
+            checked += 1;
+        }
+    }
+    assert!(checked > 10, "only {checked} commands were found");
 }

@@ -58,6 +58,33 @@ pub(crate) fn parse_layers(
     Ok((spec, origins))
 }
 
+/// The merged settings of `layers`, which [`parse_layers`] has accepted. Each is a line with its whole key, so that a line
+/// of a diff can be read alone.
+pub(crate) fn flatten_layers(layers: &[Layer]) -> String {
+    let mut merged = Table::new();
+    for layer in layers {
+        let table = layer.text.parse().expect("its syntax was checked");
+        merge(&mut merged, table, "", &layer.name, &mut BTreeMap::new());
+    }
+
+    // An empty section means the same as none. An empty table inside a section is a value.
+    merged.retain(|_, value| !value.as_table().is_some_and(Table::is_empty));
+    dotted_lines(&merged, "")
+}
+
+fn dotted_lines(table: &Table, prefix: &str) -> String {
+    let lines = table.iter().map(|(key, value)| {
+        // The library quotes a key only as a part of a line.
+        let line = Table::from_iter([(key.clone(), Value::Integer(0))]).to_string();
+        let key = line.strip_suffix(" = 0\n").expect("one assignment");
+        match value {
+            Value::Table(inner) if !inner.is_empty() => dotted_lines(inner, &format!("{prefix}{key}.")),
+            _ => format!("{prefix}{key} = {value}\n"),
+        }
+    });
+    lines.collect()
+}
+
 fn merge(into: &mut Table, from: Table, above: &str, layer: &str, origins: &mut BTreeMap<String, Origin>) {
     for (key, value) in from {
         let path = match above {
@@ -93,6 +120,22 @@ mod tests {
         Layer {
             name: name.to_owned(),
             text: text.to_owned(),
+        }
+    }
+
+    #[test]
+    fn flattened_layers_have_the_same_meaning() {
+        let golden = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden")).expect("the cases");
+        let above = r#"storage.budgets = { "/a.b c/" = "1MiB", "/it's \"x\"/" = "2MiB" }"#;
+        for case in golden {
+            let text = std::fs::read_to_string(case.expect("a case").path().join("config.toml")).expect("a file");
+            let layers = [text, above.to_owned()].map(|text| Layer {
+                name: String::new(),
+                text,
+            });
+            let (spec, _) = parse_layers(&layers, None).expect("valid");
+            let flat = flatten_layers(&layers);
+            assert_eq!(parse(&flat, None).expect(&flat), spec, "{flat}");
         }
     }
 

@@ -48,7 +48,7 @@ pub(crate) use cluster_record::{ClusterRecord, RecordedMember, Stage};
 pub(crate) use day::Day;
 pub(crate) use defrag::Defrag;
 pub(crate) use ids::{ClusterId, IncarnationId, MemberId, StoragePrefix};
-pub(crate) use layers::{Layer, Origin, parse_layers};
+pub(crate) use layers::{Layer, Origin, flatten_layers, parse_layers};
 pub(crate) use limits::REQUEST_MAX;
 pub(crate) use listen::AdvertisedUrl;
 pub(crate) use load::{

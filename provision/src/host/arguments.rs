@@ -35,6 +35,14 @@ pub(crate) struct GlobalArguments {
 }
 
 impl GlobalArguments {
+    /// The same arguments for the edited configuration, to report what is pending.
+    pub(crate) fn edited(&self) -> GlobalArguments {
+        GlobalArguments {
+            config_version: ConfigVersion::Edited,
+            ..self.clone()
+        }
+    }
+
     /// The arguments for this host's own configuration.
     pub(crate) fn for_this_host(config_version: ConfigVersion) -> GlobalArguments {
         GlobalArguments {

@@ -1,15 +1,16 @@
 //! The common start of most commands: read the configuration, open the target, gather its state.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::command::locks::Lock;
 use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::config::{self, ClusterRecord, ConfigSource, Layer, Origin, Spec, StartMode};
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::{Facts, recorded_state};
 use crate::host::render::{self, DesiredState, RenderError};
-use crate::host::{self, RealHost, read_only_usr};
+use crate::host::{self, Entry, Host, RealHost, read_only_usr};
 use crate::paths;
 
 /// A configuration and its text.
@@ -21,12 +22,37 @@ pub(crate) struct Configuration {
     pub(crate) origins: BTreeMap<String, Origin>,
     /// The paths, on the target, of the files in `provision.d` that override the main configuration file.
     pub(crate) drop_ins: Vec<String>,
+    /// The settings of all files, as [`paths::APPLIED_CONFIG`] stores them.
+    merged: String,
+    version: ConfigVersion,
 }
 
 impl Configuration {
-    /// The desired state of the target.
-    pub(crate) fn desired(&self) -> Result<DesiredState, RenderError> {
-        Ok(render::desired(&self.spec, &self.text)?.with_drop_ins(&self.drop_ins))
+    /// The state that `host` should have. This also updates `spec.start` from the host's recorded membership.
+    pub(crate) fn desired(&mut self, host: &RealHost) -> Result<DesiredState, CommandError> {
+        let record = recorded_state(host)?.cluster;
+        self.spec.start = StartMode::from_record(record.as_ref(), &self.spec);
+        let mut desired = self.rendered()?;
+
+        // Another spelling of the same settings is no change.
+        if let Entry::File { content, .. } = host.entry(paths::APPLIED_CONFIG)?
+            && let Ok(applied) = String::from_utf8(content)
+            && config::parse(&applied, None).is_ok_and(|spec| config::parse(&self.merged, None).ok() == Some(spec))
+            && let Some(file) = desired.files.iter_mut().find(|file| file.path == paths::APPLIED_CONFIG)
+        {
+            file.content = applied;
+        }
+        Ok(read_only_usr::relocate(desired, host)?)
+    }
+
+    /// The files and units of this configuration, whatever the state of the host.
+    pub(crate) fn rendered(&self) -> Result<DesiredState, RenderError> {
+        let mut desired = render::desired(&self.spec, &self.text)?;
+        if self.version == ConfigVersion::Applied {
+            // The operator's file may have edits, which must be neither applied nor overwritten.
+            desired.files.retain(|file| file.path != paths::CONFIG_FILE);
+        }
+        Ok(desired.with_drop_ins(&self.drop_ins).with_applied_config(&self.merged))
     }
 }
 
@@ -65,14 +91,65 @@ pub(crate) enum WhenMissing {
     Defaults,
 }
 
-/// Reads the configuration that `global` names.
+/// Reads the configuration that `global` names. A host to which this release has applied nothing has only the edited one.
 pub(crate) fn configuration(
     global: &GlobalArguments,
     when_missing: WhenMissing,
 ) -> Result<Configuration, CommandError> {
+    if reads_applied(global)
+        && let Some(applied) = applied_configuration(global)?
+    {
+        return Ok(applied);
+    }
+    edited_configuration(global, when_missing)
+}
+
+fn reads_applied(global: &GlobalArguments) -> bool {
+    global.config_version == ConfigVersion::Applied && is_default(global)
+}
+
+/// The settings that are in force, if any have been applied.
+pub(crate) fn applied_configuration(global: &GlobalArguments) -> Result<Option<Configuration>, CommandError> {
+    let path = in_target(global, paths::APPLIED_CONFIG);
+    let name = path.display().to_string();
+    let bytes = match read_limited(&path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(source) => return Err(ConfigUnreadable { path, source }.into()),
+    };
+
+    let source = ConfigSource::File(name.clone());
+    let text = config::text(&source, &bytes)?.to_owned();
+    let layers = [Layer {
+        name,
+        text: text.clone(),
+    }];
+    Ok(Some(Configuration {
+        version: ConfigVersion::Applied,
+        ..from_layers(global, &layers, source, text)?
+    }))
+}
+
+/// Whether the command works with applied settings that the operator has edited since.
+pub(crate) fn ignores_edits(global: &GlobalArguments) -> bool {
+    let is_edited = |applied: Configuration| {
+        !edited_configuration(global, WhenMissing::Refuse).is_ok_and(|edited| edited.spec == applied.spec)
+    };
+    reads_applied(global) && applied_configuration(global).ok().flatten().is_some_and(is_edited)
+}
+
+/// Reads enough of a file for [`config::text`] to refuse one that is too large.
+fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let limit = config::load::CONFIG_BYTES_MAX as u64 + 1;
+    std::fs::File::open(path)?.take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn edited_configuration(global: &GlobalArguments, when_missing: WhenMissing) -> Result<Configuration, CommandError> {
     let path = config_path(global);
     let name = path.display().to_string();
-    let bytes = match std::fs::read(&path) {
+    let bytes = match read_limited(&path) {
         Ok(bytes) => bytes,
         Err(error)
             if error.kind() == std::io::ErrorKind::NotFound
@@ -117,7 +194,20 @@ fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Confi
         // A single file is validated separately, so that every error gives a line number.
         config::load(&source, text.as_bytes(), global.profile)?;
     }
-    let (mut spec, origins) = config::parse_layers(&layers, global.profile)?;
+    Ok(Configuration {
+        drop_ins: names.into_iter().map(path).collect(),
+        ..from_layers(global, &layers, source, text)?
+    })
+}
+
+/// `source` and `text` are those of the main file.
+fn from_layers(
+    global: &GlobalArguments,
+    layers: &[Layer],
+    source: ConfigSource,
+    text: String,
+) -> Result<Configuration, CommandError> {
+    let (mut spec, origins) = config::parse_layers(layers, global.profile)?;
     if let Some(dir) = &global.tls_dir {
         spec.tls.dir = dir.clone();
     }
@@ -126,14 +216,15 @@ fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Confi
         text,
         source,
         origins,
-        drop_ins: names.into_iter().map(path).collect(),
+        drop_ins: Vec::new(),
+        merged: config::flatten_layers(layers),
+        version: ConfigVersion::Edited,
     })
 }
 
 /// The `*.toml` files in a directory of the target, ordered by name.
 fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, CommandError> {
-    let root = global.root.as_deref().unwrap_or(Path::new("/"));
-    let dir = root.join(dir.trim_start_matches('/'));
+    let dir = in_target(global, dir);
     let entries = match std::fs::read_dir(&dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -149,7 +240,7 @@ fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, Comm
         .into_iter()
         .map(|path| {
             let name = path.display().to_string();
-            let bytes = std::fs::read(&path).map_err(|source| ConfigUnreadable { path, source })?;
+            let bytes = read_limited(&path).map_err(|source| ConfigUnreadable { path, source })?;
             let text = config::text(&ConfigSource::File(name.clone()), &bytes)?.to_owned();
             Ok(Layer { name, text })
         })
@@ -159,10 +250,16 @@ fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, Comm
 /// The path of the configuration file. The default path is resolved inside the target, while a path given with
 /// `--config` refers to this machine.
 fn config_path(global: &GlobalArguments) -> PathBuf {
-    match &global.root {
-        Some(root) if is_default(global) => root.join(paths::CONFIG_FILE.trim_start_matches('/')),
-        _ => global.config.clone(),
+    if is_default(global) {
+        in_target(global, paths::CONFIG_FILE)
+    } else {
+        global.config.clone()
     }
+}
+
+fn in_target(global: &GlobalArguments, path: &str) -> PathBuf {
+    let root = global.root.as_deref().unwrap_or(Path::new("/"));
+    root.join(path.trim_start_matches('/'))
 }
 
 fn is_default(global: &GlobalArguments) -> bool {
@@ -178,6 +275,13 @@ pub(crate) struct PreparedTarget {
 }
 
 impl PreparedTarget {
+    /// Renders the files and gathers the facts again, after the host has changed.
+    pub(crate) fn refresh(&mut self) -> Result<(), CommandError> {
+        self.desired = self.configuration.desired(&self.host)?;
+        self.facts = Facts::gather(&self.host, &self.desired)?;
+        Ok(())
+    }
+
     /// The recorded cluster membership.
     pub(crate) fn record(&self) -> Option<&ClusterRecord> {
         self.facts.state.cluster.as_ref()
@@ -196,9 +300,7 @@ pub(crate) fn spec_and_record(global: &GlobalArguments) -> Result<(Spec, Option<
 pub(crate) fn prepare(global: &GlobalArguments, when_missing: WhenMissing) -> Result<PreparedTarget, CommandError> {
     let mut configuration = configuration(global, when_missing)?;
     let host = RealHost::open(global.root.as_deref())?;
-    let record = recorded_state(&host)?.cluster;
-    configuration.spec.start = StartMode::from_record(record.as_ref(), &configuration.spec);
-    let desired = read_only_usr::relocate(configuration.desired()?, &host)?;
+    let desired = configuration.desired(&host)?;
     let facts = Facts::gather(&host, &desired)?;
     Ok(PreparedTarget {
         host,
@@ -229,7 +331,6 @@ pub(crate) fn lock_host(global: &GlobalArguments) -> Result<host::lock::FileLock
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::arguments::ConfigVersion;
 
     fn global(root: &Path) -> GlobalArguments {
         GlobalArguments {
@@ -242,6 +343,46 @@ mod tests {
         let path = root.join(path.trim_start_matches('/'));
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
         std::fs::write(path, text).expect("file");
+    }
+
+    #[test]
+    fn applied_configuration_ignores_edits_and_leaves_them_alone() {
+        let root = tempfile::tempdir().expect("temporary directory");
+        let root = root.path();
+        let unit = GlobalArguments {
+            config_version: ConfigVersion::Applied,
+            ..global(root)
+        };
+        let quota = || {
+            configuration(&unit, WhenMissing::Refuse)
+                .expect("valid")
+                .spec
+                .quota
+                .to_string()
+        };
+
+        // As on a host that an earlier release has set up.
+        put(root, paths::CONFIG_FILE, "storage.quota = '1GiB'");
+        put(
+            root,
+            &format!("{}/50-site.toml", paths::CONFIG_LAYERS),
+            "storage.quota = '3GiB'",
+        );
+        assert_eq!(quota(), "3GiB");
+
+        let edited = configuration(&global(root), WhenMissing::Refuse).expect("valid");
+        for file in edited.rendered().expect("rendered").files {
+            put(root, &file.path, &file.content);
+        }
+        assert!(!ignores_edits(&unit));
+
+        for edit in ["storage.quota = '4GiB'", "storage.quota = 'lots'", "["] {
+            put(root, &format!("{}/60-edit.toml", paths::CONFIG_LAYERS), edit);
+            assert_eq!(quota(), "3GiB");
+            assert!(ignores_edits(&unit));
+        }
+        let files = prepare(&unit, WhenMissing::Refuse).expect("prepared").desired.files;
+        assert!(files.iter().all(|file| file.path != paths::CONFIG_FILE));
     }
 
     #[test]

@@ -72,6 +72,8 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
         Subprocess::new("systemctl")
             .args(["--no-pager", "disable", SERVER_UNIT])
             .run()?;
+        // The baked settings are not those of the host, which its first boot applies.
+        remove(Path::new(crate::paths::APPLIED_CONFIG))?;
     }
     // From here on the journal is kept in memory.
     Subprocess::new("journalctl").arg("--relinquish-var").run()?;

@@ -218,11 +218,16 @@ fn finish(
     before: &State,
     server_started_with: Option<Sha256Hex>,
 ) -> Result<(), FactsError> {
-    let files = desired
-        .files
-        .iter()
-        .map(|file| (file.path.clone(), Sha256Hex::of(file.content.as_bytes())))
-        .collect();
+    // A run with the applied configuration leaves the operator's file alone, so its hash stays.
+    let mut files = before.files.clone();
+    files.retain(|path, _| path == paths::CONFIG_FILE);
+    files.extend(
+        desired
+            .files
+            .iter()
+            .map(|file| (file.path.clone(), Sha256Hex::of(file.content.as_bytes()))),
+    );
+
     let after = State {
         files,
         server_started_with,

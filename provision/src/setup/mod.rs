@@ -16,6 +16,7 @@ pub(crate) mod membership;
 pub(crate) mod plan;
 pub(crate) mod planning;
 pub(crate) mod repair;
+pub(crate) mod retention;
 mod rolling_apply;
 mod sandbox;
 pub(crate) mod server_check;

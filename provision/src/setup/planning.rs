@@ -15,7 +15,7 @@ use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
-use crate::setup::{hidden_files, lowered_quota, sandbox};
+use crate::setup::{drop_ins, hidden_files, lowered_quota, retention, sandbox};
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
@@ -33,6 +33,15 @@ pub(crate) fn show_pending_upgrade(output: &Output) -> bool {
     let facts = json!({ "installed_version": installed.version });
     output.log(StepStatus::Warning, "upgrade", &text, facts);
     true
+}
+
+/// Prints what the operator should know about the configuration. A plan and its run print the same.
+pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
+    drop_ins::show_ineffective(prepared, output);
+    hidden_files::warn(prepared, output);
+    if prepared.facts.is_live() {
+        retention::warn(&prepared.configuration.spec, output);
+    }
 }
 
 /// Names the move of the data to its disk, if that is pending.

@@ -347,15 +347,3 @@ fn try_update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) -> 
     output.log(StepStatus::Changed, "members", &text, json!({}));
     Ok(())
 }
-
-impl PreparedTarget {
-    /// Renders the files and gathers the facts again, after the recorded cluster has changed.
-    pub(crate) fn refresh(&mut self) -> Result<(), CommandError> {
-        let state = recorded_state(&self.host)?;
-        let configuration = &mut self.configuration;
-        configuration.spec.start = StartMode::from_record(state.cluster.as_ref(), &configuration.spec);
-        self.desired = crate::host::read_only_usr::relocate(configuration.desired()?, &self.host)?;
-        self.facts = Facts::gather(&self.host, &self.desired)?;
-        Ok(())
-    }
-}

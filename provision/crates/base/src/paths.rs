@@ -4,6 +4,8 @@
 pub const CONFIG_FILE: &str = "/etc/holdfast/provision.toml";
 /// Configuration files that override [`CONFIG_FILE`], in the order of their names.
 pub const CONFIG_LAYERS: &str = "/etc/holdfast/provision.d";
+/// The settings in force: the configuration as it was last applied, in one file.
+pub const APPLIED_CONFIG: &str = "/etc/holdfast/applied.toml";
 /// Where cloud-init puts the configuration of a single host.
 pub const USER_DATA_LAYER: &str = "/etc/holdfast/provision.d/50-user-data.toml";
 /// Configuration files shipped in an image; [`CONFIG_FILE`] overrides them.

@@ -17,6 +17,7 @@ mod undo;
 mod verify;
 
 pub(crate) use create::{before_change, fix_ownership};
+pub(crate) use prune::expired_backups;
 
 use clap::Subcommand;
 

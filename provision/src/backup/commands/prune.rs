@@ -53,7 +53,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     let dir = arguments.backup_dir.dir(spec);
     let needed = needed_by_archive(spec, dir, None, output)?;
     let removed = backup::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
-    let removed_remotely = match own_incarnation(spec, dir, &arguments.test_paths)? {
+    let removed_remotely = match own_incarnation(spec, dir, &arguments.test_paths.state_dir)? {
         Some(id) if remote.is_some() => prune_remote(spec, dir, id, arguments.plan, output)?,
         _ => Vec::new(),
     };
@@ -77,10 +77,28 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     Ok(Exit::Done)
 }
 
+/// The backups that a run with `spec` would remove now, by their paths or their names in the bucket.
+pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<String>, CommandError> {
+    let dir = spec.backup.dir.as_path();
+    if !dir.exists() {
+        return Ok(BTreeSet::new());
+    }
+
+    let needed = needed_by_archive(spec, dir, None, output)?;
+    let local = backup::prune(dir, spec.backup.retention, &needed, true)?;
+    let mut expired: BTreeSet<String> = local.iter().map(|name| dir.join(name).display().to_string()).collect();
+
+    if let Some(id) = own_incarnation(spec, dir, paths::MAINTENANCE_DIR.as_ref())? {
+        let remote = prune_remote(spec, dir, id, true, output)?;
+        expired.extend(remote.iter().map(|name| format!("{name} in the bucket")));
+    }
+    Ok(expired)
+}
+
 /// The incarnation of this host's newest backup, unless the host has left it: a cloned machine has the backups of its
 /// source.
-fn own_incarnation(spec: &Spec, dir: &Path, test_paths: &TestPaths) -> Result<Option<StoragePrefix>, BackupError> {
-    let host = HostIdentity::query(spec, spec.data_dir.as_path(), &test_paths.state_dir);
+fn own_incarnation(spec: &Spec, dir: &Path, state_dir: &Path) -> Result<Option<StoragePrefix>, BackupError> {
+    let host = HostIdentity::query(spec, spec.data_dir.as_path(), state_dir);
     let backups = backup::list(dir)?;
     Ok(backups
         .iter()

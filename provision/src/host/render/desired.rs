@@ -55,7 +55,7 @@ pub(crate) enum FileRole {
     KernelSettings,
     /// The file takes effect at the next boot.
     NextBoot,
-    /// No service of this host uses the file; the monitoring system or command-line tools read it.
+    /// Commands and other tools read the file when they run, so a change needs no further step.
     Exported,
 }
 
@@ -168,6 +168,21 @@ const SHARED_DIR: Access = Access {
 };
 
 impl DesiredState {
+    /// Adds the file from which the units read their settings.
+    pub(crate) fn with_applied_config(mut self, settings: &str) -> DesiredState {
+        let header = format!(
+            "# The settings that provision has applied. Change them in {}, then run: provision apply",
+            paths::CONFIG_FILE
+        );
+        self.files.push(DesiredFile {
+            path: paths::APPLIED_CONFIG.to_owned(),
+            content: format!("{header}\n{settings}"),
+            access: SERVICE_READABLE,
+            role: FileRole::Exported,
+        });
+        self
+    }
+
     /// Adds the configuration files that exist in [`paths::CONFIG_LAYERS`] on the target.
     pub(crate) fn with_drop_ins(mut self, files: &[String]) -> DesiredState {
         self.drop_ins.extend(files.iter().map(|path| DesiredDir {

@@ -42,8 +42,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
     if arguments.plan {
         let prepared = prepare(global, when_missing)?;
         let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
-        drop_ins::show_ineffective(&prepared, output);
-        hidden_files::warn(&prepared, output);
+        planning::show_warnings(&prepared, output);
         planning::show_pending_move(&prepared, output);
         return Ok(planning::show(&plan, output, "provision apply"));
     }
@@ -61,8 +60,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         RestartPolicy::InTurn(arguments.wait.as_duration())
     };
     let mut ready = rolling_apply::prepare_plan(global, when, &make, output)?;
-    drop_ins::show_ineffective(&ready.prepared, output);
-    hidden_files::warn(&ready.prepared, output);
+    planning::show_warnings(&ready.prepared, output);
     if !ready.plan.conflicts.is_empty() {
         return Ok(planning::show(&ready.plan, output, "provision apply"));
     }

@@ -155,7 +155,7 @@ fn show_notes(prepared: &PreparedTarget, output: &Output) {
             facts: json!({ "note": note }),
         });
     }
-    hidden_files::warn(prepared, output);
+    planning::show_warnings(prepared, output);
 }
 
 fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {

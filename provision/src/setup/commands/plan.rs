@@ -20,8 +20,7 @@ pub(crate) struct PlanArguments {
 pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &Output) -> Result<Exit, CommandError> {
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
-    drop_ins::show_ineffective(&prepared, output);
-    hidden_files::warn(&prepared, output);
+    planning::show_warnings(&prepared, output);
     if prepared.facts.is_live() {
         planning::show_pending_upgrade(output);
     }

@@ -52,7 +52,7 @@ pub(crate) fn run(
     if let Some(conflict) = sandbox::conflicts(&configuration.spec, &target).first() {
         return Err(CommandError::usage(conflict.to_string()));
     }
-    let desired = render::desired(&configuration.spec, &configuration.text)?;
+    let desired = configuration.rendered()?;
     for file in &desired.files {
         let path = out.join(file.path.trim_start_matches('/'));
         let dir = path.parent().unwrap_or(Path::new("."));

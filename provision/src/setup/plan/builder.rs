@@ -12,7 +12,7 @@ use crate::host::read_only_usr::relocated;
 use crate::host::render::{DesiredFile, DesiredState, DesiredUnit, FileRole};
 use crate::host::state::Sha256Hex;
 use crate::host::{Entry, UnitAction};
-use crate::paths::{CONFIG_LAYERS, SERVER_UNIT};
+use crate::paths::{CONFIG_FILE, CONFIG_LAYERS, SERVER_UNIT};
 use crate::pki::MissingCertificates;
 
 /// Timeout for a started server to respond. Replaying a long log takes minutes on a slow disk.
@@ -278,7 +278,7 @@ impl PlanBuilder<'_> {
     /// Removes files of an earlier version or configuration that are no longer needed.
     fn removals(&mut self, desired: &DesiredState) -> Vec<Step> {
         let mut steps = Vec::new();
-        for path in self.facts.state.files.keys() {
+        for path in self.facts.state.files.keys().filter(|path| *path != CONFIG_FILE) {
             let is_desired = |path: &str| desired.files.iter().any(|file| file.path == path);
             // A file that has moved out of a read-only /usr cannot be removed there.
             if is_desired(path) || relocated(path).is_some_and(|moved| is_desired(&moved)) {

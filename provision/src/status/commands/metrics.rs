@@ -72,7 +72,7 @@ fn observe(global: &GlobalArguments, spec: &Spec) -> ObservedState {
 }
 
 fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
-    let prepared = prepare(global, WhenMissing::Refuse)?;
+    let prepared = prepare(&global.edited(), WhenMissing::Refuse)?;
     let plan = planning::make(&prepared, Goal::Configured, false);
     Ok(Drift {
         files: plan.conflicts.len(),

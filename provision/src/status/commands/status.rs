@@ -84,7 +84,7 @@ pub(crate) fn run(
     show_version(output);
     show_image(output);
     let is_upgrade_pending = planning::show_pending_upgrade(output);
-    let in_sync = show_sync(&prepared, output) && !is_upgrade_pending;
+    let in_sync = show_sync(global, output) && !is_upgrade_pending;
     drop_ins::show_ineffective(&prepared, output);
     let units = show_units(&prepared, output)?;
     Ok(show_services(
@@ -267,8 +267,17 @@ fn show_image(output: &Output) {
     }
 }
 
-fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {
-    let plan = planning::make(prepared, Goal::Configured, false);
+fn show_sync(global: &GlobalArguments, output: &Output) -> bool {
+    let edited = match prepare(&global.edited(), WhenMissing::Refuse) {
+        Ok(edited) => edited,
+        Err(error) => {
+            let detail = format!("the edited configuration cannot be applied: {error}");
+            show(output, false, "config", &detail, json!({ "invalid": true }));
+            return false;
+        }
+    };
+
+    let plan = planning::make(&edited, Goal::Configured, false);
     let detail = match (plan.steps.len(), plan.conflicts.len()) {
         (0, 0) => "in sync with the configuration".to_owned(),
         (steps, 0) => format!("{} pending; see: provision plan", pluralize(steps, "step")),

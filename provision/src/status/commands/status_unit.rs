@@ -121,11 +121,10 @@ fn notices(global: &GlobalArguments) -> Vec<String> {
 }
 
 fn is_configuration_applied(global: &GlobalArguments) -> Result<bool, CommandError> {
-    let mut configuration = configuration(global, WhenMissing::Refuse)?;
+    let mut configuration = configuration(&global.edited(), WhenMissing::Refuse)?;
     let host = RealHost::open(None)?;
     let state = recorded_state(&host)?;
-    configuration.spec.start = StartMode::from_record(state.cluster.as_ref(), &configuration.spec);
-    let desired = read_only_usr::relocate(configuration.desired()?, &host)?;
+    let desired = configuration.desired(&host)?;
     Ok(was_written(&desired, &state))
 }
 

@@ -1,0 +1,50 @@
+//! Shows what a shorter retention would delete. The units delete it later, so it is a warning and no step of the plan.
+
+use serde_json::json;
+
+use crate::backup::commands::expired_backups;
+use crate::config::Spec;
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
+use crate::host::prepare::applied_configuration;
+use crate::output::{Output, StepStatus};
+
+/// `provision deploy` passes on the events of this phase.
+pub(crate) const PHASE: &str = "retention";
+
+/// Compares `wanted` with the settings in force on this host.
+pub(crate) fn warn(wanted: &Spec, output: &Output) {
+    // If that file is damaged, the plan shows it as a conflict.
+    let Ok(Some(applied)) = applied_configuration(&GlobalArguments::for_this_host(ConfigVersion::Applied)) else {
+        return;
+    };
+    let (old, new) = (&applied.spec.backup, &wanted.backup);
+    let warn = |text: String, facts| output.log(StepStatus::Warning, PHASE, &text, facts);
+
+    let has_shorter_archive = old.archive.enabled && (!new.archive.enabled || new.archive.keep < old.archive.keep);
+    if has_shorter_archive && new.archive.enabled {
+        let (from, to) = (old.archive.keep, new.archive.keep);
+        warn(
+            format!("the log archive will reach back {to} instead of {from}; older changes will be deleted"),
+            json!({}),
+        );
+    }
+
+    // A listing can take long, so it happens only if the rule or its directory changes.
+    if !has_shorter_archive && new.retention == old.retention && new.dir == old.dir {
+        return;
+    }
+    match expired_backups(wanted, output) {
+        Ok(expired) => {
+            for backup in expired {
+                warn(
+                    format!("the next scheduled backup will delete {backup}"),
+                    json!({ "backup": backup }),
+                );
+            }
+        }
+        Err(error) => warn(
+            format!("backups may be deleted, but they cannot be listed: {error}"),
+            json!({}),
+        ),
+    }
+}
