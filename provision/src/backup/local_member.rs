@@ -9,7 +9,7 @@ use clap::Args;
 use crate::backup::{BackupError, MemberDirs, NewMember};
 use crate::client::contact::own_peer;
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
-use crate::command::{CommandError, Hint};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{
     AdvertisedUrl, Cluster, ClusterId, ClusterRecord, MemberId, NodeName, RecordedMember, Spec, Stage,
 };
@@ -99,7 +99,18 @@ impl<'a> LocalMember<'a> {
 
     /// Mounts the data disk of a host that has never run its server. The disk gets the owner of the mount point.
     pub(crate) fn attach_disk(&self) -> Result<(), CommandError> {
-        if self.has_service() && host::is_data_disk_unmounted(self.spec) {
+        if !self.has_service() {
+            return Ok(());
+        }
+        let is_absent = !host::is_data_disk_unmounted(self.spec) && !host::disk_steps(self.spec).is_empty();
+        if is_absent {
+            // The restored data would lie below the mount point.
+            let apply = shell_command!["provision", "apply"];
+            return Err(CommandError::refused("no disk has the label in node.data_disk")
+                .hint(Hint::run("attach that disk or a blank one, and run", apply)));
+        }
+
+        if host::is_data_disk_unmounted(self.spec) {
             let dir = self.data_dir();
             let owner = std::fs::metadata(dir).map_err(host::file_error("examine", dir.display()))?;
             host::attach_data_disk(self.spec)?;

@@ -1,17 +1,19 @@
 //! The dedicated data disk: formatted if it is blank and the configuration allows that, mounted before the data
 //! directory is used, and grown after the disk has grown.
 
+use std::fmt;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use provision_base::subprocess::Subprocess;
+use serde_json::json;
 
 use super::partition::grow_partition;
 use super::{HostError, Ownership, data_move, file_error, replace_file, systemd};
-use crate::command::CommandError;
-use crate::config::{DataDisk, Spec};
+use crate::command::{CommandError, Hint, shell_command};
+use crate::config::{AbsolutePath, DataDisk, Spec};
 use crate::host::render::{RenderError, data_mount};
 use crate::paths;
 
@@ -22,33 +24,141 @@ const BLANK_CHECK_BYTES: u64 = 4 << 20;
 const BLKID_FOUND_NOTHING: i32 = 2;
 const GROW_FILE_SYSTEM: &str = "/usr/lib/systemd/systemd-growfs";
 
-/// Mounts the configured data disk, if there is one.
+/// A change of the data disk. None of them is rolled back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DiskStep {
+    Format {
+        device: AbsolutePath,
+        disk: DataDisk,
+    },
+    Mount {
+        disk: DataDisk,
+        dir: AbsolutePath,
+    },
+    /// Stops the server, copies its data, and mounts the disk.
+    MoveData {
+        disk: DataDisk,
+        dir: AbsolutePath,
+    },
+}
+
+impl DiskStep {
+    /// Returns the place of the old data, if the step has moved any.
+    pub(crate) fn execute(&self, spec: &Spec) -> Result<Option<PathBuf>, CommandError> {
+        match self {
+            DiskStep::Format { device, disk } => format(device.as_path(), disk).map(|()| None),
+            DiskStep::Mount { disk, .. } => mount(spec, disk).map(|()| None),
+            DiskStep::MoveData { disk, .. } => data_move::run(spec, disk),
+        }
+    }
+
+    pub(crate) fn to_json(&self) -> serde_json::Value {
+        match self {
+            DiskStep::Format { device, .. } => json!({ "action": "format-disk", "path": device.as_str() }),
+            DiskStep::Mount { dir, .. } => json!({ "action": "mount-disk", "path": dir.as_str() }),
+            DiskStep::MoveData { dir, .. } => json!({ "action": "move_data", "path": dir.as_str() }),
+        }
+    }
+}
+
+impl fmt::Display for DiskStep {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DiskStep::Format { device, disk } => write!(
+                formatter,
+                "format the blank disk {device} as ext4, with the label {}",
+                disk.label
+            ),
+            DiskStep::Mount { disk, dir } => write!(formatter, "mount the disk {} at {dir}", disk.label),
+            DiskStep::MoveData { disk, dir } => {
+                write!(formatter, "stop the server, and copy {dir} to the disk {}", disk.label)
+            }
+        }
+    }
+}
+
+/// The steps that put the data directory on the configured disk. [`check_data_disk`] says whether they are possible.
+pub(crate) fn disk_steps(spec: &Spec) -> Vec<DiskStep> {
+    let Some(disk) = &spec.data_disk else {
+        return Vec::new();
+    };
+    let dir = spec.data_dir.clone();
+    let last = if data_move::pending(spec).is_some() {
+        DiskStep::MoveData {
+            disk: disk.clone(),
+            dir,
+        }
+    } else if is_mount_point(dir.as_path()) {
+        return Vec::new();
+    } else {
+        DiskStep::Mount {
+            disk: disk.clone(),
+            dir,
+        }
+    };
+
+    match disk.format_blank.clone() {
+        Some(device) if !by_label(disk).exists() => vec![
+            DiskStep::Format {
+                device,
+                disk: disk.clone(),
+            },
+            last,
+        ],
+        _ => vec![last],
+    }
+}
+
+/// Changes nothing.
 ///
 /// # Errors
-/// When the disk is missing and formatting is not allowed, or it would hide data. The server must not start without the
-/// disk.
-pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), CommandError> {
+/// When the configured disk is missing and cannot be formatted, or it would hide data.
+pub(crate) fn check_data_disk(spec: &Spec) -> Result<(), CommandError> {
     let Some(disk) = &spec.data_disk else {
         return Ok(());
     };
     let (label, dir) = (&disk.label, &spec.data_dir);
-    if data_move::pending(spec).is_some() {
-        return Err(CommandError::refused(format!(
-            "the data in {dir} is not on the disk {label} yet. To move it there: provision apply"
-        )));
+
+    if is_mount_point(dir.as_path()) {
+        // After the next boot, the configured disk would take the place of the mounted one.
+        let is_other_disk = !by_label(disk).exists() || is_data_disk_unmounted(spec);
+        if is_other_disk && dir.as_path().join("member").exists() {
+            let change = format!("to change disks, stop the server, copy the data to {label}, and unmount {dir}");
+            return Err(
+                CommandError::refused(format!("the data in {dir} is on a mounted disk that is not {label}"))
+                    .hint(Hint::text("to keep that disk, give it this label with e2label"))
+                    .hint(Hint::text(change)),
+            );
+        }
+        return Ok(());
     }
-    if !is_mount_point(dir.as_path()) {
-        ensure_file_system(disk)?;
-        return mount(spec, disk);
+
+    match &disk.format_blank {
+        _ if by_label(disk).exists() => Ok(()),
+        Some(device) => require_blank(device.as_path(), disk),
+        None => Err(
+            CommandError::failed(format!("no disk has the label {label}")).hint(Hint::text(
+                "attach it, or set node.format_blank to a blank disk to have it formatted",
+            )),
+        ),
     }
-    // After the next boot, the configured disk would take the place of the mounted one.
-    let is_other_disk = !by_label(disk).exists() || is_data_disk_unmounted(spec);
-    if is_other_disk && dir.as_path().join("member").exists() {
-        return Err(CommandError::refused(format!(
-            "the data in {dir} is on a mounted disk that is not {label}. To keep that disk, give it this label with e2label. To change disks, stop the server, copy the data to {label}, and unmount {dir}"
-        )));
+}
+
+/// Formats and mounts the data disk, for a command that may not stop the server to move its data.
+///
+/// # Errors
+/// When the disk cannot be used. The server must not start without it.
+pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), CommandError> {
+    if let Some(disk) = data_move::pending(spec) {
+        let cause = format!("the data in {} is not on the disk {} yet", spec.data_dir, disk.label);
+        return Err(
+            CommandError::refused(cause).hint(Hint::run("to move it there", shell_command!["provision", "apply"]))
+        );
     }
-    Ok(())
+    check_data_disk(spec)?;
+    disk_steps(spec)
+        .iter()
+        .try_for_each(|step| step.execute(spec).map(drop))
 }
 
 pub(super) fn is_mount_point(dir: &Path) -> bool {
@@ -56,18 +166,9 @@ pub(super) fn is_mount_point(dir: &Path) -> bool {
     findmnt.run().is_ok()
 }
 
-/// Formats the disk, unless a file system has its label.
-pub(super) fn ensure_file_system(disk: &DataDisk) -> Result<(), CommandError> {
-    if by_label(disk).exists() {
-        return Ok(());
-    }
-    format_blank_disk(disk)
-}
-
 /// Installs and starts the mount unit. From then on the server's unit requires it.
 pub(super) fn mount(spec: &Spec, disk: &DataDisk) -> Result<(), CommandError> {
-    let refused = |error: RenderError| CommandError::failed(error.to_string());
-    let (name, text) = data_mount(spec, disk).map_err(refused)?;
+    let (name, text) = data_mount(spec, disk)?;
     let unit = Path::new(paths::UNIT_DIR).join(&name);
     replace_file(&unit, text.as_bytes(), Ownership::current_user(0o644))?;
     systemd::reload()?;
@@ -103,25 +204,31 @@ pub(super) fn by_label(disk: &DataDisk) -> PathBuf {
     Path::new("/dev/disk/by-label").join(disk.label.as_str())
 }
 
-fn format_blank_disk(disk: &DataDisk) -> Result<(), CommandError> {
-    let label = &disk.label;
-    let missing = |why: String| CommandError::failed(format!("no disk has the label {label}: {why}"));
-    let Some(device) = &disk.format_blank else {
-        let why = "attach it, or set node.format_blank to a blank disk to have it formatted".to_owned();
-        return Err(missing(why));
-    };
-    let device = device.as_path();
+fn require_blank(device: &Path, disk: &DataDisk) -> Result<(), CommandError> {
+    let path = device.display();
+    let missing = |why: &str| CommandError::failed(format!("no disk has the label {}: {path} {why}", disk.label));
     if !device.exists() {
-        return Err(missing(format!("{} does not exist either", device.display())));
+        return Err(missing("does not exist either"));
     }
     if !is_blank(device)? {
-        return Err(missing(format!(
-            "{} is not blank and was not formatted; if you do not need its data: wipefs --all {0}, then blkdiscard --zeroout --length 4MiB {0}",
-            device.display()
-        )));
+        return Err(missing("is not blank and was not formatted")
+            .hint(Hint::run(
+                "if you do not need its data",
+                shell_command!["wipefs", "--all", path],
+            ))
+            .hint(Hint::run(
+                "and then",
+                shell_command!["blkdiscard", "--zeroout", "--length", "4MiB", path],
+            )));
     }
+    Ok(())
+}
+
+fn format(device: &Path, disk: &DataDisk) -> Result<(), CommandError> {
+    // The disk may have changed since the plan was made.
+    require_blank(device, disk)?;
     Subprocess::new("mkfs.ext4")
-        .args(["-q", "-m", "0", "-L", label.as_str()])
+        .args(["-q", "-m", "0", "-L", disk.label.as_str()])
         .arg(device)
         .run()?;
     Subprocess::new("udevadm")

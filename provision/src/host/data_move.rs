@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use provision_base::subprocess::Subprocess;
 
-use super::data_disk::{by_label, ensure_file_system, is_mount_point, mount};
+use super::data_disk::{by_label, is_mount_point, mount};
 use super::{
     HostError, Ownership, Target, UnitAction, file_error, parent_dir, remove_if_present, replace_file, set_aside,
     sync_parent, systemd, tree_bytes,
@@ -54,7 +54,6 @@ pub(crate) fn run(spec: &Spec, disk: &DataDisk) -> Result<Option<PathBuf>, Comma
     };
     let mut old = None;
     if dir.join("member").exists() && !is_mount_point(dir) {
-        ensure_file_system(disk)?;
         if let Err(error) = copy_to_disk(dir, disk) {
             resume_server()?;
             return Err(error);

@@ -8,7 +8,7 @@ mod account;
 pub(crate) mod arguments;
 mod binaries;
 mod data_disk;
-pub(crate) mod data_move;
+mod data_move;
 mod drop_ins;
 pub(crate) mod facts;
 #[cfg(test)]
@@ -36,7 +36,9 @@ use std::time::Duration;
 
 pub(crate) use account::{service_can_access, service_can_read};
 pub(crate) use binaries::{ServerBinary, remove_binaries_except};
-pub(crate) use data_disk::{attach_data_disk, grow_data_disk, is_blank, is_data_disk_unmounted};
+pub(crate) use data_disk::{
+    DiskStep, attach_data_disk, check_data_disk, disk_steps, grow_data_disk, is_blank, is_data_disk_unmounted,
+};
 pub(crate) use drop_ins::{DropInSetting, server_drop_ins, unit_drop_ins};
 pub(crate) use real::RealHost;
 pub(crate) use replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};

@@ -8,9 +8,14 @@ use serde_json::json;
 use crate::host::{HostError, Ownership, file_error, replace_file};
 use crate::paths;
 
+/// Whether this host is from an image, and not a member yet.
+pub(crate) fn is_pending() -> bool {
+    Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists()
+}
+
 /// Marks the first boot as done, however the host became a member. Does nothing on hosts that are not from an image.
 pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
-    if !Path::new(paths::FIRST_BOOT_UNIT).exists() || Path::new(paths::FIRST_BOOT_DONE).exists() {
+    if !is_pending() {
         return Ok(());
     }
     let done = json!({ "source": source }).to_string();

@@ -9,6 +9,7 @@ pub(crate) mod drop_ins;
 pub(crate) mod execute;
 #[cfg(test)]
 mod execute_tests;
+mod final_steps;
 pub(crate) mod first_boot_state;
 mod hidden_files;
 mod lowered_quota;

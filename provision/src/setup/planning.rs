@@ -6,20 +6,23 @@ use serde_json::json;
 use crate::client::{MemberAddress, peer_address};
 use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint};
+use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::PENDING_UNIT;
-use crate::host::{Host, ServerBinary, UnitAction, data_move};
+use crate::host::{DiskStep, Host, ServerBinary, UnitAction, check_data_disk, disk_steps};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
-use crate::setup::{drop_ins, hidden_files, lowered_quota, retention, sandbox};
+use crate::setup::{drop_ins, final_steps, hidden_files, lowered_quota, retention, sandbox};
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
 const CHANGED_LINES_MAX: usize = 40;
+/// The phase of the steps on the data disk.
+pub(crate) const DISK_PHASE: &str = "data";
 
 /// Warns if the server still runs another binary than the installed one, and returns whether it does.
 pub(crate) fn show_pending_upgrade(output: &Output) -> bool {
@@ -44,13 +47,26 @@ pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
     }
 }
 
-/// Names the move of the data to its disk, if that is pending.
-pub(crate) fn show_pending_move(prepared: &PreparedTarget, output: &Output) {
-    let spec = &prepared.configuration.spec;
-    if let Some(disk) = data_move::pending(spec).filter(|_| prepared.facts.is_live()) {
-        let text = format!("stop the server, and copy {} to the disk {}", spec.data_dir, disk.label);
-        output.log(StepStatus::Pending, "data", &text, json!({ "action": "move_data" }));
+/// The plan of `bootstrap` or `apply`, with the steps that depend on the state of the running member.
+pub(crate) fn make_complete(
+    prepared: &PreparedTarget,
+    goal: Goal,
+    overwrite_drift: bool,
+) -> Result<Plan, CommandError> {
+    let mut plan = make(prepared, goal, overwrite_drift);
+    plan.final_steps = final_steps::find(prepared, &plan, goal)?;
+    Ok(plan)
+}
+
+/// Prints a plan that is not going to be executed; `next` is the command that would do so.
+pub(crate) fn preview(prepared: &PreparedTarget, plan: &Plan, output: &Output, next: &str) -> Exit {
+    if prepared.facts.is_live()
+        && let Err(error) = check_data_disk(&prepared.configuration.spec)
+    {
+        let text = format!("this would be refused now: {error}");
+        output.log(StepStatus::Warning, DISK_PHASE, &text, json!({}));
     }
+    show(plan, output, next)
 }
 
 /// Whether this host's server is running. Also true if the server is not meant to run.
@@ -82,6 +98,9 @@ pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
     plan.conflicts.extend(sandbox::conflicts(spec, target));
     plan.conflicts.extend(hidden_files::conflicts(spec, target));
     plan.conflicts.extend(lowered_quota::conflict(spec, &prepared.facts));
+    if prepared.facts.is_live() {
+        plan.disk = disk_steps(spec);
+    }
     plan
 }
 
@@ -97,6 +116,9 @@ fn certificates(prepared: &PreparedTarget) -> Option<MissingCertificates> {
 
 /// Prints a plan; `next` is the command that executes it.
 pub(crate) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
+    for step in &plan.disk {
+        output.log(StepStatus::Pending, DISK_PHASE, &step.to_string(), step.to_json());
+    }
     for step in &plan.steps {
         let changes = match step {
             Step::WriteFile { file, .. } => plan.changes.get(&file.path),
@@ -115,10 +137,20 @@ pub(crate) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
         });
         show_changes(changes, output);
     }
+    for step in &plan.final_steps {
+        let (phase, action) = step.phase_and_action();
+        output.log(
+            StepStatus::Pending,
+            phase,
+            &step.to_string(),
+            json!({ "action": action }),
+        );
+    }
     show_conflicts(plan, output);
+
     output.result(json!({
         "in_sync": plan.is_empty(),
-        "steps": plan.steps.len(),
+        "steps": plan.step_count(),
         "conflicts": plan.conflicts.len(),
         "resumes": plan.resumes,
     }));
@@ -129,7 +161,7 @@ pub(crate) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
     if plan.resumes {
         output.line("An earlier run was interrupted; these steps complete it.");
     }
-    let steps = pluralize(plan.steps.len(), "step");
+    let steps = pluralize(plan.step_count(), "step");
     match plan.conflicts.is_empty() {
         true => output.line(&format!("{steps} pending. Next: {next}")),
         false if plan.conflicts.iter().all(Conflict::can_be_overwritten) => output.line(&format!(
@@ -186,17 +218,39 @@ pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
 /// Makes a plan and executes it. If the plan has conflicts, prints them and fails.
 pub(crate) fn apply(prepared: &mut PreparedTarget, goal: Goal, output: &Output) -> Result<(), CommandError> {
     let plan = make(prepared, goal, false);
-    if !plan.conflicts.is_empty() {
-        show_conflicts(&plan, output);
-        let cause = "some files conflict with the configuration, see above; nothing was started";
-        return Err(CommandError::new(ErrorKind::ChangesPending, cause).hint(Hint::text(
-            "resolve the conflicts and run the command again: it resumes from here",
-        )));
-    }
+    refuse_conflicts(&plan, output)?;
     Ok(execute_plan(prepared, &plan, output)?)
 }
 
-/// Executes a plan that has no conflicts, and prints each step.
+/// Prints the conflicts of a plan, and fails if it has any.
+pub(crate) fn refuse_conflicts(plan: &Plan, output: &Output) -> Result<(), CommandError> {
+    if plan.conflicts.is_empty() {
+        return Ok(());
+    }
+    show_conflicts(plan, output);
+    let cause = "some files conflict with the configuration, see above; nothing was started";
+    let hint = Hint::text("resolve the conflicts and run the command again: it resumes from here");
+    Err(CommandError::new(ErrorKind::ChangesPending, cause).hint(hint))
+}
+
+/// Executes the steps on the data disk, and prints each.
+pub(crate) fn execute_disk_steps(spec: &Spec, steps: &[DiskStep], output: &Output) -> Result<(), CommandError> {
+    for step in steps {
+        let (mut text, mut facts) = (step.to_string(), step.to_json());
+        if let DiskStep::MoveData { disk, .. } = step {
+            output.progress(&format!("Moving the data to the disk {}", disk.label));
+            text = format!("moved the data to the disk {}", disk.label);
+        }
+        if let Some(old) = step.execute(spec)? {
+            text += &format!("; the old copy is in {}", old.display());
+            facts["old_copy"] = json!(old);
+        }
+        output.log(StepStatus::Changed, DISK_PHASE, &text, facts);
+    }
+    Ok(())
+}
+
+/// Executes the changes of files and units in a plan that has no conflicts, and prints each step.
 pub(crate) fn execute_plan(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<(), ApplyError> {
     if plan.resumes && !plan.steps.is_empty() {
         output.progress("An earlier run was interrupted; resuming it.");

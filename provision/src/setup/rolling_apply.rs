@@ -11,20 +11,37 @@ use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{Cluster, HttpUrl, Spec};
 use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
-use crate::host::prepare::{PreparedTarget, lock_host};
-use crate::host::{Entry, HostError, attach_data_disk, data_move, lock};
+use crate::host::prepare::{PreparedTarget, WhenMissing, lock_host, prepare};
+use crate::host::{Entry, HostError, check_data_disk, lock};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
-use crate::setup::plan::Plan;
+use crate::setup::plan::{Goal, Plan};
 use crate::setup::planning;
 
 /// The operation name that is recorded in the cluster's lock.
 const OPERATION: &str = "apply";
 
+/// What `plan`, `apply` or `bootstrap` is asked for. A preview and a run get their plans from the same request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PlanRequest {
+    pub(crate) goal: Goal,
+    pub(crate) when_missing: WhenMissing,
+    pub(crate) overwrite_drift: bool,
+}
+
+impl PlanRequest {
+    pub(crate) fn plan(self, global: &GlobalArguments) -> Result<(PreparedTarget, Plan), CommandError> {
+        let prepared = prepare(global, self.when_missing)?;
+        let plan = planning::make_complete(&prepared, self.goal, self.overwrite_drift)?;
+        Ok((prepared, plan))
+    }
+}
+
 /// A plan that may be applied now.
 pub(crate) struct ReadyPlan {
     pub(crate) prepared: PreparedTarget,
     pub(crate) plan: Plan,
+    request: PlanRequest,
     /// The cluster's lock, which is held while the member is restarted, and the address of the member.
     turn: Option<(MemberAddress, ClusterLock)>,
     _host: lock::FileLock,
@@ -46,13 +63,13 @@ pub(crate) enum RestartPolicy {
 pub(crate) fn prepare_plan(
     global: &GlobalArguments,
     policy: RestartPolicy,
-    make: &dyn Fn() -> Result<(PreparedTarget, Plan), CommandError>,
+    request: PlanRequest,
     output: &Output,
 ) -> Result<ReadyPlan, CommandError> {
     let mut turn = None;
     loop {
         let host = lock_host(global)?;
-        let (prepared, plan) = make()?;
+        let (prepared, plan) = request.plan(global)?;
         let endpoint = match policy {
             RestartPolicy::InTurn(limit) if turn.is_none() => member_to_restart(&prepared, &plan).map(|it| (it, limit)),
             _ => None,
@@ -61,6 +78,7 @@ pub(crate) fn prepare_plan(
             return Ok(ReadyPlan {
                 prepared,
                 plan,
+                request,
                 turn,
                 _host: host,
             });
@@ -78,7 +96,7 @@ pub(crate) fn prepare_plan(
 fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Option<MemberAddress> {
     // A member that never served, or that fails to start, is already down, so its restart need not wait for a turn.
     let spec = &prepared.configuration.spec;
-    let stops_server = plan.restarts_server() || data_move::pending(spec).is_some();
+    let stops_server = plan.restarts_server() || plan.moves_data();
     if !plan.conflicts.is_empty() || !stops_server || !prepared.facts.unit(SERVER_UNIT).ready {
         return None;
     }
@@ -119,29 +137,9 @@ fn suggest_now_flag(error: CommandError) -> CommandError {
     ))
 }
 
-/// Mounts the data disk, unless the data has to move there: that stops the server, so it waits for the host's turn.
-pub(crate) fn attach_unless_moving(spec: &Spec) -> Result<(), CommandError> {
-    if data_move::pending(spec).is_some() {
-        return Ok(());
-    }
-    attach_data_disk(spec)
-}
-
 fn move_data_and_execute(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<(), CommandError> {
-    let spec = &prepared.configuration.spec;
-    if let Some(disk) = data_move::pending(spec).filter(|_| prepared.facts.is_live()) {
-        output.progress(&format!("Moving the data to the disk {}", disk.label));
-        let old = data_move::run(spec, disk)?;
-        let kept = old
-            .as_ref()
-            .map(|old| format!("; the old copy is in {}", old.display()));
-        let text = format!("moved the data to the disk {}{}", disk.label, kept.unwrap_or_default());
-        output.log(
-            StepStatus::Changed,
-            "data",
-            &text,
-            json!({ "action": "move_data", "old_copy": old }),
-        );
+    if plan.moves_data() {
+        planning::execute_disk_steps(&prepared.configuration.spec, &plan.disk, output)?;
     }
     Ok(planning::execute_plan(prepared, plan, output)?)
 }
@@ -165,6 +163,30 @@ impl LocalOperation for ApplyWork<'_> {
 }
 
 impl ReadyPlan {
+    /// Executes the steps that format and mount the data disk. The rest is planned again, because the disk may bring data.
+    /// A move of the data stops the server, so [`ReadyPlan::execute`] does that.
+    pub(crate) fn mount_disk(&mut self, output: &Output) -> Result<(), CommandError> {
+        let spec = &self.prepared.configuration.spec;
+        if self.prepared.facts.is_live() {
+            check_data_disk(spec)?;
+        }
+        if self.plan.disk.is_empty() || self.plan.moves_data() {
+            return Ok(());
+        }
+        planning::execute_disk_steps(spec, &self.plan.disk, output)?;
+        self.plan_again(output)
+    }
+
+    /// Plans the steps after those on the disk again, for a host that this run has changed.
+    pub(crate) fn plan_again(&mut self, output: &Output) -> Result<(), CommandError> {
+        self.prepared.refresh()?;
+        self.plan = Plan {
+            disk: std::mem::take(&mut self.plan.disk),
+            ..planning::make_complete(&self.prepared, self.request.goal, self.request.overwrite_drift)?
+        };
+        planning::refuse_conflicts(&self.plan, output)
+    }
+
     /// Applies the plan. In a cluster, leadership is handed over first, and all members are healthy afterwards.
     ///
     /// # Errors

@@ -279,7 +279,7 @@ pub(crate) fn require_own_cluster(
     .into())
 }
 
-/// Records that this host is a member: from now on its server does not start without its data.
+/// Records that this host is a member.
 ///
 /// # Errors
 /// When the record or the server's file cannot be written.
@@ -308,42 +308,4 @@ pub(crate) fn record_member(
     }
     prepared.refresh()?;
     planning::apply(prepared, Goal::Configured, output)
-}
-
-/// Updates this member's peer URLs in the cluster if they differ from the configuration, because the other members
-/// connect to those URLs. A failed update does not keep this member from serving.
-pub(crate) fn update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) {
-    if let Err(error) = try_update_peer_urls(spec, status, output) {
-        output.progress(&format!(
-            "The peer URLs of this member could not be updated in the cluster: {error}"
-        ));
-    }
-}
-
-fn try_update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) -> Result<(), CommandError> {
-    let wanted: Vec<String> = OwnUrls::from_spec(spec)?
-        .advertised
-        .split(',')
-        .map(str::to_owned)
-        .collect();
-    let mut membership = MembershipClient::connect(&MemberAddress::local(spec))?;
-    let members = membership.list()?.members;
-    if spec.cluster == Cluster::Single && members.len() > 1 {
-        output.progress(&format!(
-            "cluster.mode is \"single\", but the cluster has {} members: set it to \"join\", so that this host does not create a cluster of its own if its data is lost",
-            members.len()
-        ));
-    }
-    let own = members.iter().find(|member| member.id == status.member_id);
-    let Some(own) = own.filter(|own| !wanted.iter().all(|url| own.peer_urls.contains(url))) else {
-        return Ok(());
-    };
-    let text = format!(
-        "this member's peer URLs in the cluster are now {} instead of {}",
-        wanted.join(", "),
-        own.peer_urls.join(", ")
-    );
-    membership.update(own.id, wanted)?;
-    output.log(StepStatus::Changed, "members", &text, json!({}));
-    Ok(())
 }

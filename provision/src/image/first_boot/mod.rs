@@ -216,8 +216,9 @@ fn become_member(
                 overwrite_drift: false,
                 wait: BOOTSTRAP_TIMEOUT,
                 checked: false,
+                is_first_boot: true,
             };
-            bootstrap::bootstrap(global, &arguments, output)
+            bootstrap::run(global, &arguments, output)
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
 use crate::output::Output;
 use crate::setup::plan::Goal;
-use crate::setup::rolling_apply::{self, ReadyPlan, RestartPolicy};
-use crate::setup::{drop_ins, hidden_files, planning, wait_for_members};
+use crate::setup::rolling_apply::{self, PlanRequest, ReadyPlan, RestartPolicy};
+use crate::setup::{drop_ins, final_steps, hidden_files, planning};
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArguments {
@@ -39,36 +39,38 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
     } else {
         WhenMissing::Refuse
     };
-    if arguments.plan {
-        let prepared = prepare(global, when_missing)?;
-        let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
-        planning::show_warnings(&prepared, output);
-        planning::show_pending_move(&prepared, output);
-        return Ok(planning::show(&plan, output, "provision apply"));
-    }
-    if global.root.is_none() {
-        rolling_apply::attach_unless_moving(&configuration(global, when_missing)?.spec)?;
-    }
-    let make = || {
-        let prepared = prepare(global, when_missing)?;
-        let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
-        Ok((prepared, plan))
+    let request = PlanRequest {
+        goal: Goal::Configured,
+        when_missing,
+        overwrite_drift: arguments.overwrite_drift,
     };
+    if arguments.plan {
+        return super::plan::preview(global, request, output);
+    }
+
     let when = if arguments.now {
         RestartPolicy::Now
     } else {
         RestartPolicy::InTurn(arguments.wait.as_duration())
     };
-    let mut ready = rolling_apply::prepare_plan(global, when, &make, output)?;
+    let mut ready = rolling_apply::prepare_plan(global, when, request, output)?;
     planning::show_warnings(&ready.prepared, output);
     if !ready.plan.conflicts.is_empty() {
         return Ok(planning::show(&ready.plan, output, "provision apply"));
     }
     refuse_taken_port(&ready)?;
+
+    ready.mount_disk(output)?;
     ready.execute(output)?;
-    record_bootstrapped_member(&mut ready.prepared, output)?;
+    let ReadyPlan { prepared, plan, .. } = &mut ready;
+    if prepared.facts.is_live()
+        && let Some(status) = final_steps::status_with_leader(&prepared.configuration.spec)
+    {
+        final_steps::execute(prepared, plan, &status, output)?;
+    }
+
     let plan = &ready.plan;
-    output.result(json!({ "changed": plan.steps.len(), "in_sync": true }));
+    output.result(json!({ "changed": plan.step_count(), "in_sync": true }));
     if plan.is_empty() {
         output.line("In sync: nothing changed.");
     } else {
@@ -76,7 +78,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
             None => "provision status",
             Some(_) => "boot the tree, or the image made from it",
         };
-        output.line(&format!("{} steps done. Next: {next}", plan.steps.len()));
+        output.line(&format!("{} steps done. Next: {next}", plan.step_count()));
     }
     if global.root.is_none() {
         let spec = &ready.prepared.configuration.spec;
@@ -84,9 +86,6 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
             output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
         } else if plan.restarts_server() {
             output.line(&bootstrap::client_usage_hint(&MemberAddress::local(spec)));
-        }
-        if let Some(status) = status_with_leader(&MemberAddress::local(spec)) {
-            wait_for_members::update_peer_urls(spec, &status, output);
         }
         if let Some(missing) = spec.alerts.missing_textfile_dir() {
             output.progress(&missing);
@@ -110,24 +109,4 @@ fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
         ))),
         None => Ok(()),
     }
-}
-
-/// Records the membership of a running member that an interrupted bootstrap left unrecorded. Without the record, a
-/// member that lost its data would start again as an empty member.
-fn record_bootstrapped_member(prepared: &mut PreparedTarget, output: &Output) -> Result<(), CommandError> {
-    let record = prepared.facts.state.cluster.as_ref();
-    if record.is_none_or(|record| record.stage != Stage::Founding) {
-        return Ok(());
-    }
-    let endpoint = MemberAddress::local(&prepared.configuration.spec);
-    if let Some(status) = status_with_leader(&endpoint) {
-        wait_for_members::record_member(prepared, &status, output)?;
-    }
-    Ok(())
-}
-
-/// The member's status, if it has a leader.
-fn status_with_leader(endpoint: &MemberAddress) -> Option<MemberStatus> {
-    let status = MemberClient::status_at(endpoint);
-    status.ok().filter(|status| status.leader_id.is_some())
 }

@@ -16,9 +16,9 @@ use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::pki::commands::token;
 use crate::pki::{self, CertDir};
-use crate::setup::plan::{Goal, Plan};
-use crate::setup::rolling_apply::{self, RestartPolicy};
-use crate::setup::{first_boot_state, hidden_files, planning, wait_for_members};
+use crate::setup::plan::{FinalStep, Goal, Plan};
+use crate::setup::rolling_apply::{self, PlanRequest, RestartPolicy};
+use crate::setup::{final_steps, hidden_files, planning, wait_for_members};
 
 #[derive(Debug, Args)]
 pub(crate) struct BootstrapArguments {
@@ -34,69 +34,66 @@ pub(crate) struct BootstrapArguments {
     /// Skip the checks of this host, which provision deploy has just run
     #[arg(long, hide = true)]
     pub(crate) checked: bool,
+    /// The first boot has further work after this command, and marks itself as done.
+    #[arg(skip)]
+    pub(crate) is_first_boot: bool,
 }
 
-/// The command. On a host from an image, it takes the place of a first boot that has not made the host a member.
+/// On a host from an image, this also takes the place of a first boot that has not made the host a member.
 pub(crate) fn run(
     global: &GlobalArguments,
     arguments: &BootstrapArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let exit = bootstrap(global, arguments, output)?;
-    if exit == Exit::Done && !arguments.plan {
-        first_boot_state::mark_done("an operator")?;
-    }
-    Ok(exit)
-}
-
-pub(crate) fn bootstrap(
-    global: &GlobalArguments,
-    arguments: &BootstrapArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+    let request = PlanRequest {
+        goal: Goal::Serving,
+        when_missing: WhenMissing::Defaults,
+        overwrite_drift: arguments.overwrite_drift,
+    };
     if arguments.plan {
-        let prepared = prepare(global, WhenMissing::Defaults)?;
-        let plan = planning::make(&prepared, Goal::Serving, arguments.overwrite_drift);
+        let (prepared, plan) = request.plan(global)?;
         show_notes(&prepared, output);
         show_check(&prepared, &plan, output);
-        planning::show_pending_move(&prepared, output);
-        return Ok(planning::show(&plan, output, "provision bootstrap"));
+        return Ok(planning::preview(&prepared, &plan, output, "provision bootstrap"));
     }
-    let make = || {
-        // Mount the data disk before any step looks for data.
-        rolling_apply::attach_unless_moving(&configuration(global, WhenMissing::Defaults)?.spec)?;
-        let prepared = prepare(global, WhenMissing::Defaults)?;
-        let plan = planning::make(&prepared, Goal::Serving, arguments.overwrite_drift);
-        Ok((prepared, plan))
-    };
+
     let policy = RestartPolicy::InTurn(arguments.wait.as_duration());
-    let mut ready = rolling_apply::prepare_plan(global, policy, &make, output)?;
+    let mut ready = rolling_apply::prepare_plan(global, policy, request, output)?;
     require_binary(&ready.prepared)?;
     show_notes(&ready.prepared, output);
-    let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
     if !ready.plan.conflicts.is_empty() {
         return Ok(planning::show(&ready.plan, output, "provision bootstrap"));
     }
-    let needs_check = !ready.plan.is_empty() && !arguments.checked;
-    if needs_check && !preflight::passes(&ready.prepared.configuration.spec, output)? {
-        return Ok(Exit::CheckFailed);
-    }
-    if !ready.plan.is_empty() {
+
+    // The checks measure the data disk, so it is mounted first.
+    ready.mount_disk(output)?;
+    let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
+    if changes_host(&ready.plan) {
+        if !arguments.checked && !preflight::passes(&ready.prepared.configuration.spec, output)? {
+            return Ok(Exit::CheckFailed);
+        }
         if must_bootstrap {
             let prepared = &mut ready.prepared;
             wait_for_members::resolve_srv_members(prepared)?;
             ensure_certificates(prepared, arguments.overwrite_drift, output)?;
             wait_for_members::wait_for_others(prepared, arguments.wait.as_duration(), output)?;
-            ready.plan = planning::make(prepared, Goal::Serving, arguments.overwrite_drift);
+            ready.plan_again(output)?;
         }
         ready.execute(output)?;
-        let spec = &ready.prepared.configuration.spec;
-        if spec.tls.mode == TlsMode::ClusterCa {
-            // A teardown has disabled it.
-            token::start_signing(spec, output);
-        }
+    }
+
+    if arguments.is_first_boot {
+        ready
+            .plan
+            .final_steps
+            .retain(|step| *step != FinalStep::FinishFirstBoot);
     }
     verify_serving(&mut ready.prepared, &ready.plan, output)
+}
+
+/// Whether the plan has more than the final steps, which need no check of the host.
+fn changes_host(plan: &Plan) -> bool {
+    plan.step_count() > plan.final_steps.len()
 }
 
 /// Ensures that this host has its certificates, because hosts authenticate each other by certificate when they report
@@ -128,7 +125,7 @@ fn ensure_certificates(
 
 /// Shows the host check as the first step of the plan. A host that already matches its configuration is not checked.
 fn show_check(prepared: &PreparedTarget, plan: &Plan, output: &Output) {
-    if plan.is_empty() {
+    if !changes_host(plan) {
         return;
     }
     output.step(&StepLine {
@@ -203,11 +200,11 @@ fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -
         }
         return Err(refusal);
     }
-    wait_for_members::record_member(prepared, &status, output)?;
-    wait_for_members::update_peer_urls(&prepared.configuration.spec, &status, output);
+    final_steps::execute(prepared, plan, &status, output)?;
+
     let spec = &prepared.configuration.spec;
     output.result(json!({
-        "changed": plan.steps.len(),
+        "changed": plan.step_count(),
         "in_sync": true,
         "url": url.to_string(),
         "member_id": format!("{:x}", status.member_id),
@@ -217,7 +214,7 @@ fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -
     if plan.is_empty() {
         output.line("Nothing changed: the host matches the configuration, and the server is healthy.");
     } else {
-        output.line(&format!("{} steps done, and the server is healthy.", plan.steps.len()));
+        output.line(&format!("{} steps done, and the server is healthy.", plan.step_count()));
     }
     output.line(&format!(
         "  member {:x} of cluster {:x}, etcd {} at {url}, revision {}",

@@ -20,7 +20,7 @@ use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, Rec
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
-use crate::host::{Host, UnitAction, attach_data_disk, set_aside};
+use crate::host::{Host, UnitAction, attach_data_disk, disk_steps, set_aside};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::record_cluster;
@@ -296,7 +296,12 @@ impl<'a> HostJoinEnvironment<'a> {
         if left.is_empty() {
             return Ok(Exit::Done);
         }
-        let mut planned = vec![("check", "check this host".to_owned())];
+        let disk = disk_steps(&self.prepared.configuration.spec);
+        let mut planned: Vec<PlannedStep> = disk
+            .iter()
+            .map(|step| (planning::DISK_PHASE, step.to_string()))
+            .collect();
+        planned.push(("check", "check this host".to_owned()));
         if left.iter().any(JoinStep::changes_membership) {
             planned.extend(preparations(self.membership));
         } else {

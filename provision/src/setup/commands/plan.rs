@@ -8,6 +8,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::output::Output;
 use crate::setup::plan::Goal;
+use crate::setup::rolling_apply::PlanRequest;
 use crate::setup::{drop_ins, hidden_files, planning};
 
 #[derive(Debug, Args)]
@@ -18,14 +19,23 @@ pub(crate) struct PlanArguments {
 }
 
 pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &Output) -> Result<Exit, CommandError> {
-    let prepared = prepare(global, WhenMissing::Refuse)?;
-    let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+    let request = PlanRequest {
+        goal: Goal::Configured,
+        when_missing: WhenMissing::Refuse,
+        overwrite_drift: arguments.overwrite_drift,
+    };
+    preview(global, request, output)
+}
+
+/// Also for `apply --plan`.
+pub(super) fn preview(global: &GlobalArguments, request: PlanRequest, output: &Output) -> Result<Exit, CommandError> {
+    let (prepared, plan) = request.plan(global)?;
     planning::show_warnings(&prepared, output);
     if prepared.facts.is_live() {
         planning::show_pending_upgrade(output);
     }
-    planning::show_pending_move(&prepared, output);
-    let exit = planning::show(&plan, output, "provision apply");
+
+    let exit = planning::preview(&prepared, &plan, output, "provision apply");
     if plan.conflicts.is_empty() && !planning::is_server_running_if_enabled(&prepared) {
         output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::compare::{Conflict, ConflictKind, FileState, access_matches, compare};
 use super::diff::FileDiff;
-use super::step::{Phase, Step, WriteReason};
+use super::step::{FinalStep, Phase, Step, WriteReason};
 use crate::client::MemberAddress;
 use crate::host::facts::{Facts, unit_name};
 use crate::host::read_only_usr::relocated;
 use crate::host::render::{DesiredFile, DesiredState, DesiredUnit, FileRole};
 use crate::host::state::Sha256Hex;
-use crate::host::{Entry, UnitAction};
+use crate::host::{DiskStep, Entry, UnitAction};
 use crate::paths::{CONFIG_FILE, CONFIG_LAYERS, SERVER_UNIT};
 use crate::pki::MissingCertificates;
 
@@ -55,7 +55,12 @@ impl PlanOptions {
 /// The steps of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
+    /// These come first, because they decide what is in the data directory.
+    pub(crate) disk: Vec<DiskStep>,
+    /// The changes of files and units, which are rolled back together.
     pub(crate) steps: Vec<Step>,
+    /// These need a serving member, so they come last.
+    pub(crate) final_steps: Vec<FinalStep>,
     /// The files in conflict. No step is executed while any conflict remains.
     pub(crate) conflicts: Vec<Conflict>,
     /// The changes of existing files, by path.
@@ -83,9 +88,18 @@ impl Plan {
         )
     }
 
+    /// Whether the plan stops the server to move its data.
+    pub(crate) fn moves_data(&self) -> bool {
+        matches!(self.disk.last(), Some(DiskStep::MoveData { .. }))
+    }
+
+    pub(crate) fn step_count(&self) -> usize {
+        self.disk.len() + self.steps.len() + self.final_steps.len()
+    }
+
     /// Whether there is nothing to do.
     pub(crate) fn is_empty(&self) -> bool {
-        self.steps.is_empty() && self.conflicts.is_empty()
+        self.step_count() == 0 && self.conflicts.is_empty()
     }
 }
 
@@ -111,7 +125,9 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
     builder.timers(desired);
     builder.verification();
     Plan {
+        disk: Vec::new(),
         steps: builder.steps,
+        final_steps: Vec::new(),
         conflicts: builder.conflicts,
         changes: builder.changes,
         server_inputs: server_inputs(desired),

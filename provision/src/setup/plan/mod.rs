@@ -10,4 +10,4 @@ mod tests;
 pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
 pub(crate) use compare::{Conflict, ConflictFacts, ConflictKind};
 pub(crate) use diff::{FileDiff, redact};
-pub(crate) use step::{Phase, Step, UnitStepFacts, WriteReason};
+pub(crate) use step::{FinalStep, Phase, Step, UnitStepFacts, WriteReason};

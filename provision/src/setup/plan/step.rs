@@ -248,3 +248,44 @@ impl fmt::Display for Step {
         }
     }
 }
+
+/// A change that `bootstrap` or `apply` makes once the member serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FinalStep {
+    StartSigner,
+    RecordMember,
+    UpdatePeerUrls(Vec<String>),
+    FinishFirstBoot,
+}
+
+impl FinalStep {
+    pub(crate) fn phase_and_action(&self) -> (&'static str, &'static str) {
+        match self {
+            FinalStep::StartSigner => ("pki", "start-signer"),
+            FinalStep::RecordMember => ("members", "record-member"),
+            FinalStep::UpdatePeerUrls(_) => ("members", "update-peer-urls"),
+            FinalStep::FinishFirstBoot => ("files", "finish-first-boot"),
+        }
+    }
+}
+
+impl fmt::Display for FinalStep {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FinalStep::StartSigner => formatter.write_str("start the signer, if other hosts need certificates"),
+            FinalStep::RecordMember => write!(
+                formatter,
+                "record this host's membership, also in {}",
+                paths::CLUSTER_FILE
+            ),
+            FinalStep::UpdatePeerUrls(urls) => {
+                write!(
+                    formatter,
+                    "set this member's peer URLs in the cluster to {}, unless it has them",
+                    urls.join(", ")
+                )
+            }
+            FinalStep::FinishFirstBoot => formatter.write_str("mark the first boot of this image as done"),
+        }
+    }
+}

@@ -76,7 +76,7 @@ fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
     let plan = planning::make(&prepared, Goal::Configured, false);
     Ok(Drift {
         files: plan.conflicts.len(),
-        pending: plan.steps.len(),
+        pending: plan.step_count(),
     })
 }
 

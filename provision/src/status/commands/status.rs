@@ -278,7 +278,7 @@ fn show_sync(global: &GlobalArguments, output: &Output) -> bool {
     };
 
     let plan = planning::make(&edited, Goal::Configured, false);
-    let detail = match (plan.steps.len(), plan.conflicts.len()) {
+    let detail = match (plan.step_count(), plan.conflicts.len()) {
         (0, 0) => "in sync with the configuration".to_owned(),
         (steps, 0) => format!("{} pending; see: provision plan", pluralize(steps, "step")),
         (_, conflicts) if plan.conflicts.iter().all(Conflict::can_be_overwritten) => {
@@ -286,7 +286,7 @@ fn show_sync(global: &GlobalArguments, output: &Output) -> bool {
         }
         (_, conflicts) => format!("{conflicts} conflicts; see: provision plan"),
     };
-    let facts = json!({ "pending": plan.steps.len(), "conflicts": plan.conflicts.len() });
+    let facts = json!({ "pending": plan.step_count(), "conflicts": plan.conflicts.len() });
     show(output, plan.is_empty(), "config", &detail, facts);
     plan.is_empty()
 }
