@@ -21,7 +21,7 @@ UBUNTU_KEYS_SHA256=36de43b15853ccae0028e9a767613770c704833f82586f28eb262f0311adb
 # mmdebstrap includes apt in a minimal Debian, but not in a minimal Ubuntu.
 PACKAGES=systemd,systemd-sysv,dbus,util-linux,sudo,strace,apt
 # These are only downloaded, with their dependencies, so that the other tests show that provision needs none of them.
-OPTIONAL_PACKAGES=(etcd-server openssh-server)
+OPTIONAL_PACKAGES=(etcd-server openssh-server needrestart)
 DOWNLOADS=/usr/share/test-packages
 # Timeouts, many times longer than an idle host needs.
 BOOT_SECONDS=180
@@ -437,6 +437,24 @@ expect() {
     [ "$status" = "$code" ] || fail "$node: $* ended with $status instead of $code:"$'\n'"$output"
     [[ "$output" == *"$words"* ]] || fail "$node: $* did not say '$words':"$'\n'"$output"
     ok "$node: $* ended with $code${words:+ and said '$words'}"
+}
+
+# expect_refusal_without_data NODE WAY-BACK: nothing creates a store on a host that has lost its own, and each refusal
+# names the way back.
+expect_refusal_without_data() {
+    expect 1 "" "$1" systemctl start holdfast.service
+    expect 0 "ExecMainStatus=3" "$1" systemctl show --property=ExecMainStatus holdfast.service
+    expect 0 failed "$1" systemctl is-failed holdfast.service
+    wait_for "If it is lost: $2" "$1" journalctl --no-pager -o cat -n 20 -u holdfast.service
+    expect 6 "$2" "$1" provision status
+    expect 8 "$2" "$1" provision bootstrap
+    expect 1 "" "$1" test -e /var/lib/holdfast/member/snap/db
+}
+
+# previous_package: prints the path of the previous release's package.
+previous_package() {
+    compgen -G "$(dirname "$0")/../../target/previous-release/deb/holdfast_*.deb" ||
+        fail "the previous release is missing; run tests/tools/build-previous-release"
 }
 
 # wait_for_state STATE NODE UNIT

@@ -42,8 +42,7 @@ bucket_shows() {
 
 previous_release_is_upgraded_under_load() {
     local version
-    PREVIOUS_PACKAGE=$(echo "$(dirname "$0")"/../../target/previous-release/deb/holdfast_*.deb)
-    [ -f "$PREVIOUS_PACKAGE" ] || fail "the previous release is missing; run tests/tools/build-previous-release"
+    PREVIOUS_PACKAGE=$(previous_package)
     mkdir "$WORK/current"
     mv "$HOME_DIR"/holdfast_*.deb "$WORK/current"
     version=$(dpkg-deb --field "$WORK"/current/*.deb Version)
@@ -72,6 +71,12 @@ encryption_applies_after_the_upgrade() {
     wait_for found operator sh -c 'grep -rlaq age-encryption.org /srv/s3/backups/log && echo found'
     archive_value also-written-after-encryption
     ! bucket_shows written-after-encryption || fail "the bucket has a value in clear text"
+}
+
+upgraded_member_does_not_start_without_data() {
+    on db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member'
+    expect_refusal_without_data db-3 "provision replace db-3"
+    operate 0 "is healthy" "provision deploy cluster.toml"
 }
 
 previous_release_needs_downgrade_flag() {

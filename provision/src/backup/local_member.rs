@@ -203,11 +203,16 @@ impl<'a> LocalMember<'a> {
     /// Records the IDs of the new cluster. Otherwise `bootstrap` would take the data for that of a foreign cluster,
     /// because the other configured members have not joined yet.
     pub(crate) fn record(&self, new: &NewMember<'_>) -> Result<(), CommandError> {
-        if !self.has_service() || self.spec.cluster == Cluster::Single {
+        if !self.has_service() {
             return Ok(());
         }
         let mut host = RealHost::open(None)?;
         let mut state = recorded_state(&host)?;
+        state.has_had_store = Some(true);
+        if self.spec.cluster == Cluster::Single {
+            return Ok(write_state(&mut host, &state)?);
+        }
+
         let initial = new
             .initial_cluster
             .split(',')

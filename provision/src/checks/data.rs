@@ -33,7 +33,7 @@ pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
     // Ignore lost+found, which every new file system has, and the data of a replaced member that was moved aside.
     let names: Vec<String> = entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-        .filter(|name| name != "lost+found" && !is_set_aside(name))
+        .filter(|name| name != "lost+found" && name != crate::paths::STORE_REQUEST_NAME && !is_set_aside(name))
         .collect();
     if names.iter().any(|name| name == "member") {
         let wal = wal_dir.map_or_else(|| data_dir.join("member/wal"), Path::to_owned);

@@ -25,7 +25,7 @@ mod tls_tests;
 pub(crate) mod view;
 
 pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
-pub(crate) use dns::{DnsError, listed_by_dns};
+pub(crate) use dns::listed_by_dns;
 pub(crate) use gather::{MEMBER_TIMEOUT, ReachError, client_urls, inspect_cluster, reach_member};
 pub(crate) use grpc::{Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, access};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};

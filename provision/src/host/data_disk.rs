@@ -14,7 +14,7 @@ use super::partition::grow_partition;
 use super::{HostError, Ownership, data_move, file_error, replace_file, systemd};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AbsolutePath, DataDisk, Spec};
-use crate::host::render::{RenderError, data_mount};
+use crate::host::render::data_mount;
 use crate::paths;
 
 /// How many bytes at the start of a disk must be zero for it to count as blank. Every partition table, file system or

@@ -30,7 +30,6 @@ pub(crate) mod state;
 pub(crate) mod systemd;
 mod tree;
 
-use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -249,9 +248,9 @@ pub(crate) enum HostError {
     /// A live host that was not booted with systemd.
     #[error("systemd is not running on this host")]
     NoSystemd,
-    /// The certificates could not be issued.
+    /// A step has failed in the code of another feature, such as the certificates.
     #[error("{}", .0.cause())]
-    Certificates(CommandError),
+    Other(CommandError),
     /// The server did not start.
     #[error("{0}")]
     NotServing(String),
@@ -305,7 +304,7 @@ impl Failure for HostError {
                 "to write only the files, for an image, a container or a chroot",
                 shell_command!["provision", "apply", "--root", "/"],
             )],
-            HostError::Certificates(error) => error.hints().to_vec(),
+            HostError::Other(error) => error.hints().to_vec(),
             _ => Vec::new(),
         }
     }

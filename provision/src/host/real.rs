@@ -216,7 +216,7 @@ impl Host for RealHost {
     }
 
     fn make_certificates(&mut self, _: &str, make: IssueCertificates<'_>) -> Result<(), HostError> {
-        make().map_err(HostError::Certificates)
+        make().map_err(HostError::Other)
     }
 
     fn remove_file(&mut self, path: &str) -> Result<(), HostError> {

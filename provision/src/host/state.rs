@@ -24,6 +24,9 @@ pub(crate) struct State {
     /// This host's cluster membership; absent for a single member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster: Option<ClusterRecord>,
+    /// Whether this host has had a store, or was asked to create one. Releases before 0.3.0 drop this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) has_had_store: Option<bool>,
 }
 
 /// A run in progress, or one interrupted by a crash.
@@ -74,6 +77,7 @@ impl Default for State {
             server_started_with: None,
             unfinished: None,
             cluster: None,
+            has_had_store: None,
         }
     }
 }

@@ -167,6 +167,7 @@ fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(),
     }
     let state = State {
         unfinished: Some(UnfinishedRun { files }),
+        has_had_store: Some(plan.has_had_store),
         ..before.clone()
     };
     let mut undos = Vec::new();
@@ -201,6 +202,18 @@ pub(crate) fn record_cluster(host: &mut dyn Host, cluster: Option<ClusterRecord>
     Ok(())
 }
 
+/// Lets the server create a store at its next start. The request comes before the record, so that an interrupted run does
+/// not look like a loss of data.
+pub(crate) fn request_store(host: &mut dyn Host, data_dir: &str) -> Result<(), HostError> {
+    let text = "provision bootstrap has asked for a new store. The server removes this file when it has created one.\n";
+    let path = format!("{data_dir}/{}", paths::STORE_REQUEST_NAME);
+    host.replace_file(&path, text.as_bytes(), Access::root(0o644))?;
+
+    let mut state = recorded_state(host).map_err(|error| HostError::Other(error.into()))?;
+    state.has_had_store = Some(true);
+    write_state(host, &state)
+}
+
 /// Restores the state file to the content that it had before [`record_intent`].
 fn restore_state(host: &mut dyn Host, before: &State) -> Result<(), HostError> {
     if *before != State::default() {
@@ -232,6 +245,8 @@ fn finish(
         files,
         server_started_with,
         unfinished: None,
+        // A step may have asked for a store.
+        has_had_store: Some(plan.has_had_store || recorded_state(host)?.has_had_store == Some(true)),
         ..before.clone()
     };
     if after != *before || !plan.steps.is_empty() {
@@ -282,6 +297,7 @@ fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Resu
             let dir = wanted.spec.tls.ca_file().to_string();
             host.make_certificates(&dir, &|| Ok(wanted.issue()?))
         }
+        Step::RequestStore { data_dir } => request_store(host, data_dir),
         Step::SetKernelSettings => host.set_kernel_settings(paths::SYSCTL_FILE),
         Step::RemoveFile { path } => {
             undos.push(Undo::RestoreFile {

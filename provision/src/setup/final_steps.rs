@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::backup::OwnUrls;
+use crate::backup::local_member::OwnUrls;
 use crate::checks::has_data;
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
 use crate::command::CommandError;

@@ -21,4 +21,5 @@ pub(crate) mod retention;
 mod rolling_apply;
 mod sandbox;
 pub(crate) mod server_check;
+pub(crate) mod store;
 pub(crate) mod wait_for_members;

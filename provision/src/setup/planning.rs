@@ -16,7 +16,7 @@ use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
-use crate::setup::{drop_ins, final_steps, hidden_files, lowered_quota, retention, sandbox};
+use crate::setup::{drop_ins, final_steps, hidden_files, lowered_quota, retention, sandbox, store};
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
@@ -92,6 +92,8 @@ pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
             overwrite_drift,
             client,
             certificates: certificates(prepared),
+            has_store: store::exists(prepared),
+            has_had_store: store::has_existed(prepared),
         },
     );
     let (spec, target) = (&prepared.configuration.spec, &prepared.facts.target);

@@ -3,17 +3,15 @@
 
 use std::time::Duration;
 
-use serde_json::json;
-
 use crate::client::{ClusterLock, MemberAddress, MemberClient};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::{Cluster, HttpUrl, Spec};
+use crate::config::{Cluster, HttpUrl};
 use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::prepare::{PreparedTarget, WhenMissing, lock_host, prepare};
-use crate::host::{Entry, HostError, check_data_disk, lock};
-use crate::output::{Output, StepStatus};
+use crate::host::{Entry, check_data_disk, lock};
+use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::plan::{Goal, Plan};
 use crate::setup::planning;

@@ -5,19 +5,16 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::backup::local_member::OwnUrls;
-use crate::checks::has_data;
 use crate::client::{
-    BootstrapReady, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient, ProbeResult,
-    listed_by_dns, parallel_map, peer_address, probe_peer,
+    BootstrapReady, MemberClient, MemberError, MemberStatus, ProbeResult, listed_by_dns, parallel_map, peer_address,
+    probe_peer,
 };
 use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{
-    Cluster, ClusterId, ClusterRecord, ListedMember, MemberId, RecordedMember, Spec, Stage, StartMode,
-    initial_cluster_id, quorum,
+    Cluster, ClusterId, ClusterRecord, ListedMember, MemberId, RecordedMember, Spec, Stage, initial_cluster_id, quorum,
 };
-use crate::host::facts::{Facts, recorded_state};
+use crate::host::facts::recorded_state;
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::execute::record_cluster;
@@ -26,6 +23,7 @@ use crate::setup::membership::{
 };
 use crate::setup::plan::Goal;
 use crate::setup::planning;
+use crate::setup::store;
 
 /// Timeout for probing a member. It is short, because another host either responds at once or is down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -36,7 +34,7 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Whether the host has to take part in creating the cluster before its server may start.
 ///
 /// # Errors
-/// When the host has lost its member's data, or is configured to become a member in another way.
+/// When the host is configured to become a member in another way.
 pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, CommandError> {
     let spec = &prepared.configuration.spec;
     if spec.cluster == Cluster::Unset {
@@ -47,19 +45,10 @@ pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, CommandE
             )),
         );
     }
-    if spec.cluster == Cluster::Single || has_data(spec) {
+    if spec.cluster == Cluster::Single || store::exists(prepared) {
         return Ok(false);
     }
-    let name = spec.fixed_name().unwrap_or_default();
-    let known = |id: Option<String>| id.unwrap_or_else(|| "of unknown id".to_owned());
     match &prepared.facts.state.cluster {
-        Some(record) if record.stage == Stage::Member => Err(BootstrapRefusal::LostOwnData {
-            name: name.to_owned(),
-            member: known(record.member_id.map(String::from)),
-            cluster: known(record.cluster_id.map(String::from)),
-            data_dir: spec.data_dir.to_string(),
-        }
-        .into()),
         Some(record) if record.stage == Stage::Joining => Err(CommandError::new(
             ErrorKind::BadConfiguration,
             "this host has started to join a running cluster",

@@ -38,6 +38,19 @@ pub(super) fn defaults() -> Result<&'static HostDefaults, CommandError> {
     DEFAULTS.as_ref().map_err(CommandError::usage)
 }
 
+/// Whether `provision` manages this data directory. Earlier releases have written the file too, so this also holds before
+/// the first `provision apply` after an upgrade. If the file is unusable, the safe answer is yes.
+#[must_use]
+pub fn is_managed(data_dir: &Path) -> bool {
+    let resolve = |dir: &Path| dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    match defaults() {
+        Ok(host) => host
+            .path("HOLDFAST_DATA_DIR")
+            .is_some_and(|dir| resolve(&dir) == resolve(data_dir)),
+        Err(_) => true,
+    }
+}
+
 /// The directories that the flags name, or else those of this host's member.
 pub(super) fn data_paths(data_dir: Option<&Path>, wal_dir: Option<&Path>) -> Result<DataDirPaths, CommandError> {
     if let Some(data_dir) = data_dir {

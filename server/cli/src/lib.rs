@@ -26,6 +26,7 @@ mod txn;
 mod undo;
 
 pub use failure::CommandError;
+pub use host::is_managed;
 pub use snapshot::{HashCheck, check_backup};
 pub use tools::usage;
 

@@ -59,7 +59,8 @@ fn run() -> ExitCode {
     };
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     match Config::from_process(&arguments, &environment) {
-        Ok(Invocation::Serve(config)) => {
+        Ok(Invocation::Serve(mut config)) => {
+            config.is_managed = holdfast::is_managed(&config.data_dir);
             // A failure to start this thread is ignored: the member then only keeps free memory for longer.
             let _ = thread::Builder::new().name("purge".to_owned()).spawn(purge_free_memory);
             serve::run(*config, &signals)

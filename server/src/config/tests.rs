@@ -107,6 +107,7 @@ fn defaults_match_etcd() {
         discovery: None,
         strict_reconfig_check: true,
         max_learners: 1,
+        is_managed: false,
         force_new_cluster: false,
         corruption_checks: CorruptionChecks {
             at_start: false,

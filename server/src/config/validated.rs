@@ -33,6 +33,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The directory of the write-ahead log, if it is not in `data_dir`.
     pub wal_dir: Option<PathBuf>,
+    /// Whether `provision` manages `data_dir`. No flag sets this; `main` finds it out from the host.
+    pub is_managed: bool,
     /// Addresses that accept client connections, never empty.
     pub listen_client_urls: Vec<ClientUrl>,
     /// URLs advertised to clients, never empty.

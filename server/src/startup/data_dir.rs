@@ -17,6 +17,7 @@ use crate::config::identity::{ClusterId, NodeIdentity};
 use crate::config::{Config, ETCD_VERSION};
 use crate::revision_log::Incarnation;
 use crate::startup::bootstrap::{self, BootstrapState, ClusterQuerier, ForceNewClusterPlan};
+use crate::startup::managed_host;
 use crate::startup::start_error::StartError;
 
 /// Everything that the threads of a member start with.
@@ -53,11 +54,13 @@ pub(crate) fn open(
     querier: &dyn ClusterQuerier,
 ) -> Result<OpenedDataDir, StartError> {
     let paths = data_paths(config);
-    if wal::Log::exists(&**disk, &paths.wal)? {
-        reopen(config, &paths, disk)
+    let opened = if wal::Log::exists(&**disk, &paths.wal)? {
+        reopen(config, &paths, disk)?
     } else {
-        create(config, &paths, disk, querier)
-    }
+        create(config, &paths, disk, querier)?
+    };
+    managed_host::consume_request(config, &**disk)?;
+    Ok(opened)
 }
 
 fn create(
@@ -73,6 +76,7 @@ fn create(
     } else if has_file.map_err(StorageError::io("look for", &paths.db))? {
         refuse_truncated_database(paths, &**disk)?;
     }
+    managed_host::require_request(config, &**disk)?;
 
     // 2. Determine the identity of this member.
     let BootstrapState {

@@ -4,6 +4,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod data_dir;
 mod discovery_client;
 pub(crate) mod ext4_fast_commit;
+mod managed_host;
 pub(crate) mod peer_query;
 pub(crate) mod settings_log;
 pub(crate) mod start_error;

@@ -35,6 +35,8 @@ pub const DEFRAG_DISABLED: &str = "/etc/holdfast/defrag.disabled";
 pub const SERVER_BINARY: &str = "/usr/bin/holdfast";
 /// Default directory of the member's data; the unit's StateDirectory.
 pub const DATA_DIR: &str = "/var/lib/holdfast";
+/// The file in the data directory that lets the server create a store, once.
+pub const STORE_REQUEST_NAME: &str = "create-store";
 /// Files for the monitoring: rules and a dashboard.
 pub const SHARE_DIR: &str = "/usr/share/holdfast";
 /// Rules for Prometheus.

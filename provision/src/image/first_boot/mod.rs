@@ -49,9 +49,11 @@ use crate::paths::{self, SERVER_UNIT};
 use crate::setup::commands::bootstrap::BootstrapArguments;
 use crate::setup::commands::join::{JoinArguments, MembershipArguments};
 use crate::setup::commands::{bootstrap, join};
+use crate::setup::execute::request_store;
 use crate::setup::first_boot_state::{clear_announcement, mark_done, write};
 use crate::setup::plan::Goal;
 use crate::setup::planning;
+use crate::setup::store;
 use certificates::get_certificates;
 use console::{announce, announce_failed_checks, announce_failure, unconfigured};
 use enrollment::{Enrolled, confirm, enroll};
@@ -156,6 +158,7 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     tune(global, output)?;
     let _lock = lock_host(global)?;
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
+    store::check_start(&prepared, None)?;
     // An operator may have started the server since a failed attempt.
     if !prepared.facts.unit(SERVER_UNIT).active && !preflight::passes(&prepared.configuration.spec, output)? {
         return Ok(Exit::CheckFailed);
@@ -169,6 +172,10 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             .progress("The image has files that were edited by hand, so its quota stays as it is; see: provision plan");
         prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
         prepared.host.reload_manager()?;
+    }
+
+    if !store::exists(&prepared) {
+        request_store(&mut prepared.host, &prepared.desired.data_dir)?;
     }
     prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
     Ok(Exit::Done)
@@ -216,6 +223,7 @@ fn become_member(
                 overwrite_drift: false,
                 wait: BOOTSTRAP_TIMEOUT,
                 checked: false,
+                recreate: None,
                 is_first_boot: true,
             };
             bootstrap::run(global, &arguments, output)

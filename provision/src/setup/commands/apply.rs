@@ -5,16 +5,16 @@ use serde_json::json;
 
 use super::bootstrap;
 use crate::checks;
-use crate::client::{MemberAddress, MemberClient, MemberStatus};
+use crate::client::MemberAddress;
 use crate::command::{CommandError, Hint};
-use crate::config::{CheckId, Stage, TimeSpan};
+use crate::config::{CheckId, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use crate::host::prepare::WhenMissing;
 use crate::output::Output;
 use crate::setup::plan::Goal;
 use crate::setup::rolling_apply::{self, PlanRequest, ReadyPlan, RestartPolicy};
-use crate::setup::{drop_ins, final_steps, hidden_files, planning};
+use crate::setup::{final_steps, planning};
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArguments {
@@ -76,7 +76,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
     } else {
         let next = match &global.root {
             None => "provision status",
-            Some(_) => "boot the tree, or the image made from it",
+            Some(_) => "boot the tree, and run there: provision bootstrap",
         };
         output.line(&format!("{} steps done. Next: {next}", plan.step_count()));
     }

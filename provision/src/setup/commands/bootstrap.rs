@@ -10,15 +10,16 @@ use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{self, TimeSpan, TlsMode};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
-use crate::host::{Entry, Host, HostError, UnitAction};
+use crate::host::prepare::{PreparedTarget, WhenMissing};
+use crate::host::{Entry, Host, HostError, UnitAction, remove_if_present};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::pki::commands::token;
 use crate::pki::{self, CertDir};
+use crate::setup::execute::record_cluster;
 use crate::setup::plan::{FinalStep, Goal, Plan};
 use crate::setup::rolling_apply::{self, PlanRequest, RestartPolicy};
-use crate::setup::{final_steps, hidden_files, planning, wait_for_members};
+use crate::setup::{final_steps, planning, store, wait_for_members};
 
 #[derive(Debug, Args)]
 pub(crate) struct BootstrapArguments {
@@ -31,6 +32,9 @@ pub(crate) struct BootstrapArguments {
     /// In a cluster, how long to wait for the other members, or for this host's turn to restart
     #[arg(long, value_name = "TIME", default_value = "10m")]
     pub(crate) wait: TimeSpan,
+    /// Start with an empty store, although this host has had data; NAME is the cluster's name (cluster.token)
+    #[arg(long, value_name = "NAME")]
+    pub(crate) recreate: Option<String>,
     /// Skip the checks of this host, which provision deploy has just run
     #[arg(long, hide = true)]
     pub(crate) checked: bool,
@@ -46,13 +50,17 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let request = PlanRequest {
-        goal: Goal::Serving,
+        goal: Goal::Bootstrapped,
         when_missing: WhenMissing::Defaults,
         overwrite_drift: arguments.overwrite_drift,
     };
+    let recreate = arguments.recreate.as_deref();
     if arguments.plan {
         let (prepared, plan) = request.plan(global)?;
         show_notes(&prepared, output);
+        if plan.conflicts.is_empty() {
+            store::check_start(&prepared, recreate)?;
+        }
         show_check(&prepared, &plan, output);
         return Ok(planning::preview(&prepared, &plan, output, "provision bootstrap"));
     }
@@ -65,8 +73,11 @@ pub(crate) fn run(
         return Ok(planning::show(&ready.plan, output, "provision bootstrap"));
     }
 
-    // The checks measure the data disk, so it is mounted first.
+    // The checks measure the data disk, so it is mounted first. Only then is it known whether that disk has the store.
+    store::check_start(&ready.prepared, recreate)?;
     ready.mount_disk(output)?;
+    store::check_start(&ready.prepared, recreate)?;
+
     let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
     if changes_host(&ready.plan) {
         if !arguments.checked && !preflight::passes(&ready.prepared.configuration.spec, output)? {
@@ -77,6 +88,10 @@ pub(crate) fn run(
             wait_for_members::resolve_srv_members(prepared)?;
             ensure_certificates(prepared, arguments.overwrite_drift, output)?;
             wait_for_members::wait_for_others(prepared, arguments.wait.as_duration(), output)?;
+            ready.plan_again(output)?;
+        } else if recreate.is_some() {
+            // This single host may have been a member of a cluster.
+            record_cluster(&mut ready.prepared.host, None)?;
             ready.plan_again(output)?;
         }
         ready.execute(output)?;
@@ -200,6 +215,8 @@ fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -
         }
         return Err(refusal);
     }
+    // A server of an earlier release leaves the request.
+    remove_if_present(&store::request_path(prepared))?;
     final_steps::execute(prepared, plan, &status, output)?;
 
     let spec = &prepared.configuration.spec;

@@ -5,11 +5,11 @@ use clap::Args;
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, prepare};
+use crate::host::prepare::WhenMissing;
 use crate::output::Output;
 use crate::setup::plan::Goal;
+use crate::setup::planning;
 use crate::setup::rolling_apply::PlanRequest;
-use crate::setup::{drop_ins, hidden_files, planning};
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArguments {

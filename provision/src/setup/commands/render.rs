@@ -10,7 +10,7 @@ use crate::config::Origin;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
-use crate::host::{self, file_error, render};
+use crate::host::{self, file_error};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::sandbox;
 

@@ -74,15 +74,6 @@ pub(crate) enum BootstrapRefusal {
         own: u64,
     },
     #[error(
-        "this host was member {member} of cluster {cluster}, but {data_dir} is empty. An empty member would forget its votes"
-    )]
-    LostOwnData {
-        name: String,
-        member: String,
-        cluster: String,
-        data_dir: String,
-    },
-    #[error(
         "the data in {data_dir} belongs to cluster {cluster}, which does not match cluster.members: {unknown_members} are not in it"
     )]
     AnotherCluster {
@@ -103,7 +94,7 @@ impl Failure for BootstrapRefusal {
     fn hints(&self) -> Vec<Hint> {
         let join = |peer: &str| shell_command!["provision", "join", "--peer", peer];
         match self {
-            BootstrapRefusal::LostData { name, .. } | BootstrapRefusal::LostOwnData { name, .. } => vec![
+            BootstrapRefusal::LostData { name, .. } => vec![
                 Hint::text("put the data back, or mount its disk"),
                 Hint::run(
                     "if it is lost, on this host",

@@ -299,6 +299,8 @@ impl FakeEnvironment {
     fn bring_up(&mut self) -> Result<(), CommandError> {
         let (desired, facts) = self.desired_and_facts()?;
         let options = PlanOptions {
+            has_store: false,
+            has_had_store: false,
             goal: Goal::Serving,
             overwrite_drift: false,
             client: MemberAddress::local(&config::parse("", None).expect("defaults")),

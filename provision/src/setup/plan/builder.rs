@@ -25,6 +25,8 @@ pub(crate) enum Goal {
     Configured,
     /// All files are in place, the server responds, and the timers are active.
     Serving,
+    /// Like `Serving`, with a new store if the host has none. The caller has checked that none was lost.
+    Bootstrapped,
 }
 
 /// Options of a run.
@@ -36,6 +38,9 @@ pub(crate) struct PlanOptions {
     pub(crate) client: MemberAddress,
     /// Certificates that the server needs and the host lacks.
     pub(crate) certificates: Option<MissingCertificates>,
+    pub(crate) has_store: bool,
+    /// Whether the host has a store, or may have had one.
+    pub(crate) has_had_store: bool,
 }
 
 #[cfg(test)]
@@ -48,6 +53,8 @@ impl PlanOptions {
             overwrite_drift: false,
             client: MemberAddress::local(&spec),
             certificates: None,
+            has_store: false,
+            has_had_store: false,
         }
     }
 }
@@ -69,6 +76,8 @@ pub(crate) struct Plan {
     pub(crate) server_inputs: Sha256Hex,
     /// Whether the steps complete the work of an earlier run that was interrupted.
     pub(crate) resumes: bool,
+    /// The value to record before the first step.
+    pub(crate) has_had_store: bool,
 }
 
 impl Plan {
@@ -131,6 +140,7 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
         conflicts: builder.conflicts,
         changes: builder.changes,
         server_inputs: server_inputs(desired),
+        has_had_store: options.has_had_store,
         resumes: facts.state.unfinished.is_some(),
     }
 }
@@ -327,13 +337,19 @@ impl PlanBuilder<'_> {
         if !self.facts.is_live() {
             return;
         }
+        if self.options.goal == Goal::Bootstrapped && !self.options.has_store {
+            self.steps.push(Step::RequestStore {
+                data_dir: desired.data_dir.clone(),
+            });
+        }
+
         let active = self.facts.unit(SERVER_UNIT).active;
         let inputs = server_inputs(desired);
         let started_with = self.facts.state.server_started_with.as_ref();
         let stale = self.writes(is_server_input) || started_with.is_some_and(|started_with| *started_with != inputs);
         let action = match (active, self.options.goal) {
             (true, _) if stale => UnitAction::Restart,
-            (false, Goal::Serving) => UnitAction::Start,
+            (false, Goal::Serving | Goal::Bootstrapped) => UnitAction::Start,
             _ => return,
         };
         self.steps.push(unit_command(Phase::Start, SERVER_UNIT, action));
@@ -346,7 +362,7 @@ impl PlanBuilder<'_> {
     /// Starts, restarts and stops all units but the server. An outdated server is left to `provision upgrade`, which
     /// can roll back.
     fn timers(&mut self, desired: &DesiredState) {
-        let running = self.facts.unit(SERVER_UNIT).active || self.options.goal == Goal::Serving;
+        let running = self.facts.unit(SERVER_UNIT).active || self.options.goal != Goal::Configured;
         for unit in desired.units.iter().filter(|unit| unit.name != SERVER_UNIT) {
             let present = self.facts.unit(unit.name);
             let action = match (unit.enabled, present.active) {

@@ -66,6 +66,9 @@ pub(crate) enum Step {
         path: String,
     },
     ReloadManager,
+    RequestStore {
+        data_dir: String,
+    },
     UnitCommand {
         phase: Phase,
         unit: String,
@@ -128,6 +131,7 @@ impl Step {
             Step::SetKernelSettings => Phase::Files,
             Step::MakeCertificates(_) => Phase::Pki,
             Step::RemoveFile { .. } | Step::ReloadManager => Phase::Units,
+            Step::RequestStore { .. } => Phase::Start,
             Step::WaitUntilServing { .. } => Phase::Wait,
         }
     }
@@ -150,6 +154,7 @@ impl Step {
                 json!({"action": "make-certificates", "founds": wanted.creates_ca, "roles": roles})
             }
             Step::RemoveFile { path } => json!({"action": "remove-file", "path": path}),
+            Step::RequestStore { data_dir } => json!({"action": "create-store", "path": data_dir}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),
             Step::UnitCommand { unit, action, .. } => {
                 json!(UnitStepFacts {
@@ -236,6 +241,10 @@ impl fmt::Display for Step {
                 )
             }
             Step::RemoveFile { path } => write!(formatter, "remove {path} (no longer needed)"),
+            Step::RequestStore { data_dir } => write!(
+                formatter,
+                "let the server create a new, empty store if {data_dir} has none"
+            ),
             Step::ReloadManager => formatter.write_str("reload systemd's units"),
             Step::UnitCommand { unit, action, .. } => write!(formatter, "{} {unit}", action.verb()),
             Step::WaitUntilServing { client, timeout } => {

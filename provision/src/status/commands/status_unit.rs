@@ -8,14 +8,13 @@ use std::time::Duration;
 use provision_base::subprocess::Subprocess;
 
 use crate::command::CommandError;
-use crate::config::StartMode;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::render::{DesiredState, FileRole};
 use crate::host::state::{Sha256Hex, State};
-use crate::host::{HostError, RealHost, ServerBinary, read_only_usr, systemd};
+use crate::host::{HostError, RealHost, ServerBinary, systemd};
 use crate::paths::{self, SERVER_UNIT};
 
 /// Separates the unit's own description from the notices.

@@ -676,3 +676,40 @@ fn minimum_lease_ttl_outlasts_an_election() {
     assert_eq!(of(300, 1000), 2);
     assert_eq!(of(500, 5000), 8);
 }
+
+fn open_managed(disk: &SimulatedDisk, flags: &[&str]) -> Result<OpenedDataDir, StartError> {
+    let mut config = config(flags);
+    config.is_managed = true;
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    open(&config, &disk, &FakeQuerier::unresponsive())
+}
+
+#[test]
+fn managed_host_creates_one_store_for_one_request() {
+    let disk = SimulatedDisk::new();
+    let refusal = open_managed(&disk, &[]).err().expect("refused").to_string();
+    assert_contains(&refusal, "provision replace");
+    assert_contains(&refusal, "provision bootstrap --recreate=");
+    assert!(!disk.exists(&paths().data).unwrap());
+
+    let request = paths().data.join("create-store");
+    disk.create_dir(&paths().data).unwrap();
+    disk.open(&request, OpenMode::Create).unwrap();
+    assert!(open_managed(&disk, &[]).unwrap().is_new);
+    assert!(!disk.exists(&request).unwrap());
+    assert!(!open_managed(&disk, &[]).unwrap().is_new);
+}
+
+#[test]
+fn managed_host_needs_no_request_only_while_it_joins() {
+    let start = |flags| {
+        open_managed(&SimulatedDisk::new(), flags)
+            .err()
+            .expect("no member responds")
+    };
+    assert!(matches!(start(&[EXISTING]), StartError::Cluster(_)));
+
+    // Once it has joined, the list omits this member.
+    let refusal = start(&[EXISTING, "--initial-cluster=other=http://10.0.0.9:2380"]);
+    assert_contains(&refusal.to_string(), "has not asked for a new store");
+}

@@ -1,0 +1,165 @@
+//! Decides whether a host may get a new, empty store. The server creates one only on request, and `bootstrap` makes no
+//! request for a host that has lost its data, unless the operator consents.
+
+use std::path::PathBuf;
+
+use crate::command::{CommandError, Hint, shell_command};
+use crate::config::{Cluster, Stage};
+use crate::host::prepare::PreparedTarget;
+use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
+use crate::paths;
+
+/// Whether the host has a database or a log. The server itself refuses to start with only one of them.
+pub(crate) fn exists(prepared: &PreparedTarget) -> bool {
+    let (spec, target) = (&prepared.configuration.spec, &prepared.facts.target);
+    let member = target.path(spec.data_dir.as_str()).join("member");
+    let wal = spec
+        .wal_dir
+        .as_ref()
+        .map_or_else(|| member.join("wal"), |dir| target.path(dir.as_str()));
+
+    let mut wal_entries = std::fs::read_dir(wal).into_iter().flatten().flatten();
+    member.join("snap/db").exists() || wal_entries.any(|entry| entry.path().extension() == Some("wal".as_ref()))
+}
+
+/// Whether the host has a store, or may have had one.
+pub(crate) fn has_existed(prepared: &PreparedTarget) -> bool {
+    // Earlier releases kept no record, and their server created a store at its first start with this setting.
+    let could_create_one = || match prepared.facts.entries.get(paths::CLUSTER_FILE) {
+        Some(Entry::File { content, .. }) => String::from_utf8_lossy(content).contains("CLUSTER_STATE=\"new\""),
+        _ => false,
+    };
+    exists(prepared) || prepared.facts.state.has_had_store.unwrap_or_else(could_create_one)
+}
+
+/// The file that asks the server for a store.
+pub(crate) fn request_path(prepared: &PreparedTarget) -> PathBuf {
+    let data_dir = prepared.facts.target.path(&prepared.desired.data_dir);
+    data_dir.join(paths::STORE_REQUEST_NAME)
+}
+
+/// The error of a host that has lost its store, with the ways to continue.
+pub(crate) fn loss(prepared: &PreparedTarget) -> Option<CommandError> {
+    let spec = &prepared.configuration.spec;
+    let is_requested = request_path(prepared).exists();
+    let may_be_on_disk = is_data_disk_unmounted(spec) && !disk_steps(spec).is_empty();
+    if exists(prepared) || is_requested || may_be_on_disk {
+        return None;
+    }
+
+    // Any other host of a cluster asks the other members whether it has served before.
+    let membership = prepared.record().filter(|record| record.stage == Stage::Member);
+    let past = match membership.map(|record| record.member_id.zip(record.cluster_id)) {
+        Some(Some((member, cluster))) => format!("was member {member} of cluster {cluster}"),
+        Some(None) => "was a member of a cluster".to_owned(),
+        None if spec.cluster == Cluster::Single && has_existed(prepared) => "has had a store".to_owned(),
+        None => return None,
+    };
+
+    let has_others = spec.cluster.listed().len() > 1 || membership.is_some_and(|record| record.members.len() > 1);
+    let way_back = if has_others {
+        shell_command!["provision", "replace", spec.fixed_name().unwrap_or("NAME")]
+    } else if spec.backup.archive.enabled {
+        shell_command!["provision", "restore", "--at", "latest"]
+    } else {
+        shell_command!["provision", "restore"]
+    };
+    let recreate = shell_command!["provision", "bootstrap", "--recreate", spec.token];
+    let purpose = if has_others {
+        "to start the whole cluster empty on purpose, on each host"
+    } else {
+        "to start empty on purpose"
+    };
+    Some(
+        CommandError::refused(format!("this host {past}, but {} is empty", spec.data_dir))
+            .hint(Hint::text("if the data still exists, mount its disk or put it back"))
+            .hint(Hint::run("if it is lost, on this host", way_back))
+            .hint(Hint::run(purpose, recreate)),
+    )
+}
+
+/// Fails unless `bootstrap` may start this host. `recreate` is the cluster's name, if the operator wants an empty store.
+pub(crate) fn check_start(prepared: &PreparedTarget, recreate: Option<&str>) -> Result<(), CommandError> {
+    let spec = &prepared.configuration.spec;
+    match recreate {
+        None => loss(prepared).map_or(Ok(()), Err),
+        Some(name) if name != spec.token.as_str() => Err(CommandError::usage(format!(
+            "{name:?} is not the cluster's name {:?} (cluster.token)",
+            spec.token.as_str()
+        ))),
+        Some(_) if exists(prepared) => {
+            let dirs = spec
+                .wal_dir
+                .iter()
+                .fold(spec.data_dir.to_string(), |data, wal| format!("{data} and {wal}"));
+            Err(
+                CommandError::refused("this host has data, which --recreate does not delete")
+                    .hint(Hint::run("to keep it", shell_command!["provision", "bootstrap"]))
+                    .hint(Hint::text(format!(
+                        "to start empty, stop the server, and move the content of {dirs} away"
+                    ))),
+            )
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exit_code::Exit;
+    use crate::host::arguments::{ConfigVersion, GlobalArguments};
+    use crate::host::prepare::{WhenMissing, prepare};
+
+    type File = (&'static str, &'static str);
+
+    const CLUSTER_ENV: File = (paths::CLUSTER_FILE, "ETCD_INITIAL_CLUSTER_STATE=\"new\"");
+    const APPLIED: File = (paths::STATE_FILE, r#"{"schema":1,"files":{},"has_had_store":false}"#);
+    const STARTED: File = (paths::STATE_FILE, r#"{"schema":1,"files":{},"has_had_store":true}"#);
+    const EARLIER_RELEASE: File = (paths::STATE_FILE, r#"{"schema":1,"files":{}}"#);
+    const DATABASE: File = ("/var/lib/holdfast/member/snap/db", "");
+    const REQUEST: File = ("/var/lib/holdfast/create-store", "");
+    const OTHER_FILE: File = ("/var/lib/holdfast/member/notes", "");
+
+    #[track_caller]
+    fn check(files: &[File], recreate: Option<&str>, expected: Exit) {
+        let root = tempfile::tempdir().expect("temporary directory");
+        for (path, text) in files {
+            let path = root.path().join(&path[1..]);
+            std::fs::create_dir_all(path.parent().expect("a parent")).expect("directory");
+            std::fs::write(path, text).expect("file");
+        }
+
+        let global = GlobalArguments {
+            root: Some(root.path().to_owned()),
+            ..GlobalArguments::for_this_host(ConfigVersion::Edited)
+        };
+        let prepared = prepare(&global, WhenMissing::Defaults).expect("prepared");
+        let exit = check_start(&prepared, recreate).map_or_else(|error| error.exit(), |()| Exit::Done);
+        assert_eq!(exit, expected);
+    }
+
+    #[test]
+    fn new_intact_and_interrupted_hosts_may_start() {
+        check(&[], None, Exit::Done);
+        check(&[CLUSTER_ENV, APPLIED], None, Exit::Done);
+        check(&[CLUSTER_ENV, STARTED, REQUEST], None, Exit::Done);
+        check(&[CLUSTER_ENV, STARTED, DATABASE], None, Exit::Done);
+    }
+
+    #[test]
+    fn host_that_lost_its_store_needs_consent() {
+        let all_of_var_is_lost = [CLUSTER_ENV];
+        for files in [
+            &[CLUSTER_ENV, STARTED][..],
+            &[CLUSTER_ENV, STARTED, OTHER_FILE],
+            &[CLUSTER_ENV, EARLIER_RELEASE],
+            &all_of_var_is_lost,
+        ] {
+            check(files, None, Exit::RefusedForSafety);
+            check(files, Some("another-cluster"), Exit::BadConfiguration);
+            check(files, Some("holdfast-cluster"), Exit::Done);
+        }
+        check(&[STARTED, DATABASE], Some("holdfast-cluster"), Exit::RefusedForSafety);
+    }
+}
