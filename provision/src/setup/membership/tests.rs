@@ -7,7 +7,7 @@ use super::{
     check_departure, decide_bootstrap, join_cluster, plan_steps, unknown_members,
 };
 use crate::client::{BootstrapReady, MemberAddress, PeerMember, ProbeResult};
-use crate::command::{CommandError, Failure};
+use crate::command::CommandError;
 use crate::config::{self, Cluster, ClusterId, ClusterRecord, MemberId, StartMode, initial_cluster_id};
 use crate::config::{RecordedMember, Stage};
 use crate::exit_code::Exit;
