@@ -44,6 +44,7 @@ mod lease_scale;
 mod listeners;
 mod lock_command;
 mod lossy_fs;
+mod lost_files;
 mod maintenance;
 mod membership;
 mod metrics;

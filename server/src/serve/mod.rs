@@ -1,5 +1,6 @@
 //! `holdfast serve`: runs a member with a configuration until a signal stops it.
 
+mod guarded_disk;
 mod listeners;
 mod signals;
 mod tls;
@@ -10,15 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use storage::disk::Disk;
-use storage::disk::real::RealDisk;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
 
+use self::guarded_disk::{GuardedDisk, LostFile};
 use self::listeners::{Listeners, listen_and_publish, listen_to_peers};
 pub use self::signals::Signals;
 use crate::config::{Config, Notice};
 use crate::handle::local_member::LocalMember;
 use crate::http::ConnectionBudget;
 use crate::node::Node;
+use crate::startup::data_dir::data_paths;
 use crate::startup::settings_log;
 use crate::startup::start_error::StartError;
 use crate::sys::own_address::own_address;
@@ -39,6 +42,9 @@ const START_EXTENSION: Duration = Duration::from_secs(30);
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The interval of the warning that a shutdown waits for the disk. After a failure, it waits only this long.
 const SLOW_STOP: Duration = Duration::from_secs(10);
+/// How long a shutdown may take once a file is lost. With the interval of the check and the timeouts of the three
+/// runtimes, the process ends within ten seconds of the loss.
+const LOST_FILE_STOP: Duration = Duration::from_secs(5);
 /// How long the exit waits for the blocking tasks of each runtime. They hold no data, and may wait for a failed disk.
 const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -51,6 +57,10 @@ enum ServeError {
     /// One of the member's threads failed.
     #[error(transparent)]
     Failure(#[from] NodeFailure),
+    /// Another process has taken the log or the database away. This is not damage: an automatic repair would discard
+    /// the data that an operator has put in its place.
+    #[error(transparent)]
+    LostFile(#[from] LostFile),
     /// A system call failed.
     #[error("cannot {action}: {source}")]
     System { action: String, source: io::Error },
@@ -86,7 +96,7 @@ impl ServeError {
         match self {
             ServeError::Start(StartError::Setting(_)) => crate::config::ConfigError::EXIT_CODE,
             ServeError::Start(StartError::Cluster(_)) => 1,
-            ServeError::Corrupt(_) | ServeError::Start(_) => EXIT_STORAGE,
+            ServeError::Corrupt(_) | ServeError::LostFile(_) | ServeError::Start(_) => EXIT_STORAGE,
             ServeError::Failure(failure) if failure.is_of_data() => EXIT_STORAGE,
             _ => 1,
         }
@@ -159,7 +169,7 @@ fn serve_on_runtimes(config: Config, signals: &Signals) -> Result<(), ServeError
         listeners: listeners.handle().clone(),
         calls: calls.handle().clone(),
     };
-    let result = control.block_on(serve(config, &runtimes, signals));
+    let result = control.block_on(serve_guarded(config, &runtimes, signals));
     for runtime in [calls, listeners, control] {
         runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
     }
@@ -171,7 +181,37 @@ fn runtime(name: &str) -> Result<Runtime, ServeError> {
     runtime.map_err(ServeError::system("start the runtime"))
 }
 
-async fn serve(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> Result<(), ServeError> {
+/// Serves on a [`GuardedDisk`], and stops if the log or the database is lost.
+async fn serve_guarded(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> Result<(), ServeError> {
+    let disk = Arc::new(GuardedDisk::new(data_paths(&config).db));
+    let (report_loss, loss) = oneshot::channel();
+    let stop_deadline = async {
+        let lost = disk.wait_for_loss().await;
+        // The receiver is gone if the shutdown has begun for another reason.
+        let _ = report_loss.send(lost.clone());
+        tokio::time::sleep(LOST_FILE_STOP).await;
+        lost
+    };
+    let result = tokio::select! {
+        result = Box::pin(serve(config, &disk, loss, runtimes, signals)) => result,
+        // Exiting is as safe as a crash.
+        lost = stop_deadline => Err(lost.into()),
+    };
+
+    // A loss is the cause of the failures that follow it. A removed member no longer needs its files.
+    match disk.lost_file() {
+        Some(lost) if !matches!(result, Err(ServeError::Removed(_))) => Err(lost.clone().into()),
+        _ => result,
+    }
+}
+
+async fn serve(
+    config: Config,
+    guarded_disk: &Arc<GuardedDisk>,
+    loss: oneshot::Receiver<LostFile>,
+    runtimes: &ClientRuntimes,
+    signals: &Signals,
+) -> Result<(), ServeError> {
     let notify = ServiceNotify::from_env().map_err(ServeError::system("reach the service manager"))?;
     settings_log::log(&config);
 
@@ -179,7 +219,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> 
     notify.status("opening the data directory");
     notify.extend_timeout(START_EXTENSION);
     let metrics = Arc::new(Metrics::with_detail(config.metrics));
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk: Arc<dyn Disk> = guarded_disk.clone();
     let mut node = tokio::task::block_in_place(|| Node::start(&config, &disk, metrics.clone()))?;
     let identity = node.member().identity();
     metrics.server.set_member_id(identity.member.0);
@@ -213,6 +253,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> 
             // A failure comes first, because it also makes serving fail, with a less specific error.
             biased;
             failure = node.failure() => Err(handle_failure(failure, &member, config.election_timeout).await),
+            Ok(lost) = loss => Err(lost.into()),
             result = serving => result,
             signal = stop_signal => {
                 tracing::info!(signal, "received a signal; stopping");
@@ -235,7 +276,12 @@ async fn serve(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> 
     member.transport().stop();
     peer_listeners.shutdown().await;
     drop(member);
-    let mut stopping = tokio::task::spawn_blocking(|| node.stop());
+    let guarded_disk = guarded_disk.clone();
+    let mut stopping = tokio::task::spawn_blocking(move || {
+        // Closed files are not guarded, so this is the last chance to record a loss.
+        guarded_disk.check();
+        node.stop()
+    });
     let stopped = loop {
         match tokio::time::timeout(SLOW_STOP, &mut stopping).await {
             Ok(stopped) => break stopped.expect("stopping does not panic"),

@@ -1,0 +1,317 @@
+//! Detects that another process has deleted, moved or replaced the member's log or database.
+//!
+//! Writes to an open file succeed after it has lost its name, so the member would acknowledge writes that its next start
+//! cannot find. [`GuardedDisk`] therefore records the inode of each file that the member opens for writing, and compares
+//! it with the inode at the file's path. That also covers every directory, symbolic link and mount along the path.
+//!
+//! - A file is guarded while it is open. The log keeps exactly those segments open that a restart needs, and the inode
+//!   number of an open file cannot be reused.
+//! - The member's own renames and removals pass through the disk, which updates its records.
+//! - Each change by path is preceded by a check, and refused after a loss, because the path may now lead into a restored
+//!   backup. Reads, writes and syncs of open files do not pass through this module.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+use std::{fs, io};
+
+use storage::DAMAGE_ADVICE;
+use storage::disk::real::RealDisk;
+use storage::disk::{Disk, File, OpenMode};
+
+/// The time between two checks, and so the longest time for which writes to a lost file are acknowledged.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The database or a log segment is no longer at its path.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{} {cause} while the server was running. Put the original back, or complete the restore that has replaced it, and \
+     start the server again. If the data is lost, {DAMAGE_ADVICE}",
+    path.display()
+)]
+pub(super) struct LostFile {
+    path: PathBuf,
+    cause: Cause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+enum Cause {
+    #[error("was deleted or moved")]
+    Missing,
+    #[error("was replaced")]
+    Replaced,
+    /// A directory that root has restored looks like this to the server's user.
+    #[error("was replaced or made inaccessible (permission denied)")]
+    Inaccessible,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Inode {
+    device: u64,
+    number: u64,
+}
+
+impl Inode {
+    fn at(path: &Path) -> io::Result<Inode> {
+        fs::metadata(path).map(|metadata| Inode {
+            device: metadata.dev(),
+            number: metadata.ino(),
+        })
+    }
+}
+
+/// A file that was opened for writing. Temporary files are recorded too, because a rename can make them guarded.
+#[derive(Clone)]
+struct OpenFile {
+    path: PathBuf,
+    inode: Inode,
+    handle: Weak<dyn File>,
+}
+
+impl OpenFile {
+    /// Why the path does not lead to this file, if it does not.
+    fn mismatch(&self) -> Option<Cause> {
+        use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, StaleNetworkFileHandle};
+        match Inode::at(&self.path).map_err(|error| error.kind()) {
+            Ok(inode) => (inode != self.inode).then_some(Cause::Replaced),
+            Err(NotFound | NotADirectory | StaleNetworkFileHandle) => Some(Cause::Missing),
+            Err(PermissionDenied) => Some(Cause::Inaccessible),
+            // Other errors say nothing about the name. The next write reports a failed disk.
+            Err(_) => None,
+        }
+    }
+}
+
+/// The machine's file system, as long as the member's log and database are at their paths.
+pub(super) struct GuardedDisk {
+    database: PathBuf,
+    /// Never locked during a system call, so that a slow removal on one thread does not delay the log on another.
+    open_files: Mutex<Vec<OpenFile>>,
+    lost: OnceLock<LostFile>,
+}
+
+impl GuardedDisk {
+    /// Guards the file at `database` and all log segments, from the moment they are opened for writing.
+    pub(super) fn new(database: PathBuf) -> GuardedDisk {
+        GuardedDisk {
+            database,
+            open_files: Mutex::default(),
+            lost: OnceLock::new(),
+        }
+    }
+
+    /// The first loss that a check has found. It remains, even if the file comes back.
+    pub(super) fn lost_file(&self) -> Option<&LostFile> {
+        self.lost.get()
+    }
+
+    /// Checks each guarded file with one stat(2), and returns [`GuardedDisk::lost_file`].
+    pub(super) fn check(&self) -> Option<&LostFile> {
+        let files = self.open_files().clone();
+        for file in files.into_iter().filter(|file| self.is_guarded(&file.path)) {
+            // Since the records were copied, the member itself may have closed, renamed or removed the file.
+            let is_same = |current: &OpenFile| current.path == file.path && current.handle.ptr_eq(&file.handle);
+            if let Some(cause) = file.mismatch()
+                && self.open_files().iter().any(is_same)
+            {
+                return Some(self.lost.get_or_init(|| LostFile { path: file.path, cause }));
+            }
+        }
+        self.lost_file()
+    }
+
+    /// Checks periodically until a file is lost.
+    pub(super) async fn wait_for_loss(self: &Arc<Self>) -> LostFile {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let disk = self.clone();
+            let checked = tokio::task::spawn_blocking(move || disk.check().cloned()).await;
+            if let Some(lost) = checked.expect("a check does not panic") {
+                return lost;
+            }
+        }
+    }
+
+    fn is_guarded(&self, path: &Path) -> bool {
+        path == self.database || path.extension().is_some_and(|extension| extension == "wal")
+    }
+
+    fn require_own_files(&self) -> io::Result<()> {
+        match self.check() {
+            Some(LostFile { path, cause }) => Err(io::Error::other(format!("{} {cause}", path.display()))),
+            None => Ok(()),
+        }
+    }
+
+    /// The records of the files that are still open.
+    fn open_files(&self) -> MutexGuard<'_, Vec<OpenFile>> {
+        let mut files = self.open_files.lock().unwrap_or_else(PoisonError::into_inner);
+        files.retain(|file| file.handle.strong_count() > 0);
+        files
+    }
+
+    /// Runs `change`, which takes their names from the files at or below `paths`, and returns the records of these
+    /// files. The records are withdrawn first, so that a concurrent check does not take the change for a loss.
+    fn change_names(&self, paths: &[&Path], change: impl FnOnce() -> io::Result<()>) -> io::Result<Vec<OpenFile>> {
+        self.require_own_files()?;
+        let is_affected = |file: &mut OpenFile| paths.iter().any(|path| file.path.starts_with(path));
+        let affected: Vec<OpenFile> = self.open_files().extract_if(.., is_affected).collect();
+        if let Err(error) = change() {
+            self.open_files().extend(affected);
+            return Err(error);
+        }
+        Ok(affected)
+    }
+}
+
+impl Disk for GuardedDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        // Readers of the log are checked too: entries of another log must not reach a follower or the archive.
+        let is_writable = mode != OpenMode::Read;
+        if is_writable || self.is_guarded(path) {
+            self.require_own_files()?;
+        }
+
+        let file = RealDisk.open(path, mode)?;
+        if is_writable {
+            let record = OpenFile {
+                path: path.to_owned(),
+                inode: Inode::at(path)?,
+                handle: Arc::downgrade(&file),
+            };
+            self.open_files().push(record);
+        }
+        Ok(file)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.require_own_files()?;
+        RealDisk.create_dir(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        for file in self.change_names(&[from, to], || RealDisk.rename(from, to))? {
+            if let Ok(below) = file.path.strip_prefix(from) {
+                // `join` would append a slash if `below` is empty.
+                let path = to.iter().chain(below).collect();
+                self.open_files().push(OpenFile { path, ..file });
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.change_names(&[path], || RealDisk.remove(path)).map(drop)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.change_names(&[path], || RealDisk.remove_dir(path)).map(drop)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        RealDisk.sync_dir(path)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        RealDisk.list(path)
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        RealDisk.exists(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::wal::{self, Entry, EntryKind, Index, Term};
+
+    use super::*;
+
+    fn guarded_dir() -> (tempfile::TempDir, Arc<GuardedDisk>) {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Arc::new(GuardedDisk::new(dir.path().join("db")));
+        (dir, disk)
+    }
+
+    #[test]
+    fn own_replacements_are_no_loss_and_stay_guarded() {
+        let (dir, disk) = guarded_dir();
+        let [database, segment, temporary] = ["db", "0.wal", "tmp"].map(|name| dir.path().join(name));
+        let replace = |path: &Path| {
+            let file = disk.open(&temporary, OpenMode::Create).unwrap();
+            disk.rename(&temporary, path).unwrap();
+            file
+        };
+        let round = |_| {
+            let files = [replace(&database), replace(&segment)];
+            disk.remove(&segment).unwrap();
+            files
+        };
+        let _open = std::thread::scope(|scope| {
+            let member = scope.spawn(|| (0..200).map(round).collect::<Vec<_>>());
+            while !member.is_finished() {
+                assert_eq!(disk.check(), None);
+            }
+            member.join().unwrap()
+        });
+
+        // A failed rename leaves its target guarded too.
+        disk.rename(&temporary, &database).unwrap_err();
+        fs::remove_file(&database).unwrap();
+        assert_eq!(disk.check().unwrap().path, database);
+    }
+
+    #[test]
+    fn only_segments_that_a_restart_needs_are_guarded() {
+        let (dir, disk) = guarded_dir();
+        let metadata = wal::Metadata {
+            node_id: wal::NodeId(1),
+            cluster_id: wal::ClusterId(1),
+        };
+        let options = wal::Options {
+            segment_size: 4096,
+            zeros_ahead: 4096,
+            fill_mode: wal::ZeroFillMode::Inline,
+        };
+        let mut log = wal::Log::create(disk.clone(), dir.path(), metadata, &[], options).unwrap();
+        for index in 1..=5 {
+            let filling_a_segment = Entry {
+                index: Index(index),
+                term: Term(1),
+                kind: EntryKind::Normal,
+                data: vec![1; 4096].into(),
+            };
+            log.append(&[filling_a_segment], None).unwrap();
+        }
+        log.release_to(Index(3));
+        let purged = log.purge(5).unwrap();
+        assert_eq!(purged.len(), 1);
+
+        let segment = |sequence: u64| dir.path().join(format!("{sequence:016x}-{:016x}.wal", sequence + 1));
+        fs::remove_file(segment(1)).unwrap();
+        assert_eq!(disk.check(), None);
+        fs::remove_file(segment(2)).unwrap();
+        assert_eq!(disk.check().unwrap().path, segment(2));
+    }
+
+    #[test]
+    fn changes_are_refused_before_the_periodic_check_and_after_the_close() {
+        let (dir, disk) = guarded_dir();
+        let [database, other] = ["db", "other"].map(|name| dir.path().join(name));
+        let file = disk.open(&database, OpenMode::Create).unwrap();
+        fs::write(&other, "restored").unwrap();
+        fs::rename(&other, &database).unwrap();
+
+        assert!(disk.open(&other, OpenMode::Create).is_err());
+        drop(file);
+        assert!(disk.open(&database, OpenMode::Write).is_err());
+        assert!(disk.open(&database, OpenMode::Read).is_err());
+        assert!(disk.create_dir(&other).is_err());
+        assert!(disk.rename(&database, &other).is_err());
+        assert!(disk.remove(&database).is_err());
+        assert!(disk.remove_dir(dir.path()).is_err());
+        assert_eq!(disk.list(dir.path()).unwrap(), ["db"]);
+        assert_eq!(disk.lost_file().unwrap().cause, Cause::Replaced);
+    }
+}
