@@ -39,7 +39,7 @@ pub(crate) struct RawAlerts {
 /// The monitored files, and the thresholds of the alerts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Alerts {
-    /// The value of the `env` label on every alert. If `None`, alerts have no such label.
+    /// The value of the `env` label on every alert whose series has none.
     pub(crate) environment: Option<String>,
     /// A regular expression for the scrape jobs of members.
     pub(crate) job: String,

@@ -1,5 +1,7 @@
 //! Alert rules and dashboard: every rule fires and stays silent as expected, and all their metrics exist.
 
+mod cluster_tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -23,7 +25,7 @@ struct RuleFile {
 #[derive(Debug, Deserialize, Serialize)]
 struct Group {
     name: String,
-    rules: Vec<Rule>,
+    rules: Vec<Value>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -62,14 +64,29 @@ struct Case {
     silent: BTreeMap<String, String>,
 }
 
+fn cases() -> Vec<Case> {
+    let text = include_str!("../../../tests/alerts.toml");
+    toml::from_str::<CaseFile>(text).expect("cases").case
+}
+
 fn rendered(config: &str, path: &str) -> String {
     content(&desired_for(config), path).to_owned()
 }
 
+/// The alerting rules.
 fn rules(config: &str) -> Vec<Rule> {
+    serde_json::from_value(rules_with("alert", config).into()).expect("alerting rules")
+}
+
+/// The rules that have `key`, which is "alert" or "record".
+fn rules_with(key: &str, config: &str) -> Vec<Value> {
     let text = rendered(config, paths::ALERTS_FILE);
     let file: RuleFile = serde_saphyr::from_str(&text).expect("rules in YAML");
-    file.groups.into_iter().flat_map(|group| group.rules).collect()
+    file.groups
+        .into_iter()
+        .flat_map(|group| group.rules)
+        .filter(|rule| rule.get(key).is_some())
+        .collect()
 }
 
 fn promtool(arguments: &[&str], files: &[std::path::PathBuf]) {
@@ -146,8 +163,7 @@ fn with_target(series: &str) -> String {
 #[test]
 fn every_alert_fires_and_stays_silent_where_it_should() {
     prerequisites::require!("promtool");
-    let text = include_str!("../../../tests/alerts.toml");
-    let cases = toml::from_str::<CaseFile>(text).expect("cases").case;
+    let cases = cases();
     let rules = rules("");
     let cases_for = |key: &RuleKey| {
         let same = |case: &&Case| (&case.alert, &case.severity) == (&key.0, &key.1);
@@ -194,7 +210,7 @@ fn thresholds_and_the_environment_come_from_the_configuration() {
         [storage]
         compaction = { mode = \"periodic\", retention = \"30m\" }";
     let rules = rules(config);
-    assert!(rules.iter().all(|rule| rule.labels["env"] == "blue"));
+    assert!(rules.iter().all(|rule| rule.labels["env"].contains("\"blue\"")));
     let expression = |alert: &str| {
         let rule = rules.iter().find(|rule| rule.alert == alert);
         rule.expect(alert).expr.as_str()
@@ -236,8 +252,8 @@ fn alerts_use_existing_metrics() {
     }
 }
 
-/// Replaces Grafana's variables with a time window and with patterns that match any value.
-fn dashboard_expressions() -> Vec<String> {
+/// The queries of all panels, with these patterns and a time window in place of Grafana's variables.
+fn dashboard_expressions(environment: &str, job: &str) -> Vec<String> {
     let text = rendered("", paths::DASHBOARD_FILE);
     let dashboard: Value = serde_json::from_str(&text).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
@@ -248,8 +264,8 @@ fn dashboard_expressions() -> Vec<String> {
             let expression = target["expr"].as_str().expect("an expression");
             expression
                 .replace("$__rate_interval", "5m")
-                .replace("$job", ".*")
-                .replace("$environment", ".*")
+                .replace("$job", job)
+                .replace("$environment", environment)
         })
         .collect()
 }
@@ -258,7 +274,7 @@ fn dashboard_expressions() -> Vec<String> {
 fn dashboard_uses_valid_promql_and_existing_metrics() {
     prerequisites::require!("promtool");
     let known = known_metrics();
-    let expressions = dashboard_expressions();
+    let expressions = dashboard_expressions(".*", ".*");
     assert!(expressions.len() > 40, "{} expressions", expressions.len());
     let mut named = BTreeSet::new();
     for expression in &expressions {
@@ -326,6 +342,12 @@ fn known_metrics() -> BTreeSet<String> {
     let server = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/src/telemetry/metrics");
     let read = |name: &str| std::fs::read_to_string(server.join(name)).expect(name);
     let mut known: BTreeSet<String> = METRICS.iter().map(|(name, _)| (*name).to_owned()).collect();
+    let records = rules_with("record", "");
+    known.extend(
+        records
+            .iter()
+            .map(|rule| rule["record"].as_str().expect("a name").to_owned()),
+    );
     let listed = read("catalog.rs");
     for line in listed.lines() {
         let row = line.trim().strip_prefix("(\"").and_then(|row| row.strip_suffix("\"),"));

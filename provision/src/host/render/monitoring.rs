@@ -14,8 +14,15 @@ const DASHBOARD: &str = include_str!("../../../../templates/usr/share/holdfast/d
 #[template(path = "usr/share/holdfast/alerts.yml", escape = "alerts", syntax = "prometheus")]
 struct AlertRules<'a> {
     job: &'a str,
-    /// The text `, env: "NAME"`, which the template appends to another label. Empty if no environment is configured.
-    env: String,
+    cluster: &'a str,
+    environment: Option<&'a str>,
+    /// The label `env`, which the template appends to another label. Empty if no environment is configured.
+    env_label: String,
+    /// The same for `holdfast_cluster` in alerts on members. Alerts on hosts have it from their series: a default would
+    /// give the alarms of hosts with and without that label the same labels, and Prometheus would fail the rule.
+    cluster_label: String,
+    unless_foreign_member: String,
+    unless_foreign_host: String,
     fsync_p99: f64,
     commit_p99: f64,
     round_trip_p99: f64,
@@ -31,6 +38,17 @@ struct AlertRules<'a> {
     defrag_age: f64,
     certificate_warning: f64,
     certificate_critical: f64,
+}
+
+impl AlertRules<'_> {
+    /// A host metric with the default for `env` filled in, for a rule that aggregates over hosts. Otherwise hosts with and
+    /// without that label would raise two alerts with the same labels, and Prometheus would fail the rule.
+    fn with_default_env(&self, metric: &str) -> String {
+        match self.environment {
+            Some(environment) => format!(r#"label_replace({metric}, "env", "{environment}", "env", "")"#),
+            None => metric.to_owned(),
+        }
+    }
 }
 
 #[derive(Template)]
@@ -61,12 +79,16 @@ pub(super) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
         Compaction::Off | Compaction::Revisions(_) => None,
     };
     let period = compaction_period.unwrap_or(TimeSpan::from_hours(1));
+    // Both are validated words, which need no escaping.
+    let (cluster, environment) = (spec.token.as_str(), alerts.environment.as_deref());
     let template = AlertRules {
         job: &alerts.job,
-        env: match &alerts.environment {
-            Some(environment) => format!(", env: \"{environment}\""),
-            None => String::new(),
-        },
+        cluster,
+        environment,
+        env_label: environment.map_or_else(String::new, |environment| default_label("env", environment)),
+        cluster_label: default_label("holdfast_cluster", cluster),
+        unless_foreign_member: unless_foreign_member(cluster, environment),
+        unless_foreign_host: unless_foreign_host(cluster, environment),
         fsync_p99: seconds(alerts.fsync_p99),
         commit_p99: seconds(alerts.commit_p99),
         round_trip_p99: seconds(alerts.round_trip_p99),
@@ -83,6 +105,34 @@ pub(super) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
         certificate_critical: seconds(alerts.certificate_critical),
     };
     render_template("alerts.yml", &template)
+}
+
+/// A further entry of a YAML flow mapping, which gives an alert a label unless its series has that label.
+fn default_label(name: &str, value: &str) -> String {
+    format!(r#", {name}: '{{{{ or $labels.{name} "{value}" }}}}'"#)
+}
+
+/// The end of an expression, which drops the members that another rule file claims and this one does not.
+fn unless_foreign_member(cluster: &str, environment: Option<&str>) -> String {
+    let environment = environment.unwrap_or_default();
+    let own = format!(r#"holdfast:claimed_members{{holdfast_cluster="{cluster}", rules_env="{environment}"}}"#);
+    format!("unless on (job, env) (holdfast:claimed_members unless on (job, env) {own})")
+}
+
+/// The end of an expression, which drops the hosts that another rule file claims.
+///
+/// The cluster's name decides first. The environment decides only among files with the host's cluster name, or for a host
+/// without one. So at least one file keeps each host, even a host with the name of one file and the environment of another.
+fn unless_foreign_host(cluster: &str, environment: Option<&str>) -> String {
+    let others = |label: &str, own: Option<&str>| match own {
+        Some(own) => format!(r#"holdfast:claimed_hosts{{{label}!="", {label}!="{own}"}}"#),
+        None => format!(r#"holdfast:claimed_hosts{{{label}!=""}}"#),
+    };
+    format!(
+        "unless on (holdfast_cluster) {} unless on (holdfast_cluster, env) {}",
+        others("holdfast_cluster", Some(cluster)),
+        others("env", environment)
+    )
 }
 
 fn seconds(span: TimeSpan) -> f64 {

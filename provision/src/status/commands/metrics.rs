@@ -88,7 +88,7 @@ fn alarms(spec: &Spec) -> Result<Vec<Alarm>, MemberError> {
 fn write(dir: &AbsolutePath, collected: &CollectedMetrics, output: &Output) -> Result<(), CommandError> {
     let path = dir.as_path().join(paths::TEXTFILE_NAME);
     let ownership = Ownership { ids: None, mode: 0o644 };
-    replace_file(&path, collected.text.as_bytes(), ownership)?;
+    replace_file(&path, collected.textfile.as_bytes(), ownership)?;
     output.result(json!({
         "path": path,
         "samples": collected.samples,

@@ -56,7 +56,10 @@ pub(crate) struct Drift {
 /// The metrics, and the parts that could not be collected.
 #[derive(Debug)]
 pub(crate) struct CollectedMetrics {
+    /// The samples as they are printed. Scripts compare these lines, so they do not depend on the cluster's name.
     pub(crate) text: String,
+    /// The samples for node exporter, each with the label `holdfast_cluster`. Many sites use `cluster` for their targets.
+    pub(crate) textfile: String,
     pub(crate) samples: usize,
     pub(crate) errors: Vec<CollectorError>,
 }
@@ -96,7 +99,10 @@ pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> 
     page.set_integer("holdfast_metrics_written_seconds", sources.now);
     CollectedMetrics {
         samples: page.samples(),
-        text: page.into_text(),
+        text: page.clone().into_text(),
+        textfile: page
+            .with_label("holdfast_cluster", sources.spec.token.as_str())
+            .into_text(),
         errors,
     }
 }
@@ -601,12 +607,19 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn every_sample_of_the_textfile_names_the_cluster() {
+        let collected = Fixture::full().collect();
+        let named = collected.textfile.matches("{holdfast_cluster=\"holdfast-cluster\"");
+        assert_eq!(named.count(), collected.samples, "{}", collected.textfile);
+    }
+
+    #[test]
     fn promtool_accepts_metrics() {
         prerequisites::require!("promtool");
         let mut fixture = Fixture::full();
         fixture.observed.alarms = Ok(vec![Alarm::Corrupt]);
         let path = fixture.dir.path().join("holdfast.prom");
-        std::fs::write(&path, fixture.collect().text).expect("page");
+        std::fs::write(&path, fixture.collect().textfile).expect("page");
         let page = std::fs::File::open(&path).expect("page");
         let output = std::process::Command::new("promtool")
             .args(["check", "metrics"])

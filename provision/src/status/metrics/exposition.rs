@@ -133,12 +133,12 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
 ];
 
 /// Samples of the metrics in [`METRICS`].
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct MetricsPage {
     families: BTreeMap<&'static str, Vec<Sample>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Sample {
     labels: Vec<(&'static str, String)>,
     value: f64,
@@ -163,6 +163,14 @@ impl MetricsPage {
         );
         let labels = labels.iter().map(|&(label, text)| (label, text.to_owned())).collect();
         self.families.entry(name).or_default().push(Sample { labels, value });
+    }
+
+    /// Gives every sample a further label, before its own.
+    pub(super) fn with_label(mut self, label: &'static str, text: &str) -> MetricsPage {
+        for sample in self.families.values_mut().flatten() {
+            sample.labels.insert(0, (label, text.to_owned()));
+        }
+        self
     }
 
     /// The number of samples.
