@@ -22,6 +22,9 @@ pub(crate) struct Machine {
     pub(crate) kernel: Option<(u32, u32)>,
     /// The systemd version; `None` if the host was not booted with systemd.
     pub(crate) systemd: Option<u32>,
+    /// The sysctls `user.max_mnt_namespaces` and `user.max_net_namespaces`.
+    pub(crate) mount_namespaces_max: Option<u64>,
+    pub(crate) network_namespaces_max: Option<u64>,
     /// The frequency governor of each CPU, keyed by its sysfs file; empty if the governor is not configurable.
     pub(crate) governors: BTreeMap<String, String>,
     pub(crate) virtualization: Option<Virtualization>,
@@ -50,14 +53,17 @@ pub(crate) struct TimeService {
 /// Reads the machine's state; `proc` and `sys` are `/proc` and `/sys`.
 pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).ok();
+    let sysctl = |name: &str| read(proc.join("sys").join(name))?.trim().parse().ok();
     Machine {
         memory: read(proc.join("meminfo")).and_then(|text| memory_total(&text)),
         swaps: read(proc.join("swaps")).map(|text| swaps(&text)),
         huge_pages: read(sys.join("kernel/mm/transparent_hugepage/enabled")).and_then(|text| bracketed_value(&text)),
         cpus: std::thread::available_parallelism().ok().map(usize::from),
-        nofile_max: read(proc.join("sys/fs/nr_open")).and_then(|text| text.trim().parse().ok()),
+        nofile_max: sysctl("fs/nr_open"),
         kernel: read(proc.join("sys/kernel/osrelease")).and_then(|text| kernel(&text)),
         systemd: systemd(),
+        mount_namespaces_max: sysctl("user/max_mnt_namespaces"),
+        network_namespaces_max: sysctl("user/max_net_namespaces"),
         governors: governors(sys),
         virtualization: virtualization(),
         memory_limit: read(sys.join("fs/cgroup/memory.max"))
