@@ -73,6 +73,12 @@ pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
         host.changes.iter().map(line)
     });
     context.show_once(StepStatus::Pending, "setting", changes);
+
+    let deletions = hosts.iter().flat_map(|host| {
+        let warnings = host.retention_warnings.iter();
+        warnings.map(|text| (host.name(), text.clone()))
+    });
+    context.show_once(StepStatus::Warning, "retention", deletions);
 }
 
 pub(crate) fn show_notes(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>) {

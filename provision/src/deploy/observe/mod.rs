@@ -45,6 +45,7 @@ pub(crate) struct Host {
     /// What `provision plan` says about the new configuration.
     pub(crate) needs_apply: bool,
     pub(crate) needs_restart: bool,
+    pub(crate) retention_warnings: Vec<String>,
     /// The files that were edited by hand, and the conflicts that no flag resolves.
     pub(crate) drifted: Vec<String>,
     pub(crate) conflicts: Vec<String>,
@@ -167,6 +168,7 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, De
         recovery: remote.read_record(RecoveryRecord::PATH)?,
         needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
         needs_restart: plan.unit_steps()?.iter().any(restarts),
+        retention_warnings: plan.retention_warnings()?,
         drifted: drifted.into_iter().map(|conflict| conflict.facts.path).collect(),
         conflicts: conflicts.into_iter().map(|conflict| conflict.detail).collect(),
         state,

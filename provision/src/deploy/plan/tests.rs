@@ -50,6 +50,7 @@ pub(super) fn fresh(remote: Arc<Remote>) -> Host {
         secrets: SecretFiles::default(),
         needs_apply: true,
         needs_restart: false,
+        retention_warnings: Vec::new(),
         drifted: Vec::new(),
         conflicts: Vec::new(),
         history: History::default(),

@@ -12,7 +12,7 @@ use crate::checks::FindingEvent;
 use crate::command::ErrorKind;
 use crate::deploy::DeployError;
 use crate::exit_code::Exit;
-use crate::output::StepEvent;
+use crate::output::{StepEvent, StepStatus};
 use crate::setup::plan::{ConflictFacts, UnitStepFacts};
 
 /// The version of the requests and their results, which a host reports with its state. Hosts that report none have
@@ -93,6 +93,17 @@ impl Outcome {
         self.parse_events(|event| event["phase"] == ConflictFacts::PHASE)
     }
 
+    /// The warnings of a plan about backups that a shorter retention would delete.
+    pub(crate) fn retention_warnings(&self) -> Result<Vec<String>, DeployError> {
+        let is_warning = |step: &StepEvent| step.phase == "retention" && step.status == StepStatus::Warning;
+        Ok(self
+            .steps()?
+            .into_iter()
+            .filter(is_warning)
+            .map(|step| step.detail)
+            .collect())
+    }
+
     pub(crate) fn unit_steps(&self) -> Result<Vec<UnitStepFacts>, DeployError> {
         self.parse_events(|event| event["unit"].is_string())
     }
@@ -159,7 +170,7 @@ mod tests {
     use crate::checks::Verdict;
     use crate::cluster::commands::update_os::UpdateResult;
     use crate::host::UnitAction;
-    use crate::output::StepStatus;
+
     use crate::pki::commands::token::CreatedToken;
 
     fn outcome(stdout: &str) -> Outcome {
@@ -192,6 +203,15 @@ mod tests {
 
         let update = outcome(r#"{"result":{"rebooting":true,"updated":2},"v":1}"#);
         assert!(update.result::<UpdateResult>().expect("a result").rebooting);
+    }
+
+    #[test]
+    fn retention_warnings_are_read_from_a_plan() {
+        let plan = outcome(
+            r#"{"detail":"2 backups","phase":"retention","status":"warn"}
+            {"detail":"edited","phase":"drift","status":"warn"}"#,
+        );
+        assert_eq!(plan.retention_warnings().expect("steps"), ["2 backups"]);
     }
 
     #[test]
