@@ -8,7 +8,7 @@ use super::validated::Spec;
 use crate::command::{ErrorKind, Failure};
 
 /// The size limit for a configuration file. A complete configuration is about 8 KiB.
-pub(crate) const CONFIG_BYTES_MAX: usize = 1 << 20;
+pub(crate) const CONFIG_BYTES_MAX: usize = provision_base::config_file::CONFIG_BYTES_MAX;
 
 /// The maximum length of the message for one issue. For comparison, a list of all keys of a section has about 400
 /// characters.

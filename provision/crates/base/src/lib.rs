@@ -4,6 +4,7 @@
 pub mod builder;
 pub mod checks;
 pub mod clock;
+pub mod config_file;
 pub mod elf;
 pub mod exit_code;
 pub mod hint;

@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use provision_base::config_file;
 use provision_base::size::ByteSize;
 use serde::Deserialize;
 
@@ -375,7 +376,9 @@ pub(super) fn resolve(named: &Path, dir: &Path, images: &Path) -> PathBuf {
 
 fn read(dir: &Path, name: &str) -> Result<(PathBuf, String), ImageError> {
     let path = dir.join(name);
-    let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
+    let text = config_file::read(&path)
+        .and_then(|bytes| std::io::read_to_string(bytes.as_slice()))
+        .map_err(file_error("read", &path))?;
     Ok((path, text))
 }
 

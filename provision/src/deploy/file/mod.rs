@@ -212,7 +212,7 @@ impl ClusterFile {
     /// Reads and validates the file.
     pub(crate) fn read(path: &Path) -> Result<ClusterFile, ConfigError> {
         let source_name = path.display().to_string();
-        let bytes = std::fs::read(path).map_err(|error| ConfigError {
+        let bytes = provision_base::config_file::read(path).map_err(|error| ConfigError {
             source_name: source_name.clone(),
             issues: vec![issue(format!(
                 "{error}; to write such a file: provision init-config --hosts HOST..."
