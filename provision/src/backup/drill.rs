@@ -24,6 +24,25 @@ const NAME: &str = "drill";
 /// may need a hundred times as long on a slow disk.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Why restored data is unusable.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DrillFailure {
+    #[error("{what} is {found} after the restore; it should be {expected}")]
+    Mismatch {
+        what: &'static str,
+        found: String,
+        expected: String,
+    },
+    #[error("the member did not respond within {seconds} s; {log_tail}")]
+    NoResponse { seconds: u64, log_tail: String },
+    #[error("the restored member did not exit cleanly")]
+    UncleanExit,
+    #[error("{0}")]
+    Exited(String),
+    #[error(transparent)]
+    Damaged(crate::host::ToolError),
+}
+
 /// The result of a completed drill.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastDrill {
@@ -115,7 +134,7 @@ pub(crate) fn drill(
     meta: &BackupMeta,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Result<RestoredContent, String>, BackupError> {
+) -> Result<Result<RestoredContent, DrillFailure>, BackupError> {
     let data_dir = scratch.path().join("data");
     let peer = "http://127.0.0.1:1";
     let rebuild = RestoreOptions {
@@ -133,7 +152,7 @@ pub(crate) fn drill(
         .rebuild(&rebuild, deadline.remaining())
         .and_then(|()| tool.check(&data_dir, None, deadline.remaining()));
     let checked = match made {
-        Err(error) if error.is_corruption() => return Ok(Err(error.to_string())),
+        Err(error) if error.is_corruption() => return Ok(Err(DrillFailure::Damaged(error))),
         other => other?,
     };
     if checked.revision != meta.revision {
@@ -162,14 +181,14 @@ pub(crate) fn drill(
         return Ok(Err(why));
     }
     if !member.stop() {
-        return Ok(Err("the restored member did not exit cleanly".to_owned()));
+        return Ok(Err(DrillFailure::UncleanExit));
     }
     // Leases may have expired since the backup, so hash only the history up to the backup's revision, which is
     // unchanged.
     let database = data_dir.join("member/snap/db");
     let upto = Some(meta.key_hash.revision);
     let key_hash = match tool.key_hash(&database, upto, deadline.remaining()) {
-        Err(error) if error.is_corruption() => return Ok(Err(error.to_string())),
+        Err(error) if error.is_corruption() => return Ok(Err(DrillFailure::Damaged(error))),
         other => other?,
     };
     if key_hash != meta.key_hash {
@@ -182,14 +201,16 @@ pub(crate) fn drill(
     }))
 }
 
-fn mismatch<T>(what: &str, found: impl Debug, expected: impl Debug) -> Result<T, String> {
-    Err(format!(
-        "{what} is {found:?} after the restore; it should be {expected:?}"
-    ))
+fn mismatch<T>(what: &'static str, found: impl Debug, expected: impl Debug) -> Result<T, DrillFailure> {
+    Err(DrillFailure::Mismatch {
+        what,
+        found: format!("{found:?}"),
+        expected: format!("{expected:?}"),
+    })
 }
 
 /// Checks that the running member serves at least the data that it was restored from.
-fn compare_served(checked: &CheckSummary, revision: i64, served: Option<u64>) -> Result<(), String> {
+fn compare_served(checked: &CheckSummary, revision: i64, served: Option<u64>) -> Result<(), DrillFailure> {
     let revision = u64::try_from(revision).unwrap_or(0);
     if revision < checked.revision {
         return mismatch("the revision served", revision, checked.revision);
@@ -208,23 +229,22 @@ fn compare_served(checked: &CheckSummary, revision: i64, served: Option<u64>) ->
 pub(crate) fn wait_for_leadership(
     member: &mut ScratchMember,
     timeout: Duration,
-) -> Result<(MemberClient, ResponseHeader, bool), String> {
+) -> Result<(MemberClient, ResponseHeader, bool), DrillFailure> {
     // Loopback connections do not need TLS.
     let address = MemberAddress::at(member.client().clone(), None);
     let result = clock::wait_for(timeout, || {
         if let Some(why) = member.exit_reason() {
-            return Some(Err(why));
+            return Some(Err(DrillFailure::Exited(why)));
         }
         let mut client = connect(&address).ok()?;
         let (header, has_auth) = client.auth_status().ok()?;
         Some(Ok((client, header, has_auth)))
     });
     result.unwrap_or_else(|| {
-        Err(format!(
-            "the member did not respond within {} s; {}",
-            timeout.as_secs(),
-            member.log_tail()
-        ))
+        Err(DrillFailure::NoResponse {
+            seconds: timeout.as_secs(),
+            log_tail: member.log_tail(),
+        })
     })
 }
 
@@ -236,9 +256,9 @@ mod tests {
     fn drill_detects_lost_data_but_tolerates_lease_expiry() {
         let checked = CheckSummary { keys: 5, revision: 12 };
         let compare = |revision, served| compare_served(&checked, revision, served);
-        assert_eq!(compare(12, Some(5)), Ok(()));
-        assert_eq!(compare(12, None), Ok(()));
-        assert_eq!(compare(13, Some(4)), Ok(()));
+        assert!(compare(12, Some(5)).is_ok());
+        assert!(compare(12, None).is_ok());
+        assert!(compare(13, Some(4)).is_ok());
         assert!(compare(12, Some(4)).is_err());
         assert!(compare(11, Some(5)).is_err());
     }

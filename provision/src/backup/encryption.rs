@@ -9,19 +9,38 @@ use age::stream::{StreamReader, StreamWriter};
 use age::x25519::Recipient;
 use age::{Decryptor, Encryptor, IdentityFile};
 
+use crate::command::{Failure, Hint, shell_command};
+
 /// Why a backup could not be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EncryptionError {
-    #[error("backup.remote.identity is not an age identity: {0}; create one with provision backup keygen")]
+    #[error("backup.remote.identity is not an age identity: {0}")]
     InvalidIdentity(String),
     #[error("the backup cannot be decrypted with backup.remote.identity: {0}")]
     DecryptFailed(String),
     #[error("cannot encrypt for backup.remote.encrypt_to: {0}")]
     EncryptFailed(String),
-    #[error(
-        "the backup is encrypted, and this host has no identity; set backup.remote.identity (and deploy.backup_identity in a cluster's file), or decrypt it on a host that has the identity: age --decrypt --identity FILE"
-    )]
+    #[error("the backup is encrypted, and this host has no identity")]
     IdentityMissing,
+}
+
+impl Failure for EncryptionError {
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            EncryptionError::InvalidIdentity(_) => vec![Hint::run(
+                "create one with",
+                shell_command!["provision", "backup", "keygen", "--out", "FILE"],
+            )],
+            EncryptionError::IdentityMissing => vec![
+                Hint::text("set backup.remote.identity (and deploy.backup_identity in a cluster's file)"),
+                Hint::run(
+                    "or decrypt it on a host that has the identity",
+                    shell_command!["age", "--decrypt", "--identity", "FILE"],
+                ),
+            ],
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// Returns a writer that encrypts its input for `recipients` and writes the ciphertext to `output`. Call `finish` on

@@ -3,7 +3,7 @@
 use crate::backup::encryption::EncryptionError;
 use crate::backup::store::StoreError;
 use crate::client::MemberError;
-use crate::command::{ErrorKind, Failure};
+use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::host::{HostError, ToolError};
 
 #[derive(Debug, thiserror::Error)]
@@ -12,9 +12,7 @@ pub(crate) enum BackupError {
     Member(#[from] MemberError),
     #[error(transparent)]
     Host(#[from] HostError),
-    #[error(
-        "not enough space for a backup in {dir}: {available} free, about {needed} needed; free some space or choose another backup.dir"
-    )]
+    #[error("not enough space for a backup in {dir}: {available} free, about {needed} needed")]
     InsufficientSpace {
         dir: String,
         available: String,
@@ -22,29 +20,37 @@ pub(crate) enum BackupError {
     },
     #[error("the snapshot is incomplete or damaged: {0}; no backup was made, the old ones are kept")]
     InvalidSnapshot(String),
-    #[error(
-        "the member {name} may be damaged: {why}; no backup was made, the old ones are kept. See provision status, and save another member with: provision backup create --endpoint URL"
-    )]
+    #[error("the member {name} may be damaged: {why}; no backup was made, the old ones are kept")]
     SuspectSource { name: String, why: String },
     #[error("the store was compacted before the snapshot could be compared")]
     CompactedMeanwhile,
     #[error("the server's tool could not examine the data: {0}")]
     Tool(#[from] ToolError),
-    #[error(
-        "{backup} is damaged: {damage}; it no longer counts as a backup; create another one: provision backup create"
-    )]
+    #[error("{backup} is damaged: {damage}; it no longer counts as a backup")]
     Damaged { backup: String, damage: String },
-    #[error("{0}")]
-    Refused(String),
+    #[error("{0} has a wrong checksum: it is damaged, or from another cluster")]
+    SegmentChecksum(String),
+    #[error("{0} was removed meanwhile")]
+    SegmentRemoved(String),
+    #[error(
+        "the log entries have no timestamps: this member or the leader runs etcd or an earlier release of Holdfast"
+    )]
+    NoTimestamps,
+    #[error("the member belongs to a new incarnation of the cluster")]
+    NewIncarnation,
+    #[error("the member could not continue alone: {0}")]
+    CannotContinueAlone(String),
+    #[error("{store} already has objects at {key}, from another host of this cluster")]
+    NameTaken { store: String, key: String },
     #[error(transparent)]
     Remote(#[from] StoreError),
     #[error("{0}")]
     Encryption(#[from] EncryptionError),
     #[error("the segment {key} is damaged, or needs another key: {cause}")]
     Segment { key: String, cause: EncryptionError },
-    #[error("{what} timed out; raise {key}, or find out why it is slow")]
+    #[error("{what} timed out")]
     TimedOut { what: String, key: &'static str },
-    #[error("no verified backup in {0}; create one: provision backup create")]
+    #[error("no verified backup in {0}")]
     NoBackup(String),
 }
 
@@ -55,7 +61,12 @@ impl Failure for BackupError {
             BackupError::InvalidSnapshot(_) | BackupError::SuspectSource { .. } | BackupError::Damaged { .. } => {
                 ErrorKind::VerificationFailed
             }
-            BackupError::Refused(_) => ErrorKind::RefusedForSafety,
+            BackupError::SegmentChecksum(_)
+            | BackupError::SegmentRemoved(_)
+            | BackupError::NoTimestamps
+            | BackupError::NewIncarnation
+            | BackupError::CannotContinueAlone(_)
+            | BackupError::NameTaken { .. } => ErrorKind::RefusedForSafety,
             BackupError::Member(_)
             | BackupError::CompactedMeanwhile
             | BackupError::Tool(_)
@@ -66,6 +77,36 @@ impl Failure for BackupError {
             | BackupError::TimedOut { .. }
             | BackupError::Host(_)
             | BackupError::InsufficientSpace { .. } => ErrorKind::Failed,
+        }
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            BackupError::Member(error) => error.hints(),
+            BackupError::Host(error) => error.hints(),
+            BackupError::Tool(error) => error.hints(),
+            BackupError::Remote(error) => error.hints(),
+            BackupError::Encryption(error) | BackupError::Segment { cause: error, .. } => error.hints(),
+            BackupError::InsufficientSpace { .. } => vec![Hint::text("free some space or choose another backup.dir")],
+            BackupError::SuspectSource { .. } => vec![
+                Hint::run("see", shell_command!["provision", "status"]),
+                Hint::run(
+                    "save another member with",
+                    shell_command!["provision", "backup", "create", "--endpoint", "URL"],
+                ),
+            ],
+            BackupError::Damaged { .. } => vec![Hint::run(
+                "create another one",
+                shell_command!["provision", "backup", "create"],
+            )],
+            BackupError::SegmentChecksum(_) => vec![Hint::run(
+                "move it away; this then shows what can be restored without it",
+                shell_command!["provision", "backup", "list"],
+            )],
+            BackupError::SegmentRemoved(_) | BackupError::NameTaken { .. } => vec![Hint::text("run the command again")],
+            BackupError::TimedOut { key, .. } => vec![Hint::text(format!("raise {key}, or find out why it is slow"))],
+            BackupError::NoBackup(_) => vec![Hint::run("create one", shell_command!["provision", "backup", "create"])],
+            _ => Vec::new(),
         }
     }
 }

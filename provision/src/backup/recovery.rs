@@ -258,8 +258,9 @@ pub(crate) fn force_new_cluster(
         peer_port: None,
         force_new_cluster: true,
     })?;
-    let failed = |why: String| BackupError::Refused(format!("the member could not continue alone: {why}"));
-    let (mut client, status, has_auth) = wait_for_leadership(&mut member, deadline.remaining()).map_err(failed)?;
+    let failed = BackupError::CannotContinueAlone;
+    let (mut client, status, has_auth) =
+        wait_for_leadership(&mut member, deadline.remaining()).map_err(|failure| failed(failure.to_string()))?;
     // With authentication, listing the members needs a user; the member has completed a linearizable read alone.
     let members = if has_auth { 1 } else { client.members()?.len() };
     if members != 1 {

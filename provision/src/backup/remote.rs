@@ -120,11 +120,10 @@ impl<'a> RemoteBackups<'a> {
     ) -> Result<StoredSnapshot, BackupError> {
         let key = |file: &str| self.key(meta.storage_prefix(), &meta.name, file);
         if !self.store.list(&key(""))?.is_empty() {
-            return Err(BackupError::Refused(format!(
-                "{} already has objects at {}, from another host of this cluster; run the command again",
-                self.store.display_url(),
-                key("")
-            )));
+            return Err(BackupError::NameTaken {
+                store: self.store.display_url().to_owned(),
+                key: key(""),
+            });
         }
         // 1. Upload the snapshot.
         let encrypted = !self.remote.encrypt_to.is_empty();
@@ -388,7 +387,7 @@ impl<'a> RemoteBackups<'a> {
         let result = self.fetch(backup, to, deadline).and_then(|meta| {
             verify_snapshot(to, meta, tool, deadline)?.map_err(|damage| BackupError::Damaged {
                 backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),
-                damage,
+                damage: damage.to_string(),
             })
         });
         self.bar.clear();

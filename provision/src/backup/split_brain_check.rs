@@ -5,12 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::backup::BackupError;
 use crate::client::contact::own_peer;
 use crate::client::{
     MemberAddress, MemberClient, PeerMember, ProbeResult, client_urls, parallel_map, peer_address, probe_peer,
 };
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{HttpUrl, MEMBERS_MAX, Spec, quorum};
 use crate::output::Output;
 
@@ -68,8 +67,8 @@ pub(crate) fn refuse_if_cluster_is_running(
             // The caller has asked this host's member. That rejects a peer connection from loopback, to which Debian
             // maps the host's own name, and serves no client while it waits for a quorum.
             let is_ignored = is_own && matches!(state, PeerState::Unknown(_));
-            if !is_ignored && let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
-                return Err(BackupError::Refused(why).into());
+            if !is_ignored && let Some(refusal) = blocking_reason(&peer, &state, &members, allowed) {
+                return Err(refusal);
             }
             if let PeerState::NoLeader { cluster } = state
                 && !is_own
@@ -78,19 +77,21 @@ pub(crate) fn refuse_if_cluster_is_running(
                 leaderless.insert(peer);
                 if is_quorum(&leaderless, &members) {
                     let why = format!(
-                        "a majority of cluster {cluster:x} is running without this host, and may be electing a leader; see provision members. To abandon that cluster, first run on all of its hosts: systemctl disable --now holdfast.service"
+                        "a majority of cluster {cluster:x} is running without this host, and may be electing a leader"
                     );
-                    return Err(BackupError::Refused(why).into());
+                    return Err(CommandError::refused(why)
+                        .hint(Hint::run("see", shell_command!["provision", "members"]))
+                        .hint(abandon_cluster()));
                 }
             }
             let known = members.into_iter().flat_map(|member| member.peer_urls);
             pending.extend(known.filter(|peer| !queried.contains(peer)));
         }
         if queried.len() + pending.len() > ADDRESSES_MAX {
-            let why = format!(
-                "the members report more than {ADDRESSES_MAX} peer URLs, which no cluster has; list the right members in cluster.members, and check which servers respond there"
-            );
-            return Err(BackupError::Refused(why).into());
+            let why = format!("the members report more than {ADDRESSES_MAX} peer URLs, which no cluster has");
+            return Err(CommandError::refused(why).hint(Hint::text(
+                "list the right members in cluster.members, and check which servers respond there",
+            )));
         }
     }
     Ok(())
@@ -109,7 +110,7 @@ fn blocking_reason(
     state: &PeerState,
     members: &[PeerMember],
     allowed: Option<&NewCluster<'_>>,
-) -> Option<String> {
+) -> Option<CommandError> {
     let is_new = |cluster: &u64| allowed.is_some_and(|new| new.id == *cluster);
     let own = allowed.map_or("", |new| new.own);
     let is_own = |url: &String| own.split(',').any(|own| own == url);
@@ -117,22 +118,46 @@ fn blocking_reason(
     Some(match state {
         PeerState::Unreachable | PeerState::NoLeader { .. } => return None,
         PeerState::HasLeader { cluster, .. } if is_new(cluster) && members.iter().any(has_served) => {
-            format!(
-                "according to the member at {peer}, this host already serves in cluster {cluster:x}, which is the one that this restore would create; to start it again: systemctl start holdfast.service"
-            )
+            CommandError::refused(format!(
+                "according to the member at {peer}, this host already serves in cluster {cluster:x}, which is the \
+                 one that this restore would create"
+            ))
+            .hint(Hint::run(
+                "to start it again",
+                shell_command!["systemctl", "start", "holdfast.service"],
+            ))
         }
         PeerState::HasLeader { cluster, .. } | PeerState::Starting { cluster } if is_new(cluster) => {
             return None;
         }
-        PeerState::Starting { cluster } => format!(
-            "the member at {peer} of cluster {cluster:x} is starting; run this again when it has started. To abandon that cluster, first run on all of its hosts: systemctl disable --now holdfast.service"
-        ),
-        PeerState::HasLeader { cluster, leader } => format!(
-            "the member at {peer} has a leader, {leader:x} of cluster {cluster:x}: the cluster is running without this host. To bring this host back: provision bootstrap, or if its data is lost: provision replace NAME. To abandon that cluster, first run on all of its hosts: systemctl disable --now holdfast.service"
-        ),
-        PeerState::Unknown(why) => format!(
-            "a server responds at {peer}, but it is unknown whether it is a member with a leader ({why}). If this host's certificates have expired: provision pki renew. Otherwise make that server reachable, or stop it if its cluster is to be abandoned"
-        ),
+        PeerState::Starting { cluster } => {
+            CommandError::refused(format!("the member at {peer} of cluster {cluster:x} is starting"))
+                .hint(Hint::text("run this again when it has started"))
+                .hint(abandon_cluster())
+        }
+        PeerState::HasLeader { cluster, leader } => CommandError::refused(format!(
+            "the member at {peer} has a leader, {leader:x} of cluster {cluster:x}: the cluster is running without \
+             this host"
+        ))
+        .hint(Hint::run(
+            "to bring this host back",
+            shell_command!["provision", "bootstrap"],
+        ))
+        .hint(Hint::run(
+            "or, if its data is lost",
+            shell_command!["provision", "replace", "NAME"],
+        ))
+        .hint(abandon_cluster()),
+        PeerState::Unknown(why) => CommandError::refused(format!(
+            "a server responds at {peer}, but it is unknown whether it is a member with a leader ({why})"
+        ))
+        .hint(Hint::run(
+            "if this host's certificates have expired",
+            shell_command!["provision", "pki", "renew"],
+        ))
+        .hint(Hint::text(
+            "otherwise make that server reachable, or stop it if its cluster is to be abandoned",
+        )),
     })
 }
 
@@ -175,6 +200,13 @@ fn leader(spec: &Spec, peer: &str, cluster: u64, members: &[PeerMember]) -> Peer
         }
     }
     state
+}
+
+fn abandon_cluster() -> Hint {
+    Hint::run(
+        "to abandon that cluster, first run on all of its hosts",
+        shell_command!["systemctl", "disable", "--now", "holdfast.service"],
+    )
 }
 
 #[cfg(test)]

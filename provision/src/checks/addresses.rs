@@ -5,14 +5,15 @@ use std::net::{IpAddr, ToSocketAddrs};
 
 use nix::sys::socket::{AddressFamily, SockaddrLike};
 
+use crate::checks::measure_error::MeasureError;
 use crate::config::{AdvertisedUrl, HttpUrl, Spec};
 
 /// One name, and the result of the system's resolver.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct ResolvedName {
     pub(crate) name: String,
     pub(crate) owner: NameOwner,
-    pub(crate) addresses: Result<BTreeSet<IpAddr>, String>,
+    pub(crate) addresses: Result<BTreeSet<IpAddr>, MeasureError>,
 }
 
 /// The host that a name should resolve to.
@@ -46,11 +47,11 @@ pub(crate) fn host_name() -> Option<String> {
     nix::unistd::gethostname().ok()?.into_string().ok()
 }
 
-fn resolve(name: &str) -> Result<BTreeSet<IpAddr>, String> {
+fn resolve(name: &str) -> Result<BTreeSet<IpAddr>, MeasureError> {
     let found = (name, 0).to_socket_addrs();
     found
         .map(|found| found.map(|address| address.ip()).collect())
-        .map_err(|error| error.to_string())
+        .map_err(MeasureError::from)
 }
 
 /// The addresses of this host's interfaces.

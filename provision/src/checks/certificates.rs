@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use crate::checks::measure_error::MeasureError;
 use crate::clock;
 use crate::config::{LeafRole, Spec};
 use crate::host::service_can_read;
@@ -21,12 +22,14 @@ pub(crate) struct Certificates {
 ///
 /// # Errors
 /// When the caller has no permission to read the directory.
-pub(super) fn certificates(spec: &Spec) -> Result<Certificates, String> {
+pub(super) fn certificates(spec: &Spec) -> Result<Certificates, MeasureError> {
     let dir = CertDir::for_host(&spec.tls);
     if let Err(error) = std::fs::read_dir(dir.path())
         && error.kind() == ErrorKind::PermissionDenied
     {
-        return Err(format!("no permission to read {}", dir.path().display()));
+        return Err(MeasureError::NoPermission {
+            dir: dir.path().to_owned(),
+        });
     }
     // The scraper's key pair is left out: it is copied to the monitoring host.
     let roles = [LeafRole::Server, LeafRole::Peer, LeafRole::Client];

@@ -19,26 +19,27 @@ use super::ports::{Port, PortUse, ports};
 use super::preflight::CheckOptions;
 use super::report::baseline_file;
 use super::updates::{SecurityUpdates, security_updates};
+use crate::checks::measure_error::MeasureError;
 use crate::client::peer_address;
-use crate::client::srv::{SrvTarget, srv_targets};
+use crate::client::srv::{SrvError, SrvTarget, srv_targets};
 use crate::clock;
 use crate::config::{AbsolutePath, ByteSize, HttpUrl, Spec};
 use crate::host::os_update::{kernel_fallback, reboot_reason};
 
 /// All measurements. An `Err` says why a value could not be measured.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Measurements {
     pub(crate) unix_seconds: u64,
     /// The storage of the log, which is synced for every write.
-    pub(crate) wal_storage: Result<PathStorage, String>,
+    pub(crate) wal_storage: Result<PathStorage, MeasureError>,
     /// The storage of the database, if the log has its own directory.
-    pub(crate) data_storage: Option<Result<PathStorage, String>>,
-    pub(crate) fsync_rounds: Result<Vec<FsyncRound>, String>,
+    pub(crate) data_storage: Option<Result<PathStorage, MeasureError>>,
+    pub(crate) fsync_rounds: Result<Vec<FsyncRound>, MeasureError>,
     /// Commit latencies, measured in the database's directory.
-    pub(crate) commits: Result<Vec<FsyncRound>, String>,
+    pub(crate) commits: Result<Vec<FsyncRound>, MeasureError>,
     /// The disk's baseline; `None` before the first report is stored.
     pub(crate) baseline: Option<Baseline>,
-    pub(crate) space: Result<DiskSpace, String>,
+    pub(crate) space: Result<DiskSpace, MeasureError>,
     pub(crate) machine: Machine,
     pub(crate) clock: ClockSync,
     pub(crate) ports: Option<Vec<Port>>,
@@ -49,12 +50,12 @@ pub(crate) struct Measurements {
     pub(crate) own_addresses: BTreeSet<IpAddr>,
     pub(crate) host_name: Option<String>,
     /// The SRV records of the members; `None` without DNS discovery.
-    pub(crate) srv: Option<Result<Vec<SrvTarget>, String>>,
+    pub(crate) srv: Option<Result<Vec<SrvTarget>, SrvError>>,
     /// The state of the certificates; `None` if TLS is off.
-    pub(crate) certificates: Option<Result<Certificates, String>>,
+    pub(crate) certificates: Option<Result<Certificates, MeasureError>>,
     /// The load of the member; `None` if no member runs on this host.
     pub(crate) load: Option<MemberLoad>,
-    pub(crate) updates: Result<SecurityUpdates, String>,
+    pub(crate) updates: Result<SecurityUpdates, MeasureError>,
     /// Why the host needs a reboot, if it does.
     pub(crate) reboot_reason: Option<String>,
     /// Why the host runs its previous kernel, if it does.
@@ -95,9 +96,9 @@ pub(crate) fn measure(spec: &Spec, options: &CheckOptions, mut progress: impl Fn
         (not_measured(), not_measured())
     } else {
         progress("measuring synced writes to the log's disk");
-        let fsync_rounds = probe(spec.wal_path().as_path()).map_err(|error| error.to_string());
+        let fsync_rounds = probe(spec.wal_path().as_path()).map_err(MeasureError::from);
         progress("measuring commits to the database's disk");
-        let commits = probe_commits(spec.data_dir.as_path()).map_err(|error| error.to_string());
+        let commits = probe_commits(spec.data_dir.as_path()).map_err(MeasureError::from);
         (fsync_rounds, commits)
     };
     if !others.peers.is_empty() {
@@ -136,7 +137,7 @@ pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
         fsync_rounds: not_measured(),
         commits: not_measured(),
         baseline: None,
-        space: space(spec.data_dir.as_path()).map_err(|error| error.to_string()),
+        space: space(spec.data_dir.as_path()).map_err(MeasureError::from),
         machine: machine(Path::new("/proc"), Path::new("/sys")),
         clock: ClockSync::Unknown,
         load: None,
@@ -155,8 +156,8 @@ pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
     }
 }
 
-fn not_measured<T>() -> Result<T, String> {
-    Err("not measured".to_owned())
+fn not_measured<T>() -> Result<T, MeasureError> {
+    Err(MeasureError::Skipped)
 }
 
 /// Describes a port of the server that another process uses, if there is one.
@@ -191,12 +192,12 @@ pub(crate) fn measure_again(spec: &Spec, measured: &mut Measurements) {
     measured.clock = clock_sync();
 }
 
-fn storage_of(dir: &AbsolutePath) -> Result<PathStorage, String> {
+fn storage_of(dir: &AbsolutePath) -> Result<PathStorage, MeasureError> {
     let [proc, sys, dev] = ["/proc", "/sys", "/dev"].map(Path::new);
-    inspect_storage(dir.as_path(), proc, sys, dev).map_err(|error| error.to_string())
+    inspect_storage(dir.as_path(), proc, sys, dev).map_err(MeasureError::from)
 }
 
-fn data_storage(spec: &Spec) -> Option<Result<PathStorage, String>> {
+fn data_storage(spec: &Spec) -> Option<Result<PathStorage, MeasureError>> {
     let has_own_log = spec.wal_dir.is_some();
     has_own_log.then(|| storage_of(&spec.data_dir))
 }

@@ -16,6 +16,7 @@ mod fsync;
 mod load;
 mod machine;
 mod measure;
+mod measure_error;
 mod peers;
 mod ports;
 pub(crate) mod preflight;

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::checks::{self, BaselineChoice, Finding, Fix, OtherMembers, Verdict};
 use crate::client::listed_by_dns;
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::{CheckId, Cluster, Spec};
 use crate::host::HostError;
 use crate::output::{Output, StepLine, StepStatus};
@@ -122,7 +122,7 @@ pub(crate) fn findings_and_fixes(
             Ok(path) => output.line(&format!("Report saved as {}", path.display())),
             // A failure to save the report is not fatal. The findings were printed, and they already report a full or
             // read-only disk.
-            Err(error) => output.progress(&format!("The report could not be saved: {error}")),
+            Err(error) => output.progress(&format!("The report could not be saved: {}", error.with_advice())),
         }
     }
     Ok((findings, fixes))

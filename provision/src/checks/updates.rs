@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::checks::measure_error::MeasureError;
 use crate::host::os_update::apt;
 
 /// apt needs about a second, and several without its cache.
@@ -14,14 +15,12 @@ pub(crate) struct SecurityUpdates {
     pub(crate) lists_date: u64,
 }
 
-pub(super) fn security_updates() -> Result<SecurityUpdates, String> {
+pub(super) fn security_updates() -> Result<SecurityUpdates, MeasureError> {
     if !apt::is_installed() {
-        return Err("this host has no apt".to_owned());
+        return Err(MeasureError::NoApt);
     }
-    let lists_date = apt::security_lists_date()
-        .ok_or("apt has no list of security updates; provision update-os --plan downloads it")?;
+    let lists_date = apt::security_lists_date().ok_or(MeasureError::NoSecurityList)?;
     // apt's messages have several lines, which do not fit into the report.
-    let packages =
-        apt::pending(APT_TIMEOUT).map_err(|_| "apt failed or was too slow; see: provision update-os --plan")?;
+    let packages = apt::pending(APT_TIMEOUT).map_err(|_| MeasureError::AptFailed)?;
     Ok(SecurityUpdates { packages, lists_date })
 }

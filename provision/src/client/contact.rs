@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::client::dns::listed_by_dns;
 use crate::client::{ClusterView, MemberAddress, MemberError, ProbeResult, inspect_cluster, peer_address, probe_peer};
-use crate::command::{ErrorKind, Failure};
+use crate::command::{ErrorKind, Failure, Hint};
 use crate::config::{AdvertisedUrl, Cluster, ClusterRecord, HttpUrl, Spec};
 
 /// Timeout for probing a member. It is short, because another host either responds at once or is down.
@@ -14,7 +14,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why the cluster was not found.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ContactError {
-    #[error("no other member is known; name one with --peer URL, or list some in cluster.members")]
+    #[error("no other member is known")]
     NoOtherMember,
     #[error(transparent)]
     Refused(MemberError),
@@ -27,6 +27,16 @@ impl Failure for ContactError {
         match self {
             ContactError::NoOtherMember => ErrorKind::BadConfiguration,
             ContactError::Refused(_) | ContactError::NoQuorum(_) => ErrorKind::Unhealthy,
+        }
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            ContactError::Refused(error) => error.hints(),
+            ContactError::NoOtherMember => {
+                vec![Hint::text("name one with --peer URL, or list some in cluster.members")]
+            }
+            ContactError::NoQuorum(_) => Vec::new(),
         }
     }
 }

@@ -4,37 +4,16 @@
 use std::collections::BTreeSet;
 
 use crate::client::srv::{SrvTarget, srv_targets};
-use crate::command::{ErrorKind, Failure};
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{AdvertisedUrl, ListedMember, MemberName, Spec};
-
-/// Why DNS does not provide the initial members.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DnsError {
-    #[error("the DNS lookup for {domain} failed: {why}")]
-    Lookup { domain: String, why: String },
-    #[error(
-        "DNS lists these members of {domain}: {known}; but not this host, whose peer URL is {own}. Add a record for it, or correct listen.advertise_peer"
-    )]
-    NotListed { domain: String, known: String, own: String },
-}
-
-impl Failure for DnsError {
-    fn kind(&self) -> ErrorKind {
-        match self {
-            DnsError::Lookup { .. } => ErrorKind::Unhealthy,
-            DnsError::NotListed { .. } => ErrorKind::BadConfiguration,
-        }
-    }
-}
 
 /// The members that DNS lists, in the form of the configuration, including this host under its own name.
 ///
 /// # Errors
 /// When no name server responds, or the records do not list this host.
-pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMember>, DnsError> {
-    let targets = srv_targets(domain).map_err(|why| DnsError::Lookup {
-        domain: domain.to_owned(),
-        why,
+pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMember>, CommandError> {
+    let targets = srv_targets(domain).map_err(|error| {
+        CommandError::new(ErrorKind::Unhealthy, error).context(format!("the DNS lookup for {domain} failed"))
     })?;
     let fixed = |url: &AdvertisedUrl| match url {
         AdvertisedUrl::Fixed(url) => Some(url.to_string()),
@@ -47,17 +26,18 @@ pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMembe
         spec.fixed_name().unwrap_or_default(),
         &own,
     )
-    .map_err(|known| DnsError::NotListed {
-        domain: domain.to_owned(),
-        known,
-        own: own.join(", "),
+    .ok_or_else(|| {
+        let known = Vec::from_iter(targets.iter().map(|target| format!("{}:{}", target.host, target.port)));
+        let (known, own) = (known.join(", "), own.join(", "));
+        let cause = format!("DNS lists these members of {domain}: {known}; but not this host, whose peer URL is {own}");
+        CommandError::bad_configuration(cause).hint(Hint::text("add a record for it, or correct listen.advertise_peer"))
     })
 }
 
-/// Derives the members from the SRV records. If `own` is not among the records, fails with an error that lists them. A
+/// Derives the members from the SRV records. If `own` is not among the records, returns `None`. A
 /// member is named after the first label of its host name if that label is unique and valid. The member's real name
 /// becomes known once it serves.
-fn members(targets: &[SrvTarget], scheme: &str, own_name: &str, own: &[String]) -> Result<Vec<ListedMember>, String> {
+fn members(targets: &[SrvTarget], scheme: &str, own_name: &str, own: &[String]) -> Option<Vec<ListedMember>> {
     let mut taken = BTreeSet::from([own_name.to_owned()]);
     let mut members = Vec::new();
     let mut is_listed = false;
@@ -78,11 +58,7 @@ fn members(targets: &[SrvTarget], scheme: &str, own_name: &str, own: &[String]) 
             members.push(ListedMember { name, peer });
         }
     }
-    if is_listed {
-        return Ok(members);
-    }
-    let known = targets.iter().map(|target| format!("{}:{}", target.host, target.port));
-    Err(known.collect::<Vec<_>>().join(", "))
+    is_listed.then_some(members)
 }
 
 #[cfg(test)]
@@ -108,7 +84,6 @@ mod tests {
             "member-3=http://n2.elsewhere.test:2380",
         ];
         assert_eq!(found, expected);
-        let refused = members(&targets, "https", "db", &own).expect_err("another scheme");
-        assert!(refused.starts_with("n1.kv.test:2380, n2"), "{refused}");
+        assert!(members(&targets, "https", "db", &own).is_none(), "another scheme");
     }
 }

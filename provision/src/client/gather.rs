@@ -34,6 +34,8 @@ pub(crate) enum ReachError {
     InvalidUrls,
     #[error("another member responds at {0}")]
     OtherMember(String),
+    #[error("a member of another cluster responds at {0}")]
+    OtherCluster(String),
     #[error(transparent)]
     Member(#[from] MemberError),
     /// One error for each of several URLs.
@@ -134,11 +136,11 @@ fn inspect_member(listed: PeerMember, reached: Result<ReachedMember, ReachError>
         ..
     } = match reached {
         Ok(reached) => reached,
-        Err(error) => return MemberView::unreachable(listed, error.to_string()),
+        Err(error) => return MemberView::unreachable(listed, error),
     };
     // A member keeps its ID when it is restored into another cluster.
     if status.cluster_id != cluster_id {
-        return MemberView::unreachable(listed, format!("a member of another cluster responds at {address}"));
+        return MemberView::unreachable(listed, ReachError::OtherCluster(address.to_string()));
     }
     // A learner refuses linearizable reads, and a member without a leader would let them time out.
     let read_error = if status.is_learner || status.leader_id.is_none() {
@@ -214,6 +216,9 @@ mod tests {
 
         let other_cluster = reached.status.cluster_id ^ 1;
         let view = inspect_member(members[0].clone(), Ok(reached), other_cluster);
-        assert!(view.status.is_err_and(|why| why.contains("another cluster")));
+        assert!(
+            view.status
+                .is_err_and(|why| why.to_string().contains("another cluster"))
+        );
     }
 }

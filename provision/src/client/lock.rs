@@ -16,7 +16,7 @@ use super::view::ClusterView;
 use crate::client::{MemberAddress, MemberClient, MemberError, inspect_cluster};
 use crate::clock;
 use crate::command::locks::Lock;
-use crate::command::{ErrorKind, Failure};
+use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::Spec;
 
 /// The lock's key, with a prefix that clients are unlikely to use.
@@ -36,6 +36,26 @@ const ELECTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The timeout for a renewal through one member. A member under maintenance may not respond, in which case the next
 /// member is tried.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why this process can no longer rely on the cluster's lock.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LockLoss {
+    #[error("it expired or was broken")]
+    Gone,
+    #[error("its lease has expired")]
+    Expired,
+    #[error("its lease could not be renewed for a minute")]
+    NotRenewed,
+    #[error("it was broken by an operator")]
+    Broken,
+    #[error("{holder}")]
+    TakenOver { holder: String },
+    #[error("another member has become the leader")]
+    LeaderChanged,
+    /// No member could say who holds the lock.
+    #[error("{why}")]
+    Unconfirmed { why: String },
+}
 
 /// The holder of the lock, to show to operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,12 +89,10 @@ pub(crate) enum ClusterLock {
 pub(crate) enum LockError {
     #[error(transparent)]
     Member(#[from] MemberError),
-    #[error("not now: {0}; see: provision status")]
+    #[error("not now: {0}")]
     HeldBy(Box<LockHolder>),
-    #[error(
-        "the cluster's lock was lost ({0}); stopped before the next member. Run the command again when the cluster is healthy"
-    )]
-    Lost(String),
+    #[error("the cluster's lock was lost ({0}); stopped before the next member")]
+    Lost(LockLoss),
 }
 
 impl Failure for LockError {
@@ -83,6 +101,14 @@ impl Failure for LockError {
             LockError::Member(error) => error.kind(),
             LockError::HeldBy(_) => ErrorKind::Deferred,
             LockError::Lost(_) => ErrorKind::PartlyDone,
+        }
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            LockError::Member(error) => error.hints(),
+            LockError::HeldBy(_) => vec![Hint::run("see", shell_command!["provision", "status"])],
+            LockError::Lost(_) => vec![Hint::text("run the command again when the cluster is healthy")],
         }
     }
 }
@@ -114,7 +140,7 @@ struct KeeperShared {
 #[derive(Debug)]
 struct RenewalState {
     renewed: Instant,
-    lost: Option<String>,
+    lost: Option<LockLoss>,
     stopped: bool,
 }
 
@@ -276,7 +302,7 @@ fn endpoints(view: &ClusterView, endpoint: &MemberAddress) -> Vec<MemberAddress>
 
 impl ClusterLock {
     /// Checks that the lock is still held. The error says why the lock was lost.
-    pub(crate) fn still_held(&self) -> Result<(), String> {
+    pub(crate) fn still_held(&self) -> Result<(), LockLoss> {
         match self {
             ClusterLock::SingleMember | ClusterLock::Leader => Ok(()),
             ClusterLock::Cluster(keeper) => keeper.still_held(),
@@ -301,7 +327,7 @@ impl ClusterLock {
         let lease = client.grant_lease(REBOOT_TTL)?;
         let error = match client.move_to_lease(LOCK_KEY, value, keeper.lease, lease) {
             Ok(true) => return Ok(Some(lease)),
-            Ok(false) => LockError::Lost("it expired or was broken".to_owned()),
+            Ok(false) => LockError::Lost(LockLoss::Gone),
             Err(error) => error.into(),
         };
         // If the revocation fails, the lease expires by itself.
@@ -333,25 +359,29 @@ impl LeaseKeeper {
     }
 
     /// Checks that the lease is valid and the key is still ours.
-    fn still_held(&self) -> Result<(), String> {
+    fn still_held(&self) -> Result<(), LockLoss> {
         let state = self.shared.lock();
         if let Some(why) = &state.lost {
             return Err(why.clone());
         }
         if state.renewed.elapsed() >= TTL {
-            return Err("its lease could not be renewed for a minute".to_owned());
+            return Err(LockLoss::NotRenewed);
         }
         drop(state);
         let mut why = String::new();
         for endpoint in &self.endpoints {
             match MemberClient::connect(endpoint).and_then(|mut client| client.get(LOCK_KEY)) {
                 Ok(Some(value)) if LockHolder::parse(&value).is_this_process() => return Ok(()),
-                Ok(Some(value)) => return Err(LockHolder::parse(&value).to_string()),
-                Ok(None) => return Err("it was broken by an operator".to_owned()),
+                Ok(Some(value)) => {
+                    return Err(LockLoss::TakenOver {
+                        holder: LockHolder::parse(&value).to_string(),
+                    });
+                }
+                Ok(None) => return Err(LockLoss::Broken),
                 Err(error) => why = error.to_string(),
             }
         }
-        Err(why)
+        Err(LockLoss::Unconfirmed { why })
     }
 }
 
@@ -379,7 +409,7 @@ impl KeeperShared {
             let mut state = self.lock();
             match response {
                 Some(true) => state.renewed = sent_at,
-                Some(false) => state.lost = Some("its lease has expired".to_owned()),
+                Some(false) => state.lost = Some(LockLoss::Expired),
                 // The renewal is retried in the next round. After a minute without a response, the lock counts as lost.
                 None => {}
             }

@@ -30,8 +30,8 @@ pub(crate) use gather::{MEMBER_TIMEOUT, ReachError, client_urls, inspect_cluster
 pub(crate) use grpc::{Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, access};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
 pub(crate) use lock::{
-    AcquireResult, ClusterLock, LockError, LockHolder, REBOOT_TTL, acquire_lock, acquire_lock_unless_full, break_lock,
-    ensure_held, holder,
+    AcquireResult, ClusterLock, LockError, LockHolder, LockLoss, REBOOT_TTL, acquire_lock, acquire_lock_unless_full,
+    break_lock, ensure_held, holder,
 };
 pub(crate) use membership::MembershipClient;
 pub(crate) use parallel::parallel_map;

@@ -1,5 +1,6 @@
 //! The DNS records for the discovery of members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_resolver::TokioResolver;
@@ -21,15 +22,15 @@ pub(crate) struct SrvTarget {
 ///
 /// # Errors
 /// When no name server responds. A domain without records returns an empty list.
-pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, String> {
+pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, SrvError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| SrvError::Resolver(Arc::new(error)))?;
     let lookup = async {
         let resolver = TokioResolver::builder_tokio()
             .and_then(hickory_resolver::ResolverBuilder::build)
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| SrvError::Resolver(Arc::new(error)))?;
         let mut targets = Vec::new();
         let mut failed = Ok(());
         for service in SERVICES {
@@ -43,7 +44,7 @@ pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, String> {
                     Some(SrvTarget { host, port: srv.port })
                 })),
                 Err(error) if error.is_no_records_found() => {}
-                Err(error) => failed = Err(error.to_string()),
+                Err(error) => failed = Err(SrvError::Resolver(Arc::new(error))),
             }
         }
         // Some name servers return an error for a missing record, so a failed lookup is an error only if no targets
@@ -57,10 +58,14 @@ pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, String> {
     };
     runtime
         .block_on(async { tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await })
-        .unwrap_or_else(|_| {
-            Err(format!(
-                "no name server responded within {} s",
-                LOOKUP_TIMEOUT.as_secs()
-            ))
-        })
+        .unwrap_or(Err(SrvError::TimedOut))
+}
+
+/// Why the SRV records are unknown.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum SrvError {
+    #[error("{0}")]
+    Resolver(Arc<dyn std::error::Error + Send + Sync>),
+    #[error("no name server responded within {} s", LOOKUP_TIMEOUT.as_secs())]
+    TimedOut,
 }

@@ -1,7 +1,9 @@
 //! The state of the whole cluster at one moment, as reported by each member.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use super::ReachError;
 use crate::client::{Alarm, MemberAddress, MemberStatus, PeerMember, SlowDisk};
 
 #[derive(Clone, Debug)]
@@ -20,7 +22,7 @@ pub(crate) struct MemberView {
     /// The address at which the member has responded.
     pub(crate) address: Option<MemberAddress>,
     /// The status, or why it could not be read.
-    pub(crate) status: Result<MemberStatus, String>,
+    pub(crate) status: Result<MemberStatus, Arc<ReachError>>,
     /// Why a linearizable read through the member has failed.
     pub(crate) read_error: Option<String>,
     pub(crate) slow_disk: Option<SlowDisk>,
@@ -46,11 +48,11 @@ impl MemberHealth {
 }
 
 impl MemberView {
-    pub(super) fn unreachable(listed: PeerMember, why: String) -> MemberView {
+    pub(super) fn unreachable(listed: PeerMember, why: ReachError) -> MemberView {
         MemberView {
             listed,
             address: None,
-            status: Err(why),
+            status: Err(Arc::new(why)),
             read_error: None,
             slow_disk: None,
         }
@@ -60,7 +62,7 @@ impl MemberView {
     pub(crate) fn health(&self) -> MemberHealth {
         let status = match &self.status {
             Ok(status) => status,
-            Err(why) => return MemberHealth::Unreachable(why.clone()),
+            Err(why) => return MemberHealth::Unreachable(why.to_string()),
         };
         if status.alarms().contains(&Alarm::Corrupt) {
             MemberHealth::Unhealthy("ALARM CORRUPT".to_owned())

@@ -16,6 +16,19 @@ const NEAR_QUOTA_PERCENT: u64 = 80;
 /// The free space that the database copy needs, as a percentage of the data in use. The excess is a safety margin.
 const COPY_SPACE_PERCENT: u64 = 120;
 
+/// The threshold of `[defrag]` that the database does not reach.
+#[derive(Debug, thiserror::Error)]
+enum SkipReason {
+    #[error("the database has {size}, less than defrag.min_size = {least}")]
+    Size { size: String, least: ByteSize },
+    #[error("{gain}, less than defrag.min_fragmentation = {least:.0} %")]
+    Fragmentation { gain: String, least: f64 },
+    #[error("{gain}, less than defrag.min_free = {least}")]
+    FreeSpace { gain: String, least: ByteSize },
+    #[error("the last run was {since} ago, less than defrag.min_interval = {least}")]
+    Interval { since: TimeSpan, least: TimeSpan },
+}
+
 /// Everything that the decision depends on.
 #[derive(Clone, Debug)]
 pub(crate) struct DefragInputs<'a> {
@@ -91,7 +104,11 @@ pub(crate) fn decide_defrag(inputs: &DefragInputs<'_>) -> DefragDecision {
     }
     let gain = match expected_gain(inputs) {
         Ok(gain) => gain,
-        Err(why) => return DefragDecision::Skip { why },
+        Err(reason) => {
+            return DefragDecision::Skip {
+                why: reason.to_string(),
+            };
+        }
     };
     let forecast = forecast(inputs);
     match reason_to_defer(inputs, forecast) {
@@ -101,7 +118,7 @@ pub(crate) fn decide_defrag(inputs: &DefragInputs<'_>) -> DefragDecision {
 }
 
 /// The expected gain, or why it is too small.
-fn expected_gain(inputs: &DefragInputs<'_>) -> Result<String, String> {
+fn expected_gain(inputs: &DefragInputs<'_>) -> Result<String, SkipReason> {
     let DefragInputs { settings, status, .. } = inputs;
     let gain = format!(
         "{} of {} free ({:.0} %)",
@@ -113,18 +130,20 @@ fn expected_gain(inputs: &DefragInputs<'_>) -> Result<String, String> {
         return Ok(gain);
     }
     if status.size < settings.min_size {
-        return Err(format!(
-            "the database has {}, less than defrag.min_size = {}",
-            status.size.rounded(),
-            settings.min_size
-        ));
+        return Err(SkipReason::Size {
+            size: status.size.rounded(),
+            least: settings.min_size,
+        });
     }
     if fragmentation(status) < settings.min_fragmentation {
         let least = settings.min_fragmentation * 100.0;
-        return Err(format!("{gain}, less than defrag.min_fragmentation = {least:.0} %"));
+        return Err(SkipReason::Fragmentation { gain, least });
     }
     if free(status) < settings.min_free {
-        return Err(format!("{gain}, less than defrag.min_free = {}", settings.min_free));
+        return Err(SkipReason::FreeSpace {
+            gain,
+            least: settings.min_free,
+        });
     }
     if let Some(last) = inputs.last
         && !is_near_quota(inputs)
@@ -132,10 +151,10 @@ fn expected_gain(inputs: &DefragInputs<'_>) -> Result<String, String> {
         let since = inputs.unix_seconds.saturating_sub(last.unix_seconds);
         let since = TimeSpan::from_secs(since);
         if since < settings.min_interval {
-            return Err(format!(
-                "the last run was {since} ago, less than defrag.min_interval = {}",
-                settings.min_interval
-            ));
+            return Err(SkipReason::Interval {
+                since,
+                least: settings.min_interval,
+            });
         }
     }
     Ok(gain)

@@ -5,6 +5,7 @@ use std::io::{BufRead, IsTerminal, Write};
 
 use serde_json::json;
 
+use crate::command::Hint;
 use crate::command::error::CommandError;
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
@@ -28,9 +29,10 @@ pub(crate) fn finish_plan_only(exit: Exit, output: &Output) -> Exit {
 /// Asks a yes-or-no question on the terminal.
 pub(crate) fn prompt_yes_no(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
-        return Err(CommandError::usage(format!(
-            "{question} There is no terminal to confirm this; add --yes"
-        )));
+        return Err(
+            CommandError::usage(format!("{question} There is no terminal to confirm this"))
+                .hint(Hint::text("add --yes")),
+        );
     }
     // If the question cannot be printed, the empty answer counts as no.
     let _ = write!(std::io::stderr(), "{question} Continue? [y/N] ");
@@ -46,8 +48,9 @@ pub(crate) fn confirm(name: &str, given: Option<&str>, what: &str, output: &Outp
         None if std::io::stdin().is_terminal() && !output.is_json() => prompt_for_name(name, what),
         None => {
             return Err(CommandError::usage(format!(
-                "{what} needs a confirmation, and there is no terminal to ask on; add --confirm {name}"
-            )));
+                "{what} needs a confirmation, and there is no terminal to ask on"
+            ))
+            .hint(Hint::text(format!("add --confirm {name}"))));
         }
     };
     if answer == name {

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::sync::Arc;
 
 use provision_base::hint::{Hint, with_hints};
 
@@ -17,6 +18,11 @@ pub(crate) trait Failure: Error + Send + Sync + 'static {
 
     fn hints(&self) -> Vec<Hint> {
         Vec::new()
+    }
+
+    /// The message with its hints, for a log or a row of a status.
+    fn with_advice(&self) -> String {
+        with_hints(&self, &self.hints())
     }
 }
 
@@ -89,26 +95,34 @@ impl ErrorKind {
 }
 
 /// The one error type that leaves a command.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct CommandError {
     kind: ErrorKind,
-    cause: Box<dyn Error + Send + Sync>,
+    cause: Arc<dyn Error + Send + Sync>,
     hints: Vec<Hint>,
 }
 
-#[allow(dead_code, reason = "the features move to this type one by one")]
 impl CommandError {
     /// `cause` is a message, or an error. It names the object and what is wrong with it; advice goes into hints.
     pub(crate) fn new(kind: ErrorKind, cause: impl Into<Box<dyn Error + Send + Sync>>) -> CommandError {
         CommandError {
             kind,
-            cause: cause.into(),
+            cause: Arc::from(cause.into()),
             hints: Vec::new(),
         }
     }
 
     pub(crate) fn failed(cause: impl Into<String>) -> CommandError {
         CommandError::new(ErrorKind::Failed, cause.into())
+    }
+
+    /// Wraps an error of a library. A [`Failure`] converts with `?`, which keeps its kind and its hints.
+    pub(crate) fn caused_by(cause: impl Error + Send + Sync + 'static) -> CommandError {
+        CommandError::new(ErrorKind::Failed, cause)
+    }
+
+    pub(crate) fn bad_configuration(cause: impl Into<String>) -> CommandError {
+        CommandError::new(ErrorKind::BadConfiguration, cause.into())
     }
 
     pub(crate) fn usage(cause: impl Into<String>) -> CommandError {
@@ -129,10 +143,13 @@ impl CommandError {
         self
     }
 
+    pub(crate) fn with_kind(self, kind: ErrorKind) -> CommandError {
+        CommandError { kind, ..self }
+    }
+
     /// Puts `context` before the cause, which becomes plain text. The kind and the hints stay.
     pub(crate) fn context(self, context: impl fmt::Display) -> CommandError {
-        let cause = format!("{context}: {}", self.cause).into();
-        CommandError { cause, ..self }
+        CommandError::new(self.kind, format!("{context}: {}", self.cause)).with_hints(self.hints)
     }
 
     pub(crate) fn kind(&self) -> ErrorKind {

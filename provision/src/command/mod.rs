@@ -6,5 +6,5 @@ pub(crate) mod guard;
 pub(crate) mod locks;
 
 pub(crate) use error::{CommandError, ErrorKind, Failure};
-pub(crate) use provision_base::hint::Hint;
+pub(crate) use provision_base::hint::{Hint, ShellCommand};
 pub(crate) use provision_base::shell_command;

@@ -1,6 +1,7 @@
 //! Names the command that leads from the conditions of the hosts to a healthy cluster. Does no I/O.
 
 use super::observe::HostState;
+use crate::command::{Hint, shell_command};
 use crate::config::quorum;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,13 +31,14 @@ impl Condition {
 }
 
 /// The next steps for all hosts of the cluster's file at the path `file`.
-pub(super) fn for_cluster(hosts: &[(&str, Condition)], file: &str) -> Vec<String> {
+pub(super) fn for_cluster(hosts: &[(&str, Condition)], file: &str) -> Vec<Hint> {
     let count = |wanted: &[Condition]| hosts.iter().filter(|(_, it)| wanted.contains(it)).count();
     let with_data = count(&[Condition::Down, Condition::Unknown]);
     if count(&[Condition::Serving]) > 0 || with_data >= quorum(hosts.len()) {
-        let advise =
-            |(name, condition): &(&str, Condition)| Some(format!("{name}: {}", for_host(name, condition, file)?));
-        return hosts.iter().filter_map(advise).collect();
+        return hosts
+            .iter()
+            .flat_map(|(name, condition)| for_host(name, condition, file))
+            .collect();
     }
     let first = if count(&[Condition::Unreachable]) > 0 {
         "If you can, bring the unreachable hosts back. If they are lost for good"
@@ -44,33 +46,52 @@ pub(super) fn for_cluster(hosts: &[(&str, Condition)], file: &str) -> Vec<String
         "If the other data is lost for good"
     };
     vec![match with_data {
-        0 => format!(
-            "No reachable host has usable data. {first}, restore a backup on reachable hosts: provision deploy {file} \
-             --restore latest"
+        0 => Hint::run(
+            format!("No reachable host has usable data. {first}, restore a backup on reachable hosts"),
+            shell_command!["provision", "deploy", file, "--restore", "latest"],
         ),
-        _ => format!("Too few members are left for a quorum. {first}, run: provision recover-quorum --cluster {file}"),
+        _ => Hint::run(
+            format!("Too few members are left for a quorum. {first}, run"),
+            shell_command!["provision", "recover-quorum", "--cluster", file],
+        ),
     }]
 }
 
 /// The next step for one host of a cluster that can have a quorum without it.
-pub(super) fn for_host(name: &str, condition: &Condition, file: &str) -> Option<String> {
+fn for_host(name: &str, condition: &Condition, file: &str) -> Vec<Hint> {
     match condition {
-        Condition::Serving | Condition::Unknown => None,
-        Condition::Down => Some(format!(
-            "its member does not serve. To start it, run: provision deploy {file}"
-        )),
-        Condition::Damaged(damage) => Some(format!(
-            "its data is damaged ({damage}). Unless the automatic repair rebuilds it first, move that data aside and \
-             copy the cluster's: provision deploy {file} --replace {name}"
-        )),
-        Condition::Empty => Some(format!(
-            "it has no data. To make it a member, run: provision deploy {file}"
-        )),
-        Condition::Unreachable => Some(format!(
-            "to change the other hosts without it, run: provision deploy {file} --skip {name}. If it is gone for good, \
-             delete it from the file and add --remove {name} instead"
-        )),
+        Condition::Serving | Condition::Unknown => Vec::new(),
+        Condition::Down => vec![Hint::run(
+            format!("{name}: its member does not serve. To start it, run"),
+            shell_command!["provision", "deploy", file],
+        )],
+        Condition::Damaged(damage) => {
+            let hint = replace_damaged(name, file);
+            let text = format!("{name}: its data is damaged ({damage}). {}", hint.text);
+            vec![Hint { text, ..hint }]
+        }
+        Condition::Empty => vec![Hint::run(
+            format!("{name}: it has no data. To make it a member, run"),
+            shell_command!["provision", "deploy", file],
+        )],
+        Condition::Unreachable => vec![
+            Hint::run(
+                format!("{name}: to change the other hosts without it, run"),
+                shell_command!["provision", "deploy", file, "--skip", name],
+            ),
+            Hint::run(
+                format!("{name}: if it is gone for good, delete it from the file and run"),
+                shell_command!["provision", "deploy", file, "--remove", name],
+            ),
+        ],
     }
+}
+
+pub(super) fn replace_damaged(name: &str, file: &str) -> Hint {
+    Hint::run(
+        "Unless the automatic repair rebuilds it first, move that data aside and copy the cluster's",
+        shell_command!["provision", "deploy", file, "--replace", name],
+    )
 }
 
 #[cfg(test)]
@@ -84,7 +105,7 @@ mod tests {
             let hosts = Vec::from_iter(["a", "b", "c"].into_iter().zip(conditions));
             let advice = for_cluster(&hosts, "c.toml");
             assert!(
-                !advice.is_empty() && advice.iter().all(|line| line.contains(command)),
+                advice.first().is_some_and(|hint| hint.to_string().contains(command)),
                 "{advice:?}"
             );
         };

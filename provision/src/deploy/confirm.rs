@@ -12,6 +12,7 @@ use super::history::History;
 use super::observe::{Host, SettingChange};
 use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
+use crate::command::Hint;
 use crate::command::guard::{self, Consent, Loss};
 use crate::config::{shared_ca_note, size_warning};
 use crate::exit_code::Exit;
@@ -48,13 +49,15 @@ pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), 
             .is_some_and(|last| last.entries.get(PACKAGES) == file.entries.get(PACKAGES));
         if context.options.needs_local_files() && !is_deployed {
             let hint = |last| {
-                format!("The file that was deployed {last} names other packages; check that yours is up to date")
+                Hint::text(format!(
+                    "The file that was deployed {last} names other packages; check that yours is up to date"
+                ))
             };
             return Err(history
                 .last()
                 .map(hint)
                 .into_iter()
-                .fold(error.clone(), DeployError::and));
+                .fold(error.clone(), DeployError::hint));
         }
         if file.packages.iter().any(|path| path.exists()) {
             context.warn("package", &format!("{error}. The hosts keep their version"));

@@ -13,11 +13,11 @@ use super::secrets::SecretsDir;
 use super::{ClusterFile, DeployError, HostEntry};
 use crate::client::parallel_map;
 use crate::clock;
+use crate::command::Hint;
 use crate::command::locks::Lock;
 use crate::config::TimeSpan;
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
-use provision_base::text::shell_word;
 
 pub(crate) const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
 pub(crate) const DEFAULT_WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
@@ -228,15 +228,15 @@ impl<'a> Context<'a> {
         };
         if conditions.iter().any(|(_, it)| *it == Condition::Unreachable) && !self.remotes.is_empty() {
             error
-                .problems
+                .hints
                 .extend(advice::for_cluster(&conditions, &self.file_argument()));
         }
         Err(error)
     }
 
-    /// The path of the cluster's file, for a command that a message suggests.
+    /// The path of the cluster's file, as a word of a hinted command.
     pub(crate) fn file_argument(&self) -> String {
-        shell_word(&self.file.path.to_string_lossy())
+        self.file.path.display().to_string()
     }
 
     fn read_packages(&self) -> Result<Vec<Package>, DeployError> {
@@ -278,8 +278,10 @@ impl<'a> Context<'a> {
             match remote.lock_run(self.options.wait.as_duration(), &on_wait)? {
                 Some(session) => self.run_locks.push(session),
                 None if has_waited.get() => {
-                    let text = "another run is still working on this cluster; try again later, or with a longer --wait";
-                    return Err(remote.error(Exit::Deferred, text));
+                    let text = "another run is still working on this cluster";
+                    return Err(remote
+                        .error(Exit::Deferred, text)
+                        .hint(Hint::text("try again later, or with a longer --wait")));
                 }
                 None => return Err(remote.error(Exit::Failed, "cannot lock /run/provision/run.lock")),
             }

@@ -6,10 +6,9 @@ use super::observe::{Host, RecoveryRecord, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
 use super::{DeployError, confirm, execute};
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
-use provision_base::text::shell_word;
 
 /// How often the hosts are inspected and changed in one run. The longest run starts or adopts members, changes
 /// them, upgrades those that it started, and finds nothing more to do.
@@ -62,27 +61,27 @@ impl Run {
 }
 
 /// The command line of this process. Every command for a cluster resumes when it is repeated.
-pub(crate) fn same_command() -> String {
+pub(crate) fn same_command() -> ShellCommand {
     let arguments = std::env::args_os()
         .skip(1)
-        .map(|word| shell_word(&word.to_string_lossy()));
-    format!("provision {}", Vec::from_iter(arguments).join(" "))
+        .map(|word| word.to_string_lossy().into_owned());
+    ShellCommand::from_words(vec!["provision".to_owned()]).args(arguments)
 }
 
 /// Adds to a failure how the operator continues.
 pub(crate) fn with_next_step(context: &Context<'_>, failure: CommandError) -> CommandError {
     let error = match failure.downcast_ref::<DeployError>() {
-        Some(error) => error.clone(),
+        Some(error) => error.clone().with_hints(failure.hints().to_vec()),
         None if context.changes() == 0 || failure.exit() == Exit::BadConfiguration => return failure,
-        None => DeployError::new(failure.exit(), failure.to_string()),
+        None => DeployError::of(&failure),
     };
     if context.changes() == 0 {
         return error.before_any_change().into();
     }
-    let next = format!("Once the cause is fixed, this resumes from here: {}", same_command());
+    let next = Hint::run("once the cause is fixed, this resumes from here", same_command());
     DeployError {
         exit: Exit::PartlyDone,
-        ..error.and(next)
+        ..error.hint(next)
     }
     .into()
 }
@@ -147,9 +146,12 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
         }
         previous_steps = steps;
     }
-    let text = "the hosts still differ from the file after all steps were done. Check whether another tool changes them; \
-                --plan shows what remains";
-    Err(DeployError::new(Exit::PartlyDone, text).into())
+    let text = "the hosts still differ from the file after all steps were done";
+    Err(DeployError::new(Exit::PartlyDone, text)
+        .hint(Hint::text(
+            "check whether another tool changes them; --plan shows what remains",
+        ))
+        .into())
 }
 
 /// The steps that need all members.
@@ -185,10 +187,10 @@ fn finish(
     let exit = execute::show_result(context, hosts, issued);
     if !context.absent.is_empty() {
         context.output.line(&format!(
-            "Still missing: {}. With their old data these hosts may form a second cluster, so do not boot them. Reinstall \
-             or replace them, then run: provision deploy {}",
+            "Still missing: {}. With their old data these hosts may form a second cluster, so do not boot them. \
+             Reinstall or replace them, then run: {}",
             context.absent.join(", "),
-            context.file_argument()
+            shell_command!["provision", "deploy", context.file_argument()]
         ));
         return Ok(Exit::PartlyDone);
     }

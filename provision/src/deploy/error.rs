@@ -1,19 +1,23 @@
 //! Why a command for a whole cluster fails.
 
-use crate::command::{ErrorKind, Failure};
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::exit_code::Exit;
+use provision_base::hint::with_hints;
 
-/// Why a deployment cannot continue: for each affected host, the cause and the next step.
+/// Why a deployment cannot continue: the cause for each affected host, and the next steps. Unlike a
+/// [`CommandError`], it can be merged with the errors of other hosts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", .problems.join("\n"))]
+#[error("{}", with_hints(&.problems.join("\n"), .hints))]
 pub(crate) struct DeployError {
     pub(crate) exit: Exit,
     pub(crate) problems: Vec<String>,
+    pub(crate) hints: Vec<Hint>,
 }
 
-impl Failure for DeployError {
-    fn kind(&self) -> ErrorKind {
-        ErrorKind::of_exit(self.exit)
+impl From<DeployError> for CommandError {
+    fn from(mut error: DeployError) -> CommandError {
+        let hints = std::mem::take(&mut error.hints);
+        CommandError::new(ErrorKind::of_exit(error.exit), error).with_hints(hints)
     }
 }
 
@@ -22,6 +26,7 @@ impl DeployError {
         DeployError {
             exit,
             problems: vec![problem.into()],
+            hints: Vec::new(),
         }
     }
 
@@ -29,6 +34,7 @@ impl DeployError {
         DeployError {
             exit: Exit::RefusedForSafety,
             problems,
+            hints: Vec::new(),
         }
     }
 
@@ -37,7 +43,24 @@ impl DeployError {
         DeployError::new(exit, format!("{host}: {problem}"))
     }
 
-    /// Adds a line, such as the next step.
+    /// The exit code, cause and hints of `error`.
+    pub(crate) fn of(error: &CommandError) -> DeployError {
+        DeployError::new(error.exit(), error.cause().to_string()).with_hints(error.hints().to_vec())
+    }
+
+    /// Adds a hint, unless another host has led to the same one.
+    pub(crate) fn hint(mut self, hint: Hint) -> DeployError {
+        if !self.hints.contains(&hint) {
+            self.hints.push(hint);
+        }
+        self
+    }
+
+    pub(crate) fn with_hints(self, hints: impl IntoIterator<Item = Hint>) -> DeployError {
+        hints.into_iter().fold(self, DeployError::hint)
+    }
+
+    /// Adds a line to the cause.
     pub(crate) fn and(mut self, line: impl Into<String>) -> DeployError {
         self.problems.push(line.into());
         self
@@ -49,14 +72,18 @@ impl DeployError {
 
     /// All values, or the problems of all failed results with the exit code of the first.
     pub(crate) fn collect<T>(results: impl IntoIterator<Item = Result<T, DeployError>>) -> Result<Vec<T>, DeployError> {
-        let (mut values, mut failure) = (Vec::new(), None::<DeployError>);
+        let (mut values, mut errors) = (Vec::new(), Vec::new());
         for result in results {
-            match (result, &mut failure) {
-                (Ok(value), _) => values.push(value),
-                (Err(error), Some(first)) => first.problems.extend(error.problems),
-                (Err(error), None) => failure = Some(error),
+            match result {
+                Ok(value) => values.push(value),
+                Err(error) => errors.push(error),
             }
         }
-        failure.map_or(Ok(values), Err)
+        errors.into_iter().reduce(DeployError::merge).map_or(Ok(values), Err)
+    }
+
+    fn merge(mut self, other: DeployError) -> DeployError {
+        self.problems.extend(other.problems);
+        self.with_hints(other.hints)
     }
 }

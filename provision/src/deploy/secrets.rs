@@ -17,7 +17,7 @@ use crate::client::TlsFiles;
 use crate::clock;
 use crate::config::{ClusterId, LeafRole, MemberName};
 use crate::host::{HostError, Ownership, file_error, parent_dir, replace_file};
-use crate::pki::{CertificateAuthority, LeafCertificate, TrustedCas, client_env, verify_key_pair};
+use crate::pki::{CertificateAuthority, CertificateError, LeafCertificate, TrustedCas, client_env, verify_key_pair};
 
 const CA_KEY: &str = "ca.key";
 const CLUSTER_ID: &str = "cluster-id";
@@ -41,7 +41,8 @@ impl SecretsDir {
     }
 
     pub(crate) fn ca(&self) -> Result<Option<CertificateAuthority>, HostError> {
-        let parse = |text: String| CertificateAuthority::read(None, &text).map_err(|why| self.damaged(CA_KEY, why));
+        let parse =
+            |text: String| CertificateAuthority::read(None, &text).map_err(|why| self.damaged(CA_KEY, why.to_string()));
         self.read(CA_KEY)?.map(parse).transpose()
     }
 
@@ -77,7 +78,7 @@ impl SecretsDir {
             leaf.verify(LeafRole::Client, &trust, now)?;
             verify_key_pair(&certificate, &key)?;
             let is_due = leaf.time_at_fraction(renew_at) <= now.cast_signed();
-            Ok::<_, String>(!is_due)
+            Ok::<_, CertificateError>(!is_due)
         };
         check().unwrap_or(false)
     }

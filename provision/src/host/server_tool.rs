@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{KeyHash, MemberAddress};
+use crate::command::{Failure, Hint};
 
 /// The server's binary, run for its tools.
 #[derive(Clone, Debug)]
@@ -132,8 +133,17 @@ pub(crate) enum ToolError {
     #[error(transparent)]
     Child(#[from] SubprocessError),
     /// The tool succeeded, but its output could not be parsed.
-    #[error("unexpected output of {command}: {printed:?}; use the holdfast that came with this provision")]
+    #[error("unexpected output of {command}: {printed:?}")]
     UnexpectedOutput { command: String, printed: String },
+}
+
+impl Failure for ToolError {
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            ToolError::UnexpectedOutput { .. } => vec![Hint::text("use the holdfast that came with this provision")],
+            ToolError::Child(_) => Vec::new(),
+        }
+    }
 }
 
 impl ToolError {

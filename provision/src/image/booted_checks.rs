@@ -12,10 +12,40 @@ const SHOWN_CHARACTERS_MAX: usize = 300;
 /// How many final lines of a failed command a verdict shows.
 const SHOWN_LINES_MAX: usize = 30;
 
+/// How the running system differs from a check.
+#[derive(Debug, thiserror::Error)]
+enum Mismatch {
+    #[error("{verb}: {state} instead of {wanted}")]
+    UnitState {
+        verb: &'static str,
+        state: String,
+        wanted: String,
+    },
+    #[error("no process listens")]
+    NoListener,
+    #[error("names no program")]
+    NoProgram,
+    #[error("ends with {code} instead of {exit}: {tail}")]
+    ExitCode { code: String, exit: i32, tail: String },
+    #[error("printed {shown:?} without {wanted:?}")]
+    Output { shown: String, wanted: String },
+    #[error("{path}: {error}")]
+    Unreadable {
+        path: std::path::PathBuf,
+        error: std::io::Error,
+    },
+    #[error("is {found} instead of {value}")]
+    Sysctl { found: String, value: String },
+    #[error(transparent)]
+    Entry(#[from] provision_base::checks::EntryMismatch),
+    #[error(transparent)]
+    Subprocess(#[from] provision_base::subprocess::SubprocessError),
+}
+
 /// Runs one check on this host.
 pub(crate) fn image_verdict(check: &Check) -> CheckResult {
     check.to_result(match check {
-        Check::Entry(check) => check.inspect(&HostFileSystem),
+        Check::Entry(check) => check.inspect(&HostFileSystem).map_err(Mismatch::Entry),
         Check::Unit { name, active, enabled } => check_unit(name, active.as_deref(), enabled.as_deref()),
         Check::Port(port) => check_port(*port),
         Check::Command { argv, exit, output } => check_command(argv, *exit, output.as_deref()),
@@ -23,29 +53,33 @@ pub(crate) fn image_verdict(check: &Check) -> CheckResult {
     })
 }
 
-fn check_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result<String, String> {
+fn check_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result<String, Mismatch> {
     let mut found = Vec::new();
     for (verb, wanted) in [("is-active", active), ("is-enabled", enabled)] {
         let Some(wanted) = wanted else { continue };
         let command = Subprocess::new("systemctl").args(["--no-pager", verb, name]);
-        let result = command.run_unchecked().map_err(|error| error.to_string())?;
+        let result = command.run_unchecked()?;
         let state = result.text();
         if state != wanted {
-            return Err(format!("{verb}: {state} instead of {wanted}"));
+            return Err(Mismatch::UnitState {
+                verb,
+                state,
+                wanted: wanted.to_owned(),
+            });
         }
         found.push(state.to_owned());
     }
     Ok(found.join(", "))
 }
 
-fn check_port(port: u16) -> Result<String, String> {
+fn check_port(port: u16) -> Result<String, Mismatch> {
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = fs::read_to_string(table).unwrap_or_default();
         if listens(&text, port) {
             return Ok("a process listens".to_owned());
         }
     }
-    Err("no process listens".to_owned())
+    Err(Mismatch::NoListener)
 }
 
 /// Whether `table` lists a socket that listens on `port`. The table has the format of `/proc/net/tcp`: the columns are
@@ -58,10 +92,10 @@ fn listens(table: &str, port: u16) -> bool {
     })
 }
 
-fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<String, String> {
-    let (program, arguments) = argv.split_first().ok_or("names no program")?;
+fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<String, Mismatch> {
+    let (program, arguments) = argv.split_first().ok_or(Mismatch::NoProgram)?;
     let child = Subprocess::new(program.clone()).args(arguments);
-    let result = child.run_unchecked().map_err(|error| error.to_string())?;
+    let result = child.run_unchecked()?;
     if result.status.code() != Some(exit) {
         let code = match result.status.code() {
             Some(code) => code.to_string(),
@@ -70,27 +104,37 @@ fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<Str
         let message = result.message();
         let mut last: Vec<&str> = message.lines().rev().take(SHOWN_LINES_MAX).collect();
         last.reverse();
-        return Err(format!("ends with {code} instead of {exit}: {}", last.join("\n")));
+        return Err(Mismatch::ExitCode {
+            code,
+            exit,
+            tail: last.join("\n"),
+        });
     }
     let printed = result.text();
     let shown: String = printed.chars().take(SHOWN_CHARACTERS_MAX).collect();
     match output {
-        Some(wanted) if !printed.contains(wanted) => Err(format!("printed {shown:?} without {wanted:?}")),
+        Some(wanted) if !printed.contains(wanted) => Err(Mismatch::Output {
+            shown,
+            wanted: wanted.to_owned(),
+        }),
         _ => Ok(shown),
     }
 }
 
-fn check_sysctl(key: &str, value: &str) -> Result<String, String> {
+fn check_sysctl(key: &str, value: &str) -> Result<String, Mismatch> {
     let path = Path::new("/proc/sys").join(key.replace('.', "/"));
     let found = fs::read_to_string(&path)
-        .map_err(|error| format!("{}: {error}", path.display()))?
+        .map_err(|error| Mismatch::Unreadable { path, error })?
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ");
     if found == value {
         Ok(found)
     } else {
-        Err(format!("is {found} instead of {value}"))
+        Err(Mismatch::Sysctl {
+            found,
+            value: value.to_owned(),
+        })
     }
 }
 
@@ -98,7 +142,7 @@ fn check_sysctl(key: &str, value: &str) -> Result<String, String> {
 struct HostFileSystem;
 
 impl FileSystemView for HostFileSystem {
-    fn entry(&self, path: &str) -> Result<Option<Entry>, String> {
+    fn entry(&self, path: &str) -> std::io::Result<Option<Entry>> {
         match fs::symlink_metadata(path) {
             Ok(metadata) => Ok(Some(Entry {
                 mode: metadata.permissions().mode(),
@@ -106,12 +150,12 @@ impl FileSystemView for HostFileSystem {
                 bytes: metadata.len(),
             })),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error),
         }
     }
 
-    fn names(&self, dir: &str) -> Result<Vec<String>, String> {
-        let entries = fs::read_dir(dir).map_err(|error| error.to_string())?;
+    fn names(&self, dir: &str) -> std::io::Result<Vec<String>> {
+        let entries = fs::read_dir(dir)?;
         Ok(entries
             .flatten()
             .map(|entry| entry.file_name().to_string_lossy().into_owned())

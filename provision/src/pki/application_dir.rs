@@ -14,6 +14,7 @@ use super::client::{Credential, exchange};
 use super::protocol::{GrantedCertificates, LeafCsr, Purpose, SigningRequest};
 use super::{LeafCertificate, PkiError, TrustedCas, cert_dir, verify_key_pair};
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, TlsFiles, parallel_map};
+use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{API_SERVER_CLIENT, HttpUrl, LeafRole};
 use crate::host::{Ownership, file_error, parent_dir, replace_file};
 
@@ -91,10 +92,7 @@ impl ApplicationDir {
     fn match_key(&self, certificate: &str) -> Result<LeafCertificate, PkiError> {
         verify_key_pair(certificate, &read(&self.key_path())?)
             .and_then(|()| LeafCertificate::read(certificate))
-            .map_err(|why| PkiError::File {
-                path: self.certificate_path(),
-                why,
-            })
+            .map_err(|why| PkiError::file(self.certificate_path(), why))
     }
 
     pub(crate) fn is_due(&self, leaf: &LeafCertificate, now: u64) -> bool {
@@ -127,9 +125,14 @@ impl ApplicationDir {
     /// Gets the trusted CAs and the endpoints from the signing host, and with `renews` a certificate for the same key.
     pub(super) fn update(&mut self, renews: bool, now: u64) -> Result<(), PkiError> {
         if let Some(expiry) = certificates::describe_expiry(&self.certificate_path(), now) {
-            return Err(PkiError::Refused(format!(
-                "{expiry}; run provision deploy, and copy the client's new files here"
-            )));
+            return Err(PkiError::Refused(
+                CommandError::failed(expiry)
+                    .hint(Hint::run(
+                        "to issue new files, run",
+                        shell_command!["provision", "deploy", "FILE"],
+                    ))
+                    .hint(Hint::text("then copy the client's new files here")),
+            ));
         }
         let granted = self.send(&SigningRequest {
             host: self.settings.name.clone(),
@@ -144,7 +147,7 @@ impl ApplicationDir {
         let leaf = self.match_key(&certificate)?;
         TrustedCas::read(&granted.bundle)
             .and_then(|trust| leaf.verify(LeafRole::Client, &trust, leaf.clamp_to_validity(now)))
-            .map_err(|why| PkiError::Refused(format!("the response of the signing host is unusable: {why}")))?;
+            .map_err(|why| PkiError::refused(format!("the response of the signing host is unusable: {why}")))?;
         self.settings.endpoints = granted.endpoints;
         self.write_settings(&granted.bundle)?;
         write(&self.certificate_path(), &certificate)
@@ -164,10 +167,7 @@ impl ApplicationDir {
     }
 
     fn csr(&self) -> Result<LeafCsr, PkiError> {
-        let unusable = |why: String| PkiError::File {
-            path: self.key_path(),
-            why,
-        };
+        let unusable = |why: String| PkiError::file(self.key_path(), why);
         let key = PrivateKey::read(read(&self.key_path())?)
             .ok_or_else(|| unusable("its type of key is not supported".to_owned()))?;
         let request = CertificateParams::default()
@@ -185,7 +185,7 @@ impl ApplicationDir {
         let config = self
             .tls_files()
             .client_config()
-            .map_err(|error| PkiError::Refused(error.to_string()))?;
+            .map_err(|error| PkiError::refused(error.to_string()))?;
         let mut problems = vec!["no host renews this certificate:".to_owned()];
         for url in self.urls() {
             match exchange(
@@ -196,13 +196,13 @@ impl ApplicationDir {
             ) {
                 Ok(granted) => return Ok(granted),
                 Err(PkiError::SignerUnreachable { signer, cause }) => problems.push(format!("{signer}: {cause}")),
-                Err(error) => problems.push(error.to_string()),
+                Err(error) => problems.push(error.with_advice()),
             }
         }
         problems.push(
             "Only the host with the CA listens. If the CA was replaced, copy the client's new files here.".to_owned(),
         );
-        Err(PkiError::Refused(problems.join("\n")))
+        Err(PkiError::refused(problems.join("\n")))
     }
 }
 

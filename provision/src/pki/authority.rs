@@ -11,6 +11,7 @@ use rcgen::{
 use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
+use super::CertificateError;
 use super::{LeafCertificate, PkiError};
 use crate::config::{LeafRole, TimeSpan};
 
@@ -93,27 +94,27 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// When the certificate or the key is invalid.
-    pub(crate) fn read(certificate: Option<&str>, key: &str) -> Result<CertificateAuthority, String> {
+    pub(crate) fn read(certificate: Option<&str>, key: &str) -> Result<CertificateAuthority, CertificateError> {
         let with_key = key.find(PEM_CERTIFICATE_HEADER).map(|begin| &key[begin..]);
         let read = certificate.map(|certificate| CertificateAuthority::from_pem(certificate, key));
         match (read, with_key) {
             (Some(Ok(authority)), _) => Ok(authority),
             (_, Some(certificate)) => CertificateAuthority::from_pem(certificate, key),
             (Some(Err(why)), None) => Err(why),
-            (None, None) => Err("its certificate is missing".to_owned()),
+            (None, None) => Err(CertificateError::CaWithoutCertificate),
         }
     }
 
-    fn from_pem(certificate: &str, key: &str) -> Result<CertificateAuthority, String> {
-        let key = KeyPair::from_pem(key).map_err(|error| format!("the key: {error}"))?;
+    fn from_pem(certificate: &str, key: &str) -> Result<CertificateAuthority, CertificateError> {
+        let key = KeyPair::from_pem(key).map_err(|error| CertificateError::CaKey { error })?;
         let block = x509_parser::pem::parse_x509_pem(certificate.as_bytes())
-            .map_err(|error| format!("the certificate: {error}"))?
+            .map_err(|error| CertificateError::CaCertificate { error: error.into() })?
             .1;
         let parsed = block
             .parse_x509()
-            .map_err(|error| format!("the certificate: {error}"))?;
+            .map_err(|error| CertificateError::CaCertificate { error: error.into() })?;
         if *parsed.public_key().subject_public_key.data != *key.der_bytes() {
-            return Err("certificate and key do not match".to_owned());
+            return Err(CertificateError::CaKeyMismatch);
         }
         Ok(CertificateAuthority {
             pem: certificate.to_owned(),
@@ -143,7 +144,7 @@ impl CertificateAuthority {
 
     /// Start of the validity, in seconds since 1970.
     fn not_before(&self) -> Result<u64, PkiError> {
-        let leaf = LeafCertificate::from_der(&self.der.as_slice().into()).map_err(PkiError::Refused)?;
+        let leaf = LeafCertificate::from_der(&self.der.as_slice().into()).map_err(PkiError::refused)?;
         Ok(u64::try_from(leaf.not_before).unwrap_or(0))
     }
 

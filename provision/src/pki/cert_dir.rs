@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{Group, Uid};
 use serde::de::DeserializeOwned;
 
+use super::CertificateError;
 use super::authority::PrivateKey;
 use super::{CertificateAuthority, LeafCertificate, PkiError, TrustedCas, verify_key_pair};
+use crate::command::{CommandError, Hint};
 use crate::config::{LeafRole, Tls};
 use crate::host::{Ownership, file_error, lock, replace_file, sync_parent};
 use crate::{clock, paths};
@@ -200,7 +202,7 @@ impl CertDir {
             return Err(PkiError::NoAuthority(path));
         };
         let certificate = read(&self.authority_path(&format!("{name}.crt")))?;
-        CertificateAuthority::read(certificate.as_deref(), &key).map_err(|why| PkiError::File { path, why })
+        CertificateAuthority::read(certificate.as_deref(), &key).map_err(|why| PkiError::file(path, why))
     }
 
     /// Writes the files of a CA, readable by root only. The key file alone is enough to read the CA back.
@@ -267,7 +269,7 @@ impl CertDir {
         role: LeafRole,
         certificate: &str,
         key: &str,
-        validate: impl Fn(&LeafCertificate) -> Result<(), String>,
+        validate: impl Fn(&LeafCertificate) -> Result<(), CertificateError>,
     ) -> Result<(), PkiError> {
         let [cert_path, key_path] = [self.certificate_path(role), self.key_path(role)];
         let (cert_temp, key_temp) = (temp_path(&cert_path), temp_path(&key_path));
@@ -289,7 +291,7 @@ impl CertDir {
                 // leftover file.
                 let _ = std::fs::remove_file(path);
             }
-            return Err(PkiError::File { path: cert_temp, why });
+            return Err(PkiError::file(cert_temp, why));
         }
         if key_unchanged {
             self.rename_into_place(role, &cert_path)
@@ -352,9 +354,12 @@ fn temp_path(path: &Path) -> PathBuf {
 }
 
 /// Reads and parses a file; `None` if it does not exist.
-fn read_parsed<T>(path: PathBuf, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<Option<T>, PkiError> {
+fn read_parsed<T, E: std::fmt::Display>(
+    path: PathBuf,
+    parse: impl FnOnce(&str) -> Result<T, E>,
+) -> Result<Option<T>, PkiError> {
     let parsed = read(&path)?.as_deref().map(parse).transpose();
-    parsed.map_err(|why| PkiError::File { path, why })
+    parsed.map_err(|why| PkiError::file(path, why))
 }
 
 /// Reads a JSON file; `None` if it does not exist.
@@ -399,9 +404,9 @@ pub(super) fn lock_file(path: &Path) -> Result<lock::FileLock, PkiError> {
     match (held.flatten(), lock_error) {
         (Some(held), _) => Ok(held),
         (None, Some(error)) => Err(error.into()),
-        (None, None) => Err(PkiError::Refused(format!(
-            "another command has locked {}; wait until it has finished",
-            path.display()
-        ))),
+        (None, None) => Err(PkiError::Refused(
+            CommandError::failed(format!("another command has locked {}", path.display()))
+                .hint(Hint::text("wait until it has finished")),
+        )),
     }
 }

@@ -26,6 +26,7 @@ use super::token::{Token, TokenSecret};
 use super::{CertDir, CertificateSpec, PkiError, TrustedCas, cert_dir};
 use crate::client::TlsFiles;
 use crate::clock;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec, TlsMode};
 use crate::host::{Ownership, replace_file};
 
@@ -132,11 +133,16 @@ pub(crate) fn join(
     // 1. Never overwrite the certificates of another cluster.
     let known = dir.trust()?;
     if known.is_some_and(|trust| !trust.fingerprints().contains(&token.pin)) {
-        return Err(PkiError::Refused(format!(
-            "{} trusts another CA than the token's; if this host is to leave its cluster, move {} away first",
-            dir.bundle_path().display(),
-            dir.path().display()
-        )));
+        return Err(PkiError::Refused(
+            CommandError::failed(format!(
+                "{} trusts another CA than the token's",
+                dir.bundle_path().display()
+            ))
+            .hint(Hint::text(format!(
+                "if this host is to leave its cluster, move {} away first",
+                dir.path().display()
+            ))),
+        ));
     }
 
     // 2. Create keys, which never leave this host, and signing requests.
@@ -146,7 +152,7 @@ pub(crate) fn join(
     let response = request.send(signer, config, Credential::Pinned(&token.without_pin()))?;
 
     // 3. Verify everything before any file is replaced.
-    let trust = TrustedCas::read(&response.bundle).map_err(|why| refused(signer, &why))?;
+    let trust = TrustedCas::read(&response.bundle).map_err(|why| refused(signer, &why.to_string()))?;
     if !trust.fingerprints().contains(&token.pin) {
         return Err(refused(signer, "it does not trust the token's CA itself"));
     }
@@ -309,11 +315,16 @@ fn request_as_member(
 ) -> Result<GrantedCertificates, PkiError> {
     let url: HttpUrl = format!("https://{}", signer.address)
         .parse()
-        .map_err(PkiError::Refused)?;
+        .map_err(PkiError::refused)?;
     if let Some(expiry) = certificates::describe_expiry(&dir.certificate_path(LeafRole::Peer), clock::unix_seconds()) {
-        return Err(PkiError::Refused(format!(
-            "{expiry}, so {signer} no longer accepts it. Run provision deploy, or provision pki join with a new token"
-        )));
+        return Err(PkiError::Refused(
+            CommandError::failed(format!("{expiry}, so {signer} no longer accepts it"))
+                .hint(Hint::run("run", shell_command!["provision", "deploy", "FILE"]))
+                .hint(Hint::run(
+                    "or, with a new token",
+                    shell_command!["provision", "pki", "join", "TOKEN@HOST:PORT"],
+                )),
+        ));
     }
     let files = TlsFiles {
         ca_file: dir.bundle_path(),
@@ -321,7 +332,7 @@ fn request_as_member(
     };
     let config = files
         .client_config()
-        .map_err(|error| PkiError::Refused(error.to_string()))?;
+        .map_err(|error| PkiError::refused(error.to_string()))?;
     exchange(&url, config, request, Credential::Member)
 }
 
@@ -390,7 +401,7 @@ fn round_trip(
 }
 
 pub(super) fn refused(signer: &HttpUrl, why: &str) -> PkiError {
-    PkiError::Refused(format!("{}: {why}", signer.authority()))
+    PkiError::refused(format!("{}: {why}", signer.authority()))
 }
 
 /// Without `pin` the handshake accepts any server, so the exchange must use [`Credential::Seed`].
@@ -401,7 +412,7 @@ pub(super) fn joining_config(pin: Option<&str>) -> Result<ClientConfig, PkiError
     };
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| PkiError::Refused(error.to_string()))?
+        .map_err(|error| PkiError::refused(error.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();

@@ -65,13 +65,13 @@ impl JoinedHosts {
     ///
     /// # Errors
     /// When too many hosts have joined.
-    pub(super) fn join(&mut self, new: JoinedHost) -> Result<(), String> {
+    pub(super) fn join(&mut self, new: JoinedHost) -> Result<(), PkiError> {
         self.hosts.retain(|old| match &old.peer {
             Some(_) => old.peer != new.peer,
             None => (&old.name, &old.allowed) != (&new.name, &new.allowed),
         });
         if self.hosts.len() >= HOSTS_MAX {
-            return Err(format!("{HOSTS_MAX} hosts have joined already"));
+            return Err(PkiError::refused(format!("{HOSTS_MAX} hosts have joined already")));
         }
         self.hosts.push(new);
         Ok(())

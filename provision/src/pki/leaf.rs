@@ -10,6 +10,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
+use super::CertificateError;
 use super::authority::{CLOCK_SKEW_ALLOWANCE, fingerprint};
 use crate::config::{LeafRole, TimeSpan};
 
@@ -35,9 +36,9 @@ pub(crate) struct TrustedCas {
 
 impl LeafCertificate {
     /// Parses the certificate chain in `pem`; the first certificate is the host's own.
-    pub(crate) fn read(pem: &str) -> Result<LeafCertificate, String> {
+    pub(crate) fn read(pem: &str) -> Result<LeafCertificate, CertificateError> {
         let mut certificates = parse_pem(pem)?.into_iter();
-        let der = certificates.next().ok_or("it contains no certificate")?;
+        let der = certificates.next().ok_or(CertificateError::NoCertificate)?;
         let leaf = LeafCertificate::from_der(&der)?;
         Ok(LeafCertificate {
             intermediates: certificates.collect(),
@@ -46,8 +47,9 @@ impl LeafCertificate {
     }
 
     /// Parses a single certificate.
-    pub(super) fn from_der(der: &CertificateDer<'_>) -> Result<LeafCertificate, String> {
-        let (_, parsed) = X509Certificate::from_der(der).map_err(|error| format!("a damaged certificate: {error}"))?;
+    pub(super) fn from_der(der: &CertificateDer<'_>) -> Result<LeafCertificate, CertificateError> {
+        let (_, parsed) =
+            X509Certificate::from_der(der).map_err(|error| CertificateError::Damaged { error: error.into() })?;
         let common_name = parsed
             .subject()
             .iter_common_name()
@@ -81,10 +83,12 @@ impl LeafCertificate {
 
     /// Checks that a CA in `trust` issued the certificate for use as `role`, and that the certificate is valid at
     /// `now`.
-    pub(crate) fn verify(&self, role: LeafRole, trust: &TrustedCas, now: u64) -> Result<(), String> {
+    pub(crate) fn verify(&self, role: LeafRole, trust: &TrustedCas, now: u64) -> Result<(), CertificateError> {
         let mut authorities = TrustStore::default();
         for authority in &trust.authorities {
-            authorities.add(authority)?;
+            authorities
+                .add(authority)
+                .map_err(|error| CertificateError::UnusableCa { error })?;
         }
         let verifier = CertVerifier::new(authorities);
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
@@ -96,7 +100,7 @@ impl LeafCertificate {
         for usage in usages {
             verifier
                 .verify(&self.der, &self.intermediates, usage, None, now)
-                .map_err(|error| format!("it was not issued by a trusted CA: {error}"))?;
+                .map_err(|error| CertificateError::Untrusted { error: error.into() })?;
         }
         Ok(())
     }
@@ -105,11 +109,12 @@ impl LeafCertificate {
     ///
     /// # Errors
     /// When the certificate lacks a name. The error says which name.
-    pub(crate) fn verify_names(&self, names: &[String]) -> Result<(), String> {
-        let leaf = certificates::LeafCertificate::parse(&self.der).map_err(|error| error.to_string())?;
+    pub(crate) fn verify_names(&self, names: &[String]) -> Result<(), CertificateError> {
+        let leaf = certificates::LeafCertificate::parse(&self.der)
+            .map_err(|error| CertificateError::Damaged { error: error.into() })?;
         for name in names.iter().filter(|name| !name.starts_with("*.")) {
             if !leaf.is_valid_for(name) {
-                return Err(format!("it is not valid for the name {name}"));
+                return Err(CertificateError::WrongName { name: name.clone() });
             }
         }
         Ok(())
@@ -142,14 +147,14 @@ impl LeafCertificate {
 
 impl TrustedCas {
     /// Parses a bundle of CA certificates.
-    pub(crate) fn read(pem: &str) -> Result<TrustedCas, String> {
+    pub(crate) fn read(pem: &str) -> Result<TrustedCas, CertificateError> {
         let authorities = parse_pem(pem)?;
         if authorities.is_empty() {
-            return Err("it contains no certificate".to_owned());
+            return Err(CertificateError::NoCertificate);
         }
         for authority in &authorities {
             let added = TrustStore::default().add(authority);
-            added.map_err(|error| format!("a CA certificate: {error}"))?;
+            added.map_err(|error| CertificateError::UnusableCa { error })?;
         }
         Ok(TrustedCas { authorities })
     }
@@ -176,21 +181,21 @@ impl TrustedCas {
 }
 
 /// Whether the key matches the certificate and a server can use them.
-pub(crate) fn verify_key_pair(certificate: &str, key: &str) -> Result<(), String> {
+pub(crate) fn verify_key_pair(certificate: &str, key: &str) -> Result<(), CertificateError> {
     let chain = parse_pem(certificate)?;
     if chain.is_empty() {
-        return Err("it contains no certificate".to_owned());
+        return Err(CertificateError::NoCertificate);
     }
-    let key = certificates::parse_private_key(key.as_bytes()).ok_or("its key: no unencrypted private key in PEM")?;
+    let key = certificates::parse_private_key(key.as_bytes()).ok_or(CertificateError::NoKey)?;
     certificates::certified_key(chain, key)
         .map(|_| ())
-        .map_err(|error| format!("certificate and key cannot be used together: {error}"))
+        .map_err(|error| CertificateError::KeyMismatch { error: error.into() })
 }
 
-fn parse_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn parse_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("not PEM: {error}"))
+        .map_err(|error| CertificateError::NotPem { error: error.into() })
 }
 
 fn names(certificate: &X509Certificate<'_>) -> Vec<String> {

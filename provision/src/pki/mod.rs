@@ -12,6 +12,7 @@ mod application_dir;
 mod applications;
 mod authority;
 mod cert_dir;
+mod certificate_error;
 mod client;
 #[cfg(test)]
 mod cluster_tests;
@@ -39,6 +40,7 @@ pub(crate) use application_dir::{ApplicationDir, ApplicationSettings, client_env
 pub(crate) use applications::Applications;
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
+pub(crate) use certificate_error::CertificateError;
 pub(crate) use client::{JoinTarget, can_renew, check_signer, join};
 pub(crate) use inventory::{PkiInventory, newest_ca};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
@@ -59,7 +61,7 @@ pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 
 use std::path::PathBuf;
 
-use crate::command::{ErrorKind, Failure};
+use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::host::HostError;
 
 /// Why certificates cannot be created, read or used.
@@ -71,26 +73,20 @@ pub(crate) enum PkiError {
     Generate { what: String, cause: rcgen::Error },
     #[error("cannot get random numbers from the kernel")]
     RandomUnavailable,
-    #[error(
-        "this host's clock is behind {0}, when existing certificates became valid; no certificate was created. Correct the clock first: timedatectl"
-    )]
+    #[error("this host's clock is behind {0}, when existing certificates became valid; no certificate was created")]
     ClockBehind(String),
     #[error(transparent)]
     Host(#[from] HostError),
-    #[error("{0}")]
-    Refused(String),
-    #[error(
-        "{signer} does not respond: {cause}; provision pki serve listens there while a token is valid, or once hosts have joined"
-    )]
+    /// Another attempt would fail too, so a first boot gives up.
+    #[error("{}", .0.cause())]
+    Refused(CommandError),
+    #[error("{signer} does not respond: {cause}")]
     SignerUnreachable { signer: String, cause: String },
     #[error(
-        "the CA key is not on this host ({}); run the command on the host where provision pki init was run", .0.display()
+        "the CA key is not on this host ({})", .0.display()
     )]
     NoAuthority(PathBuf),
-    #[error(
-        "a new CA would lock out {0}. To pause for their new files, run on your own machine: provision pki rotate-ca \
-         --cluster FILE. To lock them out, add --now"
-    )]
+    #[error("a new CA would lock out {0}")]
     WouldLockOut(String),
 }
 
@@ -100,5 +96,40 @@ impl Failure for PkiError {
             PkiError::WouldLockOut(_) => ErrorKind::RefusedForSafety,
             _ => ErrorKind::Failed,
         }
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            PkiError::Host(error) => error.hints(),
+            PkiError::ClockBehind(_) => vec![Hint::run("correct the clock first", shell_command!["timedatectl"])],
+            PkiError::SignerUnreachable { .. } => vec![Hint::text(
+                "provision pki serve listens there while a token is valid, or once hosts have joined",
+            )],
+            PkiError::NoAuthority(_) => vec![Hint::text(
+                "run the command on the host where provision pki init was run",
+            )],
+            PkiError::WouldLockOut(_) => vec![
+                Hint::run(
+                    "to pause for their new files, run on your own machine",
+                    shell_command!["provision", "pki", "rotate-ca", "--cluster", "FILE"],
+                ),
+                Hint::text("to lock them out, add --now"),
+            ],
+            PkiError::Refused(error) => error.hints().to_vec(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl PkiError {
+    fn file(path: PathBuf, why: impl std::fmt::Display) -> PkiError {
+        PkiError::File {
+            path,
+            why: why.to_string(),
+        }
+    }
+
+    fn refused(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> PkiError {
+        PkiError::Refused(CommandError::new(ErrorKind::Failed, cause))
     }
 }

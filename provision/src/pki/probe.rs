@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::client::net::{HttpEndpoint, HttpError, HttpRequest};
+use crate::command::CommandError;
 use crate::config::{Host, HttpUrl};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,23 +33,23 @@ pub(super) enum ProbeError {
 
 /// A client configuration that trusts the CAs in `bundle` and uses the given certificate. The bundle, the certificate
 /// and its key are in PEM format.
-pub(super) fn config(bundle: &str, certificate: &str, key: &str) -> Result<Arc<ClientConfig>, String> {
+pub(super) fn config(bundle: &str, certificate: &str, key: &str) -> Result<Arc<ClientConfig>, CommandError> {
     let certificates = |pem: &str| {
         CertificateDer::pem_slice_iter(pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| error.to_string())
+            .map_err(CommandError::caused_by)
     };
     let mut roots = RootCertStore::empty();
     for authority in certificates(bundle)? {
-        roots.add(authority).map_err(|error| error.to_string())?;
+        roots.add(authority).map_err(CommandError::caused_by)?;
     }
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| error.to_string())?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(CommandError::caused_by)?;
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .map_err(CommandError::caused_by)?
         .with_root_certificates(roots)
         .with_client_auth_cert(certificates(certificate)?, key)
-        .map_err(|error| error.to_string())?;
+        .map_err(CommandError::caused_by)?;
     Ok(Arc::new(config))
 }
 

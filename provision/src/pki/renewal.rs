@@ -2,12 +2,14 @@
 
 use std::fmt;
 
+use super::CertificateError;
 use super::authority::PrivateKey;
 use super::client::{SignerRecord, fetch_bundle, request_certificates, retire_old_keys};
 use super::protocol::GrantedCertificates;
 use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
 };
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Cluster, LeafRole, Spec};
 
 /// Why a certificate is created.
@@ -122,7 +124,7 @@ pub(crate) fn renewal_reason(
         return Some(RenewalReason::NotTrusted("the old one had expired".to_owned()));
     }
     if let Err(what) = leaf.verify(role, trust, now) {
-        return Some(RenewalReason::NotTrusted(what));
+        return Some(RenewalReason::NotTrusted(what.to_string()));
     }
     let missing = |name: &&String| !leaf.has_names(std::slice::from_ref(*name));
     let missing: Vec<String> = request.names.iter().filter(missing).cloned().collect();
@@ -165,10 +167,25 @@ pub(crate) fn issue_missing(
         // A host of a multi-member cluster must not create a CA automatically: each host would create its own, and the
         // members would not trust each other.
         if !dir.has_authority() && spec.cluster != Cluster::Single {
-            return Err(PkiError::Refused(format!(
-                "this host knows no CA, and a cluster has only one: on one of its hosts run provision pki init and provision token create, on the others provision pki join TOKEN@HOST:PORT; or set tls.mode = \"files\" and put your own certificates into {}",
-                dir.path().display()
-            )));
+            return Err(PkiError::Refused(
+                CommandError::failed("this host knows no CA, and a cluster has only one")
+                    .hint(Hint::run(
+                        "on one of its hosts, run",
+                        shell_command!["provision", "pki", "init"],
+                    ))
+                    .hint(Hint::run(
+                        "then run there",
+                        shell_command!["provision", "token", "create", "--allow", "NAME"],
+                    ))
+                    .hint(Hint::run(
+                        "on the others, run",
+                        shell_command!["provision", "pki", "join", "TOKEN@HOST:PORT"],
+                    ))
+                    .hint(Hint::text(format!(
+                        "or set tls.mode = \"files\" and put your own certificates into {}",
+                        dir.path().display()
+                    ))),
+            ));
         }
         ensure_ca(dir, spec, now)?;
     }
@@ -242,7 +259,7 @@ fn issue_certificates(
     let mut issued = Vec::new();
     if dir.has_authority() {
         let authority = dir.authority()?;
-        let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::Refused)?;
+        let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::refused)?;
         for (request, why) in wanted(&trust, Some(&issuer)) {
             let key = key(dir, &request, keys)?;
             let pem = authority.sign(&request, &key.pair, now)?;
@@ -304,7 +321,7 @@ fn adopt_bundle(
     now: u64,
 ) -> Result<(TrustedCas, TrustedCas), PkiError> {
     let read = |pem: &str| {
-        TrustedCas::read(pem).map_err(|why| PkiError::Refused(format!("the CAs received from the signing host: {why}")))
+        TrustedCas::read(pem).map_err(|why| PkiError::refused(format!("the CAs received from the signing host: {why}")))
     };
     let (trust, issuer) = (read(&received.bundle)?, read(&received.authority)?);
     let before = dir.trust()?;
@@ -318,7 +335,7 @@ fn adopt_bundle(
         };
         let was_trusted = before.as_ref().is_some_and(|before| is_trusted(before, &leaf));
         if was_trusted && !is_trusted(&trust, &leaf) {
-            return Err(PkiError::Refused(format!(
+            return Err(PkiError::refused(format!(
                 "the signing host no longer trusts the CA that issued {}; nothing was changed",
                 dir.certificate_path(*role).display()
             )));
@@ -345,10 +362,10 @@ pub(crate) fn install_certificate(
         if leaf.common_name == request.common_name {
             Ok(())
         } else {
-            Err(format!(
-                "its common name is {:?}, not {:?}",
-                leaf.common_name, request.common_name
-            ))
+            Err(CertificateError::CommonName {
+                found: leaf.common_name.clone(),
+                wanted: request.common_name.clone(),
+            })
         }
     };
     dir.write_pair(role, certificate, key, validate)?;
@@ -370,6 +387,7 @@ mod tests {
 
     use super::super::{FileOwner, verify_key_pair};
     use super::*;
+    use crate::command::Failure;
     use crate::config;
 
     const NOW: u64 = 1_800_000_000;
@@ -663,7 +681,7 @@ mod tests {
         let mut fixture = fixture();
         fixture.spec.cluster = Cluster::Join { known: Vec::new() };
         let error = issue_missing(&fixture.dir, &fixture.spec, "n1", NOW).expect_err("no CA yet");
-        assert!(error.to_string().contains("provision pki join"), "{error}");
+        assert!(error.with_advice().contains("provision pki join"), "{error}");
         assert!(!fixture.dir.has_authority());
         ensure_ca(&fixture.dir, &fixture.spec, NOW).expect("CA created");
         assert_eq!(fixture.issue_missing(NOW).len(), fixture.spec.tls.roles().len());

@@ -16,6 +16,7 @@ use super::{
     CertDir, CertificateAuthority, CertificateSpec, KeyPolicy, PkiError, TokenStore, cert_dir, common_name, renew_all,
 };
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, PeerMember, reach_member};
+use crate::command::CommandError;
 use crate::config::{HttpUrl, LeafRole, Spec, TimeSpan};
 
 /// Validity of a certificate that is only used to test a member. Its key is never stored. Members would report a short
@@ -116,7 +117,7 @@ pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64)
             let both = add_to_bundle(dir, &new)?;
             let pending = failing_members(spec, |url, role| {
                 let config = probe_config(&new, role, &both, now)?;
-                probe_version(url, config).map_err(|error| error.to_string())
+                probe_version(url, config).map_err(CommandError::caused_by)
             })?;
             if !pending.is_empty() {
                 return Ok(waiting(&rotation, pending));
@@ -131,7 +132,7 @@ pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64)
             let new = dir.authority()?;
             let pending = failing_members(spec, |url, role| {
                 let config = probe_config(&new, role, new.pem(), now)?;
-                probe_version(url, config).map_err(|error| error.to_string())
+                probe_version(url, config).map_err(CommandError::caused_by)
             })?;
             if !pending.is_empty() {
                 return Ok(waiting(&rotation, pending));
@@ -151,8 +152,8 @@ pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64)
                     let config = probe_config(&old, role, new.pem(), now)?;
                     match probe_version(url, config) {
                         Err(ProbeError::Refused(_)) => Ok(()),
-                        Err(error) => Err(error.to_string()),
-                        Ok(()) => Err("it still trusts the old CA".to_owned()),
+                        Err(error) => Err(CommandError::caused_by(error)),
+                        Ok(()) => Err(CommandError::failed("it still trusts the old CA")),
                     }
                 })?;
                 if !pending.is_empty() {
@@ -245,7 +246,7 @@ fn probe_config(
     role: LeafRole,
     bundle: &str,
     now: u64,
-) -> Result<Arc<ClientConfig>, String> {
+) -> Result<Arc<ClientConfig>, CommandError> {
     // The certificate has no names, because members would compare them with the connection's source address.
     let request = CertificateSpec {
         role,
@@ -253,7 +254,7 @@ fn probe_config(
         names: Vec::new(),
         validity: PROBE_VALIDITY,
     };
-    let (certificate, key) = authority.issue(&request, now).map_err(|error| error.to_string())?;
+    let (certificate, key) = authority.issue(&request, now)?;
     probe::config(bundle, &certificate, &key)
 }
 
@@ -264,7 +265,7 @@ fn probe_version(url: &HttpUrl, config: Arc<ClientConfig>) -> Result<(), ProbeEr
 /// The members that fail `check` at one of their addresses, with the reason.
 fn failing_members(
     spec: &Spec,
-    check: impl Fn(&HttpUrl, LeafRole) -> Result<(), String>,
+    check: impl Fn(&HttpUrl, LeafRole) -> Result<(), CommandError>,
 ) -> Result<Vec<String>, PkiError> {
     let mut failing = Vec::new();
     for member in members(spec)? {
@@ -276,15 +277,15 @@ fn failing_members(
         let urls = [(LeafRole::Client, &client_urls), (LeafRole::Peer, &member.peer_urls)];
         let results = urls.iter().flat_map(|(role, urls)| {
             urls.iter().map(|url| {
-                let parsed: HttpUrl = url.parse()?;
-                check(&parsed, *role).map_err(|why| format!("{url}: {why}"))
+                let parsed = url.parse::<HttpUrl>().map_err(CommandError::failed)?;
+                check(&parsed, *role).map_err(|error| error.context(url))
             })
         });
         let name = match member.name.as_str() {
             "" => "a member that never started",
             name => name,
         };
-        let found: Result<Vec<()>, String> = results.collect();
+        let found: Result<Vec<()>, CommandError> = results.collect();
         match found {
             Err(why) => failing.push(format!("{name} ({why})")),
             Ok(_) if member.client_urls.is_empty() => {
@@ -301,7 +302,7 @@ fn members(spec: &Spec) -> Result<Vec<PeerMember>, PkiError> {
     MemberClient::connect(&MemberAddress::local(spec))
         .and_then(|mut client| client.members())
         .map_err(|error| {
-            PkiError::Refused(format!(
+            PkiError::refused(format!(
                 "this host's member did not return the list of members: {error}"
             ))
         })

@@ -124,7 +124,7 @@ impl<'a> SeedJoin<'a> {
         now: u64,
     ) -> Result<Vec<IssuedCertificate>, PkiError> {
         let SeedJoin { dir, signer, .. } = self;
-        let trust = TrustedCas::read(&response.bundle).map_err(|why| refused(signer, &why))?;
+        let trust = TrustedCas::read(&response.bundle).map_err(|why| refused(signer, &why.to_string()))?;
         let received = trust.fingerprints();
         if let Some(known) = dir.trust()?
             && !known.fingerprints().iter().any(|ca| received.contains(ca))

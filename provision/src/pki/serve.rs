@@ -21,6 +21,7 @@ use super::signing::handle_request;
 use super::token::TokenStore;
 use super::{Applications, CertDir, PkiError, cert_dir};
 use crate::clock;
+use crate::command::CommandError;
 use crate::config::{LeafRole, Spec};
 use crate::host::file_error;
 
@@ -42,11 +43,11 @@ pub(crate) enum Admission {
 }
 
 /// The result of a connection, for the journal.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct ConnectionOutcome {
     pub(crate) from: String,
     /// What was signed for which host, or why nothing was. Empty after a successful check.
-    pub(crate) result: Result<String, String>,
+    pub(crate) result: Result<String, CommandError>,
 }
 
 /// Which hosts may connect now.
@@ -91,7 +92,7 @@ pub(crate) fn serve(
                 (Err(error), Ok((_, from))) => {
                     report(&ConnectionOutcome {
                         from: from.to_string(),
-                        result: Err(error.to_string()),
+                        result: Err(CommandError::caused_by(error)),
                     });
                     continue;
                 }
@@ -133,22 +134,21 @@ fn handle_connection(
     admission: Admission,
     socket: TcpStream,
     state_lock: &Mutex<()>,
-) -> Result<String, String> {
-    let to_message = |error: std::io::Error| error.to_string();
+) -> Result<String, CommandError> {
     let config = server_config(dir, admission)?;
-    let tls = ServerConnection::new(config).map_err(|error| error.to_string())?;
-    let mut connection = Connection::open(tls, socket).map_err(to_message)?;
-    let envelope: Envelope = connection.receive().map_err(to_message)?;
+    let tls = ServerConnection::new(config).map_err(CommandError::caused_by)?;
+    let mut connection = Connection::open(tls, socket).map_err(CommandError::caused_by)?;
+    let envelope: Envelope = connection.receive().map_err(CommandError::caused_by)?;
     let result = handle_request(dir, spec, &connection, &envelope, state_lock);
     match result {
         Ok((response, what)) => {
-            connection.send(&response).map_err(to_message)?;
+            connection.send(&response).map_err(CommandError::caused_by)?;
             Ok(what)
         }
         Err(why) => {
             connection
-                .send(&SigningResponse::Refused(why.clone()))
-                .map_err(to_message)?;
+                .send(&SigningResponse::Refused(why.to_string()))
+                .map_err(CommandError::caused_by)?;
             Err(why)
         }
     }
@@ -156,40 +156,38 @@ fn handle_connection(
 
 /// Builds the server's TLS configuration. The files are read again for each connection, because they change during a
 /// rotation.
-pub(super) fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig>, String> {
+pub(super) fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig>, CommandError> {
     let text = |path: std::path::PathBuf| {
-        cert_dir::read(&path)
-            .map_err(|error| error.to_string())?
-            .ok_or_else(|| format!("{} is missing", path.display()))
+        cert_dir::read(&path)?.ok_or_else(|| CommandError::failed(format!("{} is missing", path.display())))
     };
     let certificates = |pem: &str| {
         CertificateDer::pem_slice_iter(pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| error.to_string())
+            .map_err(CommandError::caused_by)
     };
     // 1. Build the chain from our own certificate and the CA certificate that a token pins.
     let mut chain = certificates(&text(dir.certificate_path(LeafRole::Server))?)?;
     chain.extend(certificates(&text(dir.bundle_path())?)?);
     let key = text(dir.key_path(LeafRole::Server))?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| error.to_string())?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(CommandError::caused_by)?;
 
     // 2. Collect the CAs that client certificates must come from.
     let mut roots = RootCertStore::empty();
     for authority in &chain[1..] {
         // Our certificates have no intermediates, so the rest of the chain are CA certificates.
-        roots.add(authority.clone()).map_err(|error| error.to_string())?;
+        roots.add(authority.clone()).map_err(CommandError::caused_by)?;
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
     let verifier = match admission {
         Admission::TokenHolders => verifier.allow_unauthenticated(),
         Admission::JoinedOnly | Admission::Closed => verifier,
     };
-    let verifier = verifier.build().map_err(|error| error.to_string())?;
+    let verifier = verifier.build().map_err(CommandError::caused_by)?;
     let config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| error.to_string())?
+        .map_err(CommandError::caused_by)?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)
-        .map_err(|error| error.to_string())?;
+        .map_err(CommandError::caused_by)?;
     Ok(Arc::new(config))
 }

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
+use crate::command::CommandError;
 use crate::config::{LeafRole, Spec, TimeSpan, is_certificate_name};
 use crate::host::render::PEER_COMMON_NAME;
 
@@ -44,7 +45,7 @@ pub(super) fn handle_request(
     connection: &Connection<ServerConnection>,
     envelope: &Envelope,
     state_lock: &Mutex<()>,
-) -> Result<(SigningResponse, String), String> {
+) -> Result<(SigningResponse, String), CommandError> {
     let signing = Signing::parse(dir, spec, &envelope.body)?;
     // A panic in another thread cannot leave incomplete files, so a poisoned lock is safe to use.
     let lock = || state_lock.lock().unwrap_or_else(PoisonError::into_inner);
@@ -58,7 +59,7 @@ pub(super) fn handle_request(
             id: &proof.id,
             host: &signing.request.host,
             keys: &fingerprint(&keys),
-            binding: &connection.binding().map_err(|error| error.to_string())?,
+            binding: &connection.binding().map_err(CommandError::caused_by)?,
             message: &envelope.body,
             proof: &proof.proof,
         };
@@ -66,7 +67,9 @@ pub(super) fn handle_request(
         JoinedHosts::update(dir, |hosts| signing.for_token(hosts, &claim)).flatten()
     } else {
         let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
-        let presented = LeafCertificate::from_der(presented.ok_or("the host sent neither a token nor a certificate")?)?;
+        let presented =
+            presented.ok_or_else(|| CommandError::failed("the host sent neither a token nor a certificate"))?;
+        let presented = LeafCertificate::from_der(presented).map_err(CommandError::caused_by)?;
         if signing.request.purpose == Purpose::Application {
             signing.for_application(&presented)
         } else {
@@ -81,33 +84,40 @@ pub(super) fn handle_request(
             .flatten()
         }
     };
-    Ok((
-        SigningResponse::Granted(granted.map_err(|error| error.to_string())?),
-        signing.describe(),
-    ))
+    Ok((SigningResponse::Granted(granted?), signing.describe()))
 }
 
 impl<'a> Signing<'a> {
-    fn parse(dir: &'a CertDir, spec: &'a Spec, body: &str) -> Result<Signing<'a>, String> {
-        let request: SigningRequest = serde_json::from_str(body).map_err(|error| error.to_string())?;
+    fn parse(dir: &'a CertDir, spec: &'a Spec, body: &str) -> Result<Signing<'a>, CommandError> {
+        let request: SigningRequest = serde_json::from_str(body).map_err(CommandError::caused_by)?;
         let names: Vec<String> = request.leaves.iter().flat_map(|leaf| leaf.names.clone()).collect();
         if names.len() > NAMES_MAX * LeafRole::ALL.len() || request.leaves.len() > LeafRole::ALL.len() {
-            return Err("the request has more certificates or names than a host needs".to_owned());
+            return Err(CommandError::failed(
+                "the request has more certificates or names than a host needs",
+            ));
         }
         if !is_certificate_name(&request.host) {
-            return Err(format!("{:?} is not a valid host name", request.host));
+            return Err(CommandError::failed(format!(
+                "{:?} is not a valid host name",
+                request.host
+            )));
         }
         if let Some(bad) = names.iter().find(|name| !is_certificate_name(name)) {
-            return Err(format!("{bad:?} is not a valid name for a certificate"));
+            return Err(CommandError::failed(format!(
+                "{bad:?} is not a valid name for a certificate"
+            )));
         }
         let mut csrs = Vec::new();
         for leaf in &request.leaves {
             let listens = matches!(leaf.role, LeafRole::Server | LeafRole::Peer);
             if listens == leaf.names.is_empty() {
-                return Err(format!("the names do not match a {} certificate", leaf.role));
+                return Err(CommandError::failed(format!(
+                    "the names do not match a {} certificate",
+                    leaf.role
+                )));
             }
             let csr = CertificateSigningRequestParams::from_pem(&leaf.request);
-            csrs.push(csr.map_err(|error| format!("the request for {}: {error}", leaf.role))?);
+            csrs.push(csr.map_err(|error| CommandError::failed(format!("the request for {}: {error}", leaf.role)))?);
         }
         Ok(Signing {
             dir,
@@ -126,7 +136,7 @@ impl<'a> Signing<'a> {
 
     fn for_token(&self, hosts: &mut JoinedHosts, claim: &TokenClaim<'_>) -> Result<GrantedCertificates, PkiError> {
         let redeemed = TokenStore::update(self.dir, |tokens| tokens.redeem(claim, &self.names, self.now))?
-            .map_err(PkiError::Refused)?;
+            .map_err(PkiError::refused)?;
         let (granted, peer) = self.sign_for_host()?;
         let host = JoinedHost {
             name: self.request.host.clone(),
@@ -135,7 +145,7 @@ impl<'a> Signing<'a> {
             peer: peer.and_then(|peer| self.peer_address(&peer)),
             seen: self.now,
         };
-        hosts.join(host).map_err(PkiError::Refused)?;
+        hosts.join(host)?;
         Ok(GrantedCertificates {
             signer_proof: Some(redeemed.signer_proof),
             ..granted
@@ -154,15 +164,15 @@ impl<'a> Signing<'a> {
             .find_by_fingerprint(&fingerprint)
             .filter(|host| host.name == *name && presented.common_name == PEER_COMMON_NAME)
             .ok_or_else(|| {
-                PkiError::Refused("no host has joined with this certificate; join again with a token".to_owned())
+                PkiError::refused("no host has joined with this certificate; join again with a token".to_owned())
             })?;
         if let Some(other) = self.names.iter().find(|it| !allows(&host.allowed, it)) {
-            return Err(PkiError::Refused(format!(
+            return Err(PkiError::refused(format!(
                 "{name} is not allowed to use the name {other}; join again with a token that allows it"
             )));
         }
         if self.needs_membership() && !may_be_member {
-            return Err(PkiError::Refused(format!(
+            return Err(PkiError::refused(format!(
                 "{name} is not a member of the cluster, so it needs a token"
             )));
         }
@@ -190,7 +200,7 @@ impl<'a> Signing<'a> {
             .get(name)
             .filter(|_| *name == self.request.host && presented.names.is_empty())
         else {
-            return Err(PkiError::Refused(format!("the cluster's file has no client {name:?}")));
+            return Err(PkiError::refused(format!("the cluster's file has no client {name:?}")));
         };
         let has_issued = |ca: &CertificateAuthority| {
             TrustedCas::read(ca.pem())
@@ -199,7 +209,7 @@ impl<'a> Signing<'a> {
         };
         let candidates = [Some(self.dir.authority()?), self.dir.authority_named("next").ok()];
         let Some(authority) = candidates.into_iter().flatten().find(has_issued) else {
-            return Err(PkiError::Refused(format!(
+            return Err(PkiError::refused(format!(
                 "the CA was replaced; {name} needs new files from provision deploy"
             )));
         };
@@ -234,7 +244,7 @@ impl<'a> Signing<'a> {
             };
             let pem = authority.sign(&certificate, &csr.public_key, self.now)?;
             if leaf.role == LeafRole::Peer {
-                peer = Some(LeafCertificate::read(&pem).map_err(PkiError::Refused)?);
+                peer = Some(LeafCertificate::read(&pem).map_err(PkiError::refused)?);
             }
             leaves.push(pem);
         }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::names::advertised_names;
 use super::{CertDir, LeafCertificate, PkiError, PkiInventory, certificate_spec, check_signer, host_name, kubeadm};
 use crate::clock;
+use crate::command::{CommandError, Failure, Hint};
 use crate::config::{LeafRole, Spec, TlsMode};
 
 /// A certificate needs attention if it expires in fewer than this many days.
@@ -90,7 +91,7 @@ pub(crate) fn certificate_statuses(dir: &CertDir, spec: &Spec, host: &str, now: 
 pub(crate) fn renewal_warnings(spec: &Spec) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(Err(error)) = check_signer(spec) {
-        warnings.push(format!("a renewal would fail: {error}"));
+        warnings.push(format!("a renewal would fail: {}", error.with_advice()));
     }
     let inventory = PkiInventory::read(spec, &host_name(), clock::unix_seconds());
     warnings.extend(inventory.ok().and_then(|it| it.rotation_warning()));
@@ -108,7 +109,7 @@ fn examine<P: IntoIterator<Item = CertificateProblem>>(
             return (Some(leaf), problems);
         }
         Ok(None) => ProblemKind::Missing.with_reason("the file is missing"),
-        Err(error) => ProblemKind::File.with_reason(error.to_string()),
+        Err(error) => ProblemKind::File.with_reason(error.with_advice()),
     };
     (None, vec![problem])
 }
@@ -175,13 +176,13 @@ fn find_problems(
         let key = dir.key_path(role);
         problems.push(ProblemKind::File.with_reason(format!("{} does not match it", key.display())));
     } else if let Err(why) = check_key_mode(dir, role, leaf) {
-        problems.push(ProblemKind::KeyExposed.with_reason(why));
+        problems.push(ProblemKind::KeyExposed.with_reason(why.to_string()));
     }
     // An invalid bundle is reported in its own row, and expiry is checked separately, so this check ignores both.
     if let Ok(Some(trust)) = dir.trust()
         && let Err(why) = leaf.verify(role, &trust, leaf.clamp_to_validity(now))
     {
-        problems.push(ProblemKind::Chain.with_reason(why));
+        problems.push(ProblemKind::Chain.with_reason(why.to_string()));
     }
     problems.extend(validity_problem(leaf, now));
     let names = match spec.tls.mode {
@@ -191,7 +192,7 @@ fn find_problems(
         TlsMode::Files | TlsMode::Off => advertised_names(spec, role, host),
     };
     if let Err(why) = leaf.verify_names(&names) {
-        problems.push(ProblemKind::Name.with_reason(why));
+        problems.push(ProblemKind::Name.with_reason(why.to_string()));
     }
     problems
 }
@@ -209,19 +210,20 @@ fn validity_problem(leaf: &LeafCertificate, now: u64) -> Option<CertificateProbl
     })
 }
 
-fn check_key_mode(dir: &CertDir, role: LeafRole, leaf: &LeafCertificate) -> Result<(), String> {
+fn check_key_mode(dir: &CertDir, role: LeafRole, leaf: &LeafCertificate) -> Result<(), CommandError> {
     let path = dir.key_path(role);
     let mode = std::fs::metadata(&path)
-        .map_err(|error| format!("{}: {error}", path.display()))?
+        .map_err(|error| CommandError::failed(format!("{}: {error}", path.display())))?
         .permissions()
         .mode();
     match mode & 0o007 {
         0 => Ok(()),
-        _ => Err(format!(
-            "all users can read the {} key {}; set its mode to 0640",
+        _ => Err(CommandError::failed(format!(
+            "all users can read the {} key {}",
             leaf.key_kind,
             path.display()
-        )),
+        ))
+        .hint(Hint::text("set its mode to 0640"))),
     }
 }
 

@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 
 use super::authority::random_bytes;
 use super::{CertDir, PkiError, cert_dir};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::is_certificate_name;
 
 const TOKEN_PREFIX: &str = "NT1";
@@ -20,6 +21,19 @@ const TOKEN_PREFIX: &str = "NT1";
 const TOKENS_MAX: usize = 64;
 /// After this many wrong proofs a token becomes invalid, to prevent guessing.
 const FAILURES_MAX: u32 = 10;
+
+/// Why a host cannot redeem a token.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum TokenRejection {
+    #[error("the token is unknown or expired, or its proof is wrong")]
+    Unknown,
+    #[error("the token does not allow the name {name}; it allows {allowed}")]
+    NameNotAllowed { name: String, allowed: String },
+    #[error("the token was already used by another host")]
+    BoundToOtherHost,
+    #[error("the token was already used by as many hosts as it allows")]
+    UsedUp,
+}
 
 /// A token as given to a host.
 #[derive(Clone, PartialEq, Eq)]
@@ -234,14 +248,22 @@ impl TokenStore {
     pub(crate) fn create(&mut self, pin: String, policy: TokenPolicy, now: u64) -> Result<Token, PkiError> {
         self.tokens.retain(|token| token.is_valid(now));
         if self.tokens.len() >= TOKENS_MAX {
-            return Err(PkiError::Refused(format!(
-                "there are already {TOKENS_MAX} valid tokens; see: provision token list, provision token revoke"
-            )));
+            return Err(PkiError::Refused(
+                CommandError::failed(format!("there are already {TOKENS_MAX} valid tokens"))
+                    .hint(Hint::run("see", shell_command!["provision", "token", "list"]))
+                    .hint(Hint::run(
+                        "to revoke one",
+                        shell_command!["provision", "token", "revoke", "ID"],
+                    )),
+            ));
         }
         if let Some(bad) = policy.allowed.iter().find(|name| !is_allow_pattern(name)) {
-            return Err(PkiError::Refused(format!(
-                "{bad:?} is not a valid value for --allow; use a host name, \"*.example.org\", an IP address, a network such as 10.0.0.0/24, or * for everything"
-            )));
+            return Err(PkiError::Refused(
+                CommandError::failed(format!("{bad:?} is not a valid value for --allow")).hint(Hint::text(
+                    "use a host name, \"*.example.org\", an IP address, a network such as 10.0.0.0/24, or * for \
+                     everything",
+                )),
+            ));
         }
         let token = TokenSecret::generate()?;
         self.tokens.push(token.record(policy, None));
@@ -267,23 +289,29 @@ impl TokenStore {
     /// # Errors
     /// When the claim is rejected. The error is sent to the requesting host, so it has no details that would help an
     /// attacker.
-    pub(super) fn redeem(&mut self, claim: &TokenClaim<'_>, names: &[String], now: u64) -> Result<Redeemed, String> {
-        let unknown = || "the token is unknown or expired, or its proof is wrong".to_owned();
+    pub(super) fn redeem(
+        &mut self,
+        claim: &TokenClaim<'_>,
+        names: &[String],
+        now: u64,
+    ) -> Result<Redeemed, TokenRejection> {
         let token = self.tokens.iter_mut().find(|token| token.id == claim.id);
-        let token = token.filter(|token| token.is_valid(now)).ok_or_else(unknown)?;
+        let token = token
+            .filter(|token| token.is_valid(now))
+            .ok_or(TokenRejection::Unknown)?;
         if !token.verify_proof(claim.binding, claim.message, claim.proof) {
             token.failures += 1;
-            return Err(unknown());
+            return Err(TokenRejection::Unknown);
         }
         if let Some(name) = names.iter().find(|name| !allows(&token.allowed, name)) {
-            return Err(format!(
-                "the token does not allow the name {name}; it allows {}",
-                token.allowed.join(", ")
-            ));
+            return Err(TokenRejection::NameNotAllowed {
+                name: name.clone(),
+                allowed: token.allowed.join(", "),
+            });
         }
         match &mut token.seed {
             Some(SeedUse::BoundTo(keys)) if keys != claim.keys => {
-                return Err("the token was already used by another host".to_owned());
+                return Err(TokenRejection::BoundToOtherHost);
             }
             Some(state) => {
                 *state = SeedUse::BoundTo(claim.keys.to_owned());
@@ -294,7 +322,7 @@ impl TokenStore {
         }
         let hosts_max = usize::try_from(token.hosts_max).unwrap_or(usize::MAX);
         if !token.keys.contains(claim.keys) && token.keys.len().max(token.hosts.len()) >= hosts_max {
-            return Err("the token was already used by as many hosts as it allows".to_owned());
+            return Err(TokenRejection::UsedUp);
         }
         token.keys.insert(claim.keys.to_owned());
         token.hosts.insert(claim.host.to_owned());
@@ -413,7 +441,7 @@ mod tests {
         }
     }
 
-    fn redeem(tokens: &mut TokenStore, token: &Token, host: &str, name: &str, now: u64) -> Result<(), String> {
+    fn redeem(tokens: &mut TokenStore, token: &Token, host: &str, name: &str, now: u64) -> Result<(), TokenRejection> {
         let proof = token.without_pin().proof(b"binding", "message");
         let claim = claim(token, host, &proof);
         tokens.redeem(&claim, &[name.to_owned()], now).map(|_| ())
@@ -446,9 +474,9 @@ mod tests {
             assert_eq!(redeem(&mut tokens, &token, host, "x", 99), Ok(()));
         }
         let error = redeem(&mut tokens, &token, "n4", "x", 99).expect_err("a third");
-        assert!(error.contains("as many hosts"), "{error}");
+        assert!(error.to_string().contains("as many hosts"), "{error}");
         let error = redeem(&mut tokens, &token, "n2", "x", 100).expect_err("too late");
-        assert!(error.contains("expired"), "{error}");
+        assert!(error.to_string().contains("expired"), "{error}");
         assert!(tokens.any_valid(99) && !tokens.any_valid(100));
     }
 

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::host::{run_command, wait_for};
+use crate::host::{CommandOutput, run_command, wait_for};
 
 const SINGLE: Fixture = PRODUCTION.single_member("the test restores on one host, or needs a large database");
 /// After this time, a call to a paused member is repeated on another.
@@ -85,11 +85,11 @@ pub(crate) fn call<T>(
 }
 
 /// Runs a `holdfast` subcommand against a member, and returns its JSON output or its error.
-pub(crate) fn tool(member: &Member, arguments: &[&str]) -> Result<Value, String> {
+pub(crate) fn tool(member: &Member, arguments: &[&str]) -> Result<Value, CommandOutput> {
     let flags = ["-w", "json", "--endpoints", &member.url];
     let mut command = offline_tool::command([arguments, &flags].concat());
     let mut output = run_command(command.stdin(Stdio::null()));
-    output.lines.pop().filter(|_| output.code == 0).ok_or(output.errors)
+    output.lines.pop().filter(|_| output.code == 0).ok_or(output)
 }
 
 impl Member {

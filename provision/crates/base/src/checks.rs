@@ -5,6 +5,58 @@
 
 use serde::{Deserialize, Serialize};
 
+use std::fmt::Display;
+
+/// Why a file of checks is rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidCheck {
+    #[error("line {line}: {cause}")]
+    AtLine { line: usize, cause: Box<InvalidCheck> },
+    #[error("{name:?} needs a running system: move it to [[booted]]")]
+    NeedsRunningSystem { name: String },
+    #[error("unit needs active or enabled")]
+    UnitWithoutState,
+    #[error("command needs a program")]
+    EmptyCommand,
+    #[error("sysctl needs a value")]
+    SysctlWithoutValue,
+    #[error("a check needs a subject")]
+    NoSubject,
+    #[error("a check has exactly one of {subjects}")]
+    NotOneSubject { subjects: String },
+    #[error("{word} does not apply to a {subject}")]
+    ForeignKey { word: &'static str, subject: &'static str },
+    #[error("mode {text:?} must be four octal digits, as in 0640")]
+    Mode { text: String },
+    #[error("owner {owner:?} must name user and group, as in root:holdfast")]
+    Owner { owner: String },
+    #[error("path {path:?} must begin with a slash and not end with one")]
+    Path { path: String },
+    #[error(transparent)]
+    Syntax(#[from] toml::de::Error),
+}
+
+/// How a file or a directory differs from its check.
+#[derive(Debug, thiserror::Error)]
+pub enum EntryMismatch {
+    #[error("is not there")]
+    Missing,
+    #[error("is no file")]
+    NotAFile,
+    #[error("is no directory")]
+    NotADirectory,
+    #[error("is there")]
+    Present,
+    #[error("is {found} instead of {mode} {owner}")]
+    Access { found: String, mode: String, owner: String },
+    #[error("holds {found}")]
+    Holds { found: String },
+    #[error("is empty")]
+    Empty,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
 /// All checks of one image.
 #[derive(Debug, PartialEq)]
 pub struct Checks {
@@ -100,9 +152,9 @@ pub struct CheckResult {
 /// Read access to a file system, either this host's or the one in an image file.
 pub trait FileSystemView {
     /// The metadata of a path, or `None` if it does not exist. Symlinks are not followed.
-    fn entry(&self, path: &str) -> Result<Option<Entry>, String>;
+    fn entry(&self, path: &str) -> std::io::Result<Option<Entry>>;
     /// The names of a directory's entries.
-    fn names(&self, dir: &str) -> Result<Vec<String>, String>;
+    fn names(&self, dir: &str) -> std::io::Result<Vec<String>>;
 }
 
 /// The metadata of a path.
@@ -118,14 +170,14 @@ pub struct Entry {
 
 impl Checks {
     /// Parses a checks file. An error describes the problem and gives the line number.
-    pub fn parse(text: &str) -> Result<Checks, String> {
-        let raw: RawChecks = toml::from_str(text).map_err(|error| error.to_string())?;
+    pub fn parse(text: &str) -> Result<Checks, InvalidCheck> {
+        let raw: RawChecks = toml::from_str(text)?;
         Ok(Checks {
             sealed: validate_all(text, raw.sealed, |check| match check {
                 Check::Entry(check) => Ok(check),
                 other => {
                     let name = other.name();
-                    Err(format!("{name:?} needs a running system: move it to [[booted]]"))
+                    Err(InvalidCheck::NeedsRunningSystem { name })
                 }
             })?,
             booted: validate_all(text, raw.booted, Ok)?,
@@ -137,8 +189,8 @@ impl Checks {
 fn validate_all<C>(
     text: &str,
     raw: Vec<toml::Spanned<RawCheck>>,
-    of_kind: impl Fn(Check) -> Result<C, String>,
-) -> Result<Vec<C>, String> {
+    of_kind: impl Fn(Check) -> Result<C, InvalidCheck>,
+) -> Result<Vec<C>, InvalidCheck> {
     raw.into_iter()
         .map(|check| {
             let line = text[..check.span().start].matches('\n').count() + 1;
@@ -146,7 +198,10 @@ fn validate_all<C>(
                 .into_inner()
                 .validate()
                 .and_then(&of_kind)
-                .map_err(|message| format!("line {line}: {message}"))
+                .map_err(|cause| InvalidCheck::AtLine {
+                    line,
+                    cause: Box::new(cause),
+                })
         })
         .collect()
 }
@@ -168,16 +223,16 @@ impl Check {
     }
 
     /// Builds the result from the observed state, which is `Err` if the check failed.
-    pub fn to_result(&self, found: Result<String, String>) -> CheckResult {
+    pub fn to_result(&self, found: Result<String, impl Display>) -> CheckResult {
         CheckResult::new(self.name(), found)
     }
 }
 
 impl CheckResult {
     /// Builds a result from the observed state, which is `Err` if the check failed.
-    pub fn new(name: String, found: Result<String, String>) -> CheckResult {
+    pub fn new(name: String, found: Result<String, impl Display>) -> CheckResult {
         let passed = found.is_ok();
-        let (Ok(found) | Err(found)) = found;
+        let found = found.unwrap_or_else(|error| error.to_string());
         CheckResult { name, passed, found }
     }
 }
@@ -197,16 +252,16 @@ impl EntryCheck {
     }
 
     /// Returns a description of the observed state: `Ok` if it matches, `Err` otherwise.
-    pub fn inspect(&self, file_system: &dyn FileSystemView) -> Result<String, String> {
+    pub fn inspect(&self, file_system: &dyn FileSystemView) -> Result<String, EntryMismatch> {
         match self {
             EntryCheck::File {
                 path,
                 attributes,
                 empty,
             } => {
-                let entry = file_system.entry(path)?.ok_or("is not there")?;
+                let entry = file_system.entry(path)?.ok_or(EntryMismatch::Missing)?;
                 if entry.mode & KIND_BITS != REGULAR_FILE {
-                    return Err("is no file".to_owned());
+                    return Err(EntryMismatch::NotAFile);
                 }
                 expect_empty(*empty, entry.bytes == 0, &format!("{} bytes", entry.bytes))?;
                 attributes.inspect(&entry)
@@ -217,16 +272,16 @@ impl EntryCheck {
                 empty,
                 without_prefix,
             } => {
-                let entry = file_system.entry(path)?.ok_or("is not there")?;
+                let entry = file_system.entry(path)?.ok_or(EntryMismatch::Missing)?;
                 if entry.mode & KIND_BITS != DIR {
-                    return Err("is no directory".to_owned());
+                    return Err(EntryMismatch::NotADirectory);
                 }
                 check_names(&file_system.names(path)?, *empty, without_prefix.as_deref())?;
                 attributes.inspect(&entry)
             }
             EntryCheck::Absent { path } => match file_system.entry(path)? {
                 None => Ok("absent".to_owned()),
-                Some(_) => Err("is there".to_owned()),
+                Some(_) => Err(EntryMismatch::Present),
             },
         }
     }
@@ -237,7 +292,7 @@ const REGULAR_FILE: u32 = 0o100_000;
 const DIR: u32 = 0o040_000;
 
 impl Attributes {
-    fn inspect(&self, entry: &Entry) -> Result<String, String> {
+    fn inspect(&self, entry: &Entry) -> Result<String, EntryMismatch> {
         let mode = entry.mode & 0o7777;
         let found = format!("{mode:04o} {}", entry.owner);
         if self.mode.is_some_and(|wanted| wanted != mode)
@@ -247,25 +302,31 @@ impl Attributes {
                 .mode
                 .map_or_else(|| "any mode".to_owned(), |mode| format!("{mode:04o}"));
             let owner = self.owner.as_deref().unwrap_or("any owner");
-            return Err(format!("is {found} instead of {mode} {owner}"));
+            return Err(EntryMismatch::Access {
+                found,
+                mode,
+                owner: owner.to_owned(),
+            });
         }
         Ok(found)
     }
 }
 
-fn expect_empty(expected: Option<bool>, is_empty: bool, found: &str) -> Result<(), String> {
+fn expect_empty(expected: Option<bool>, is_empty: bool, found: &str) -> Result<(), EntryMismatch> {
     match expected {
-        Some(true) if !is_empty => Err(format!("holds {found}")),
-        Some(false) if is_empty => Err("is empty".to_owned()),
+        Some(true) if !is_empty => Err(EntryMismatch::Holds {
+            found: found.to_owned(),
+        }),
+        Some(false) if is_empty => Err(EntryMismatch::Empty),
         _ => Ok(()),
     }
 }
 
-fn check_names(names: &[String], empty: Option<bool>, without_prefix: Option<&str>) -> Result<(), String> {
+fn check_names(names: &[String], empty: Option<bool>, without_prefix: Option<&str>) -> Result<(), EntryMismatch> {
     expect_empty(empty, names.is_empty(), &names.join(", "))?;
     without_prefix
         .and_then(|prefix| names.iter().find(|name| name.starts_with(prefix)))
-        .map_or(Ok(()), |name| Err(format!("holds {name}")))
+        .map_or(Ok(()), |name| Err(EntryMismatch::Holds { found: name.clone() }))
 }
 
 #[derive(Deserialize)]
@@ -299,7 +360,7 @@ struct RawCheck {
 }
 
 impl RawCheck {
-    fn validate(self) -> Result<Check, String> {
+    fn validate(self) -> Result<Check, InvalidCheck> {
         self.require_one_subject()?;
         let attributes = self.attributes()?;
         let check = if let Some(path) = self.file {
@@ -320,7 +381,7 @@ impl RawCheck {
             Check::Entry(EntryCheck::Absent { path })
         } else if let Some(name) = self.unit {
             if self.active.is_none() && self.enabled.is_none() {
-                return Err("unit needs active or enabled".to_owned());
+                return Err(InvalidCheck::UnitWithoutState);
             }
             Check::Unit {
                 name,
@@ -331,7 +392,7 @@ impl RawCheck {
             Check::Port(port)
         } else if let Some(argv) = self.command {
             if argv.is_empty() {
-                return Err("command needs a program".to_owned());
+                return Err(InvalidCheck::EmptyCommand);
             }
             Check::Command {
                 argv,
@@ -339,17 +400,17 @@ impl RawCheck {
                 output: self.output,
             }
         } else if let Some(key) = self.sysctl {
-            let value = self.value.ok_or("sysctl needs a value")?;
+            let value = self.value.ok_or(InvalidCheck::SysctlWithoutValue)?;
             Check::Sysctl { key, value }
         } else {
-            return Err("a check needs a subject".to_owned());
+            return Err(InvalidCheck::NoSubject);
         };
         Ok(check)
     }
 
     /// Requires that the check names exactly one subject, such as a file or a unit, and sets only the keys that apply
     /// to that subject.
-    fn require_one_subject(&self) -> Result<(), String> {
+    fn require_one_subject(&self) -> Result<(), InvalidCheck> {
         let subjects = [
             ("file", self.file.is_some(), &["mode", "owner", "empty"][..]),
             (
@@ -366,7 +427,9 @@ impl RawCheck {
         let mut named = subjects.iter().filter(|(_, is_named, _)| *is_named);
         let (Some((subject, _, allowed)), None) = (named.next(), named.next()) else {
             let names: Vec<_> = subjects.iter().map(|(name, ..)| *name).collect();
-            return Err(format!("a check has exactly one of {}", names.join(", ")));
+            return Err(InvalidCheck::NotOneSubject {
+                subjects: names.join(", "),
+            });
         };
         let words = [
             ("mode", self.mode.is_some()),
@@ -380,25 +443,25 @@ impl RawCheck {
             ("value", self.value.is_some()),
         ];
         match words.iter().find(|(word, is_set)| *is_set && !allowed.contains(word)) {
-            Some((word, _)) => Err(format!("{word} does not apply to a {subject}")),
+            Some((word, _)) => Err(InvalidCheck::ForeignKey { word, subject }),
             None => Ok(()),
         }
     }
 
-    fn attributes(&self) -> Result<Attributes, String> {
+    fn attributes(&self) -> Result<Attributes, InvalidCheck> {
         let mode = match &self.mode {
             Some(text) => Some(
                 u32::from_str_radix(text, 8)
                     .ok()
                     .filter(|mode| *mode <= 0o7777 && text.len() == 4)
-                    .ok_or_else(|| format!("mode {text:?} must be four octal digits, as in 0640"))?,
+                    .ok_or_else(|| InvalidCheck::Mode { text: text.clone() })?,
             ),
             None => None,
         };
         if let Some(owner) = &self.owner
             && !owner.contains(':')
         {
-            return Err(format!("owner {owner:?} must name user and group, as in root:holdfast"));
+            return Err(InvalidCheck::Owner { owner: owner.clone() });
         }
         Ok(Attributes {
             mode,
@@ -407,11 +470,11 @@ impl RawCheck {
     }
 }
 
-fn absolute(path: String) -> Result<String, String> {
+fn absolute(path: String) -> Result<String, InvalidCheck> {
     if path.starts_with('/') && (path.len() == 1 || !path.ends_with('/')) {
         return Ok(path);
     }
-    Err(format!("path {path:?} must begin with a slash and not end with one"))
+    Err(InvalidCheck::Path { path })
 }
 
 #[cfg(test)]
@@ -422,7 +485,7 @@ mod tests {
     fn check(text: &str, expected: Result<Check, &str>) {
         match (Checks::parse(&format!("[[booted]]\n{text}")), expected) {
             (Ok(checks), Ok(expected)) => assert_eq!(checks.booted, [expected]),
-            (Err(message), Err(part)) => assert!(message.contains(part), "{message}"),
+            (Err(message), Err(part)) => assert!(message.to_string().contains(part), "{message}"),
             (got, wanted) => panic!("{text}: {got:?} instead of {wanted:?}"),
         }
     }
@@ -464,7 +527,9 @@ mod tests {
 
     #[test]
     fn check_that_needs_a_running_system_is_rejected_in_sealed_section() {
-        let message = Checks::parse("\n\n[[sealed]]\nport = 1\n").expect_err("refused");
+        let message = Checks::parse("\n\n[[sealed]]\nport = 1\n")
+            .expect_err("refused")
+            .to_string();
         assert_eq!(
             message,
             "line 3: \"port 1\" needs a running system: move it to [[booted]]"

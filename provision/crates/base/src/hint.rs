@@ -73,6 +73,15 @@ impl Hint {
             command: Some(command),
         }
     }
+
+    /// The same advice, for an operator who is not on `host`.
+    #[must_use]
+    pub fn on_host(self, host: &str) -> Hint {
+        Hint {
+            text: format!("on {host}: {}", self.text),
+            ..self
+        }
+    }
 }
 
 impl fmt::Display for Hint {
@@ -86,8 +95,11 @@ impl fmt::Display for Hint {
 
 /// A cause and its hints as one text, for a place that has no lines for hints, such as a log or a row of a status.
 pub fn with_hints(cause: &dyn fmt::Display, hints: &[Hint]) -> String {
-    let parts = std::iter::once(cause.to_string()).chain(hints.iter().map(Hint::to_string));
-    parts.collect::<Vec<_>>().join("; ")
+    let append = |text: String, hint: &Hint| {
+        let separator = if text.ends_with('.') { "\n" } else { "; " };
+        format!("{text}{separator}{hint}")
+    };
+    hints.iter().fold(cause.to_string(), append)
 }
 
 #[cfg(test)]

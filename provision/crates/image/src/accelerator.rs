@@ -17,6 +17,21 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The start of the Linux boot banner.
 const KERNEL_BANNER: &str = "Linux version";
 
+/// Why guests are emulated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum KvmUnavailable {
+    #[error("the CPU offers no hardware virtualisation")]
+    NoCpuSupport,
+    #[error("/dev/kvm cannot be opened: {error}")]
+    Device { error: std::io::Error },
+    #[error("there is no kernel to probe KVM with")]
+    NoKernel,
+    #[error("{program} cannot be run: {error}")]
+    Qemu { program: String, error: std::io::Error },
+    #[error("a test guest did not start with KVM")]
+    GuestFailed,
+}
+
 /// The QEMU accelerator for guests.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Accelerator {
@@ -43,17 +58,17 @@ impl Accelerator {
     }
 
     /// Fails, with the reason, if KVM cannot work on this host.
-    pub(super) fn check_host() -> Result<(), String> {
+    pub(super) fn check_host() -> Result<(), KvmUnavailable> {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         // arm64 CPUs have no virtualisation flag in cpuinfo, so only the probe boot decides there.
         if Architecture::HOST == Architecture::Amd64 && !can_virtualise(&cpuinfo) {
-            return Err("the CPU offers no hardware virtualisation".to_owned());
+            return Err(KvmUnavailable::NoCpuSupport);
         }
         OpenOptions::new()
             .read(true)
             .write(true)
             .open("/dev/kvm")
-            .map_err(|error| format!("/dev/kvm cannot be opened: {error}"))?;
+            .map_err(|error| KvmUnavailable::Device { error })?;
         Ok(())
     }
 
@@ -82,9 +97,9 @@ impl Accelerator {
     }
 }
 
-fn probe(kernel: Option<&Path>) -> Result<(), String> {
+fn probe(kernel: Option<&Path>) -> Result<(), KvmUnavailable> {
     Accelerator::check_host()?;
-    let kernel = kernel.ok_or("there is no kernel to probe KVM with")?;
+    let kernel = kernel.ok_or(KvmUnavailable::NoKernel)?;
     probe_boot(kernel)
 }
 
@@ -95,7 +110,7 @@ fn can_virtualise(cpuinfo: &str) -> bool {
         .any(|line| line.split_whitespace().any(|flag| flag == "vmx" || flag == "svm"))
 }
 
-fn probe_boot(kernel: &Path) -> Result<(), String> {
+fn probe_boot(kernel: &Path) -> Result<(), KvmUnavailable> {
     let log = std::env::temp_dir().join(format!("kvm-probe-{}.log", std::process::id()));
     let host = Architecture::HOST;
     let mut child = Command::new(host.qemu())
@@ -119,17 +134,16 @@ fn probe_boot(kernel: &Path) -> Result<(), String> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .map_err(|error| format!("{} cannot be run: {error}", host.qemu()))?;
+        .map_err(|error| KvmUnavailable::Qemu {
+            program: host.qemu().to_owned(),
+            error,
+        })?;
     let seen = clock::wait_for(PROBE_TIMEOUT, || poll_banner(&log, &mut child)).unwrap_or(false);
     // The probe guest may have exited already, so an error is ignored.
     let _ = child.kill();
     let _ = child.wait();
     let _ = fs::remove_file(&log);
-    if seen {
-        Ok(())
-    } else {
-        Err("a test guest did not start with KVM".to_owned())
-    }
+    if seen { Ok(()) } else { Err(KvmUnavailable::GuestFailed) }
 }
 
 fn poll_banner(log: &Path, child: &mut Child) -> Option<bool> {

@@ -3,8 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::hint::{Hint, ShellCommand};
 use provision_base::output::print_stderr;
 use provision_base::progress::{Step, skip};
+use provision_base::shell_command;
 use serde::Serialize;
 
 use super::architecture::Architecture;
@@ -31,7 +33,7 @@ pub(super) struct AppliancePlan {
     /// The client for the smoke test: holdfast or etcdctl.
     pub(super) client: PathBuf,
     /// The command that stops this appliance, for hints.
-    pub(super) stop_command: String,
+    pub(super) stop_command: ShellCommand,
     pub(super) accelerator: AcceleratorChoice,
     pub(super) memory_mib: u32,
 }
@@ -49,7 +51,7 @@ pub(super) struct Appliance {
 /// Starts the appliance unless it is already running, then puts and gets a key as a smoke test.
 pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
     if !plan.image.is_file() {
-        let remedy = "make it with `provision image build`";
+        let remedy = Hint::run("make it with", shell_command!["provision", "image", "build"]);
         return Err(ImageError::missing("image", &plan.image, remedy));
     }
     let _lock = DirLock::acquire(&plan.dir)?;
@@ -130,11 +132,12 @@ fn boot(plan: &AppliancePlan, dir: &Path, key: &SshKey) -> Result<LocalVm, Image
             Ok(vm)
         }
         Some(false) => Err(machine.error("QEMU exited before the server responded")),
-        None => Err(machine.error(format!(
-            "the server did not respond within {} s; `{}` stops the guest",
-            accelerator.boot_timeout().as_secs(),
-            plan.stop_command
-        ))),
+        None => Err(machine
+            .error(format!(
+                "the server did not respond within {} s",
+                accelerator.boot_timeout().as_secs()
+            ))
+            .hint(Hint::run("to stop the guest", plan.stop_command.clone()))),
     }
 }
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use provision_base::builder::AcceleratorChoice;
 use provision_base::elf::libc_version;
+use provision_base::hint::Hint;
 use provision_base::progress::{Step, skip};
+use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
 
 use super::accelerator::Accelerator;
@@ -186,8 +188,10 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
 /// Copies a binary into `dir` without its symbols.
 fn strip(from: &Path, dir: &Path, name: &str) -> Result<PathBuf, ImageError> {
     if !from.is_file() {
-        let remedy =
-            format!("install it, build it with `cargo build --release -p {name}`, or name another with --{name}");
+        let remedy = Hint::run(
+            format!("install it, name another with --{name}, or build it with"),
+            shell_command!["cargo", "build", "--release", "-p", name],
+        );
         return Err(ImageError::missing("program", from, remedy));
     }
     let to = dir.join(name);

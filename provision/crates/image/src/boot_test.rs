@@ -22,8 +22,11 @@ use super::report::{Measurements, TestCase, TestReport};
 use provision_base::builder::AcceleratorChoice;
 use provision_base::checks::{CheckResult, Checks};
 use provision_base::clock;
+use provision_base::hint::Hint;
+use provision_base::hint::with_hints;
 use provision_base::paths;
 use provision_base::progress::Step;
+use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
 
 /// The server's client port in the guest.
@@ -60,7 +63,7 @@ pub(super) struct BootTestPlan {
 /// Runs the whole boot test; the report is complete even if parts failed.
 pub(super) fn run(plan: &BootTestPlan) -> Result<TestReport, ImageError> {
     if !plan.image.is_file() {
-        let remedy = "make it with `provision image build`";
+        let remedy = Hint::run("make it with", shell_command!["provision", "image", "build"]);
         return Err(ImageError::missing("image", &plan.image, remedy));
     }
     let _lock = DirLock::acquire(&plan.work)?;
@@ -104,7 +107,8 @@ impl<'a> BootTest<'a> {
     fn prepare(plan: &'a BootTestPlan) -> Result<Self, ImageError> {
         let dir = plan.description.dir.display().to_string();
         let checks_text = plan.description.checks()?;
-        let checks = Checks::parse(&checks_text).map_err(|message| failed(&format!("checks of {dir}"), &message))?;
+        let checks =
+            Checks::parse(&checks_text).map_err(|message| failed(&format!("checks of {dir}"), &message.to_string()))?;
         let work = fs::canonicalize(&plan.work).map_err(file_error("find", &plan.work))?;
         let figures = Measurements {
             image_bytes: fs::metadata(&plan.image)
@@ -488,7 +492,7 @@ impl<'a> BootTest<'a> {
         start_time: Instant,
         result: Result<String, ImageError>,
     ) {
-        let found = result.map_err(|error| error.to_string());
+        let found = result.map_err(|error| with_hints(&error, &error.hints()));
         self.record(part, start_time, CheckResult::new(name.to_owned(), found));
     }
 

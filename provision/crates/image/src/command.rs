@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::hint::{Hint, ShellCommand};
 use provision_base::progress::{Step, note};
+use provision_base::shell_command;
 use serde_json::json;
 
 use provision_base::builder::{
@@ -279,7 +281,12 @@ fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> 
         image: arguments.image_file.clone(),
         dir: dir.clone(),
         client: find_client(arguments.etcdctl.as_deref())?,
-        stop_command: stop_command(dir, DEFAULT_APPLIANCE_DIR, "stop", "appliance-stop"),
+        stop_command: stop_command(
+            dir,
+            DEFAULT_APPLIANCE_DIR,
+            shell_command!["provision", "image", "stop"],
+            "appliance-stop",
+        ),
         accelerator: arguments.accelerator,
         memory_mib: arguments.memory,
     };
@@ -307,7 +314,12 @@ fn start_cluster(arguments: &StartClusterArguments, output: &Output) -> Result<(
         image: arguments.image_file.clone(),
         dir: dir.clone(),
         client: find_client(None)?,
-        stop_command: stop_command(dir, DEFAULT_CLUSTER_DIR, "stop-cluster", "cluster-stop"),
+        stop_command: stop_command(
+            dir,
+            DEFAULT_CLUSTER_DIR,
+            shell_command!["provision", "image", "stop-cluster"],
+            "cluster-stop",
+        ),
         accelerator: arguments.accelerator,
         memory_mib: arguments.memory,
     };
@@ -339,17 +351,22 @@ fn find_client(etcdctl: Option<&Path>) -> Result<PathBuf, ImageError> {
         return find_etcdctl(etcdctl);
     }
     let beside = find_provisioner()?.with_file_name("holdfast");
-    first_file(&[&beside, Path::new("target/release/holdfast")], "holdfast")
-        .ok_or_else(|| ImageError::missing("client", &beside, "install it, or name an etcdctl with --etcdctl"))
+    first_file(&[&beside, Path::new("target/release/holdfast")], "holdfast").ok_or_else(|| {
+        ImageError::missing(
+            "client",
+            &beside,
+            Hint::text("install it, or name an etcdctl with --etcdctl"),
+        )
+    })
 }
 
 /// The subcommand, or in a checkout the make target, that stops the guests of `dir`.
-fn stop_command(dir: &Path, default_dir: &str, subcommand: &str, target: &str) -> String {
+fn stop_command(dir: &Path, default_dir: &str, command: ShellCommand, target: &str) -> ShellCommand {
     if dir != Path::new(default_dir) {
-        format!("provision image {subcommand} --folder {}", dir.display())
+        command.args(["--folder", &dir.to_string_lossy()])
     } else if is_in_checkout() {
-        format!("make {target}")
+        shell_command!["make", target]
     } else {
-        format!("provision image {subcommand}")
+        command
     }
 }

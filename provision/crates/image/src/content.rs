@@ -17,7 +17,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use ext4_view::{Ext4, Ext4Read};
+use provision_base::hint::Hint;
 use provision_base::image_release::{OS_RELEASE, VERSION_PREFIX};
+use provision_base::shell_command;
 
 use super::customization::IMAGE_RELEASE;
 use super::digest;
@@ -66,7 +68,7 @@ impl SystemContent {
             return Self::read_tree(system);
         }
         if !system.is_file() {
-            let remedy = "make it with `provision image build`";
+            let remedy = Hint::run("make it with", shell_command!["provision", "image", "build"]);
             return Err(ImageError::missing("image or directory", system, remedy));
         }
         let sealed = OfflineImage::open(system, work)?;

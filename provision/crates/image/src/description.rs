@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use provision_base::config_file;
+use provision_base::hint::Hint;
 use provision_base::size::ByteSize;
 use serde::Deserialize;
 
@@ -172,7 +173,8 @@ impl ImageDescription {
         if let Some(newer) = &raw.newer_system {
             image.newer = Some(BaseSystem::read(&resolve(newer, dir, images))?);
         }
-        let own = Customization::from_raw(dir, &raw.packages, &raw.files, raw.script.as_deref()).map_err(invalid)?;
+        let own = Customization::from_raw(dir, &raw.packages, &raw.files, raw.script.as_deref())
+            .map_err(|error| invalid(error.to_string()))?;
         if let Some(budget) = &raw.budget {
             image.budget = Budget::from_raw(budget).map_err(invalid)?;
         } else if !own.is_empty() {
@@ -246,7 +248,7 @@ impl BaseSystem {
         for early in &system.early_files {
             let path = system.file(early);
             if !path.is_file() {
-                let remedy = "create it, or remove it from early_files in system.toml";
+                let remedy = Hint::text("create it, or remove it from early_files in system.toml");
                 return Err(ImageError::missing("early file", &path, remedy));
             }
         }

@@ -2,6 +2,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use provision_base::exit_code::Exit;
+use provision_base::hint::Hint;
+use provision_base::shell_command;
 use provision_base::subprocess::SubprocessError;
 
 /// An error while building, booting or inspecting an image.
@@ -24,18 +26,18 @@ pub(crate) enum ImageError {
         message: String,
     },
     /// An input of a step is missing.
-    #[error("{what} {} is missing: {remedy}", path.display())]
+    #[error("{what} {} is missing", path.display())]
     Missing {
         what: &'static str,
         path: PathBuf,
         /// How to create the missing input.
-        remedy: String,
+        remedy: Hint,
     },
     #[error(transparent)]
     Subprocess(#[from] SubprocessError),
-    #[error("Packer has no QEMU plugin: run `packer plugins install github.com/hashicorp/qemu`")]
+    #[error("Packer has no QEMU plugin")]
     PluginNotInstalled,
-    #[error("only root can build the base system, and sudo is not installed; run this command as root")]
+    #[error("only root can build the base system, and sudo is not installed")]
     NeedsRoot,
     /// A guest did not reach an expected state.
     #[error("{machine}: {message}; end of its serial log {}:\n{tail}", log.display())]
@@ -63,7 +65,7 @@ pub(crate) enum ImageError {
         reason: String,
     },
     /// An image exceeds the budget in its description.
-    #[error("{image}: {what} is over budget: {usage}; reduce it, or raise [budget] in its image.toml")]
+    #[error("{image}: {what} is over budget: {usage}")]
     OverBudget {
         /// The image's name or file.
         image: String,
@@ -75,8 +77,11 @@ pub(crate) enum ImageError {
     /// Two systems differ.
     #[error("{first} and {second} differ")]
     Different { first: String, second: String },
+    /// An error whose next step only its caller knows.
+    #[error("{error}")]
+    Advised { error: Box<ImageError>, hint: Hint },
     /// Another run holds the directory's lock.
-    #[error("{} is held by another run: wait for it to finish, or choose another directory", path.display())]
+    #[error("{} is held by another run", path.display())]
     Busy {
         /// The lock file.
         path: PathBuf,
@@ -84,6 +89,21 @@ pub(crate) enum ImageError {
 }
 
 impl ImageError {
+    pub(super) fn hints(&self) -> Vec<Hint> {
+        match self {
+            ImageError::PluginNotInstalled => vec![Hint::run(
+                "run",
+                shell_command!["packer", "plugins", "install", "github.com/hashicorp/qemu"],
+            )],
+            ImageError::NeedsRoot => vec![Hint::text("run this command as root")],
+            ImageError::OverBudget { .. } => vec![Hint::text("reduce it, or raise [budget] in its image.toml")],
+            ImageError::Busy { .. } => vec![Hint::text("wait for it to finish, or choose another directory")],
+            ImageError::Missing { remedy, .. } => vec![remedy.clone()],
+            ImageError::Advised { error, hint } => [error.hints(), vec![hint.clone()]].concat(),
+            _ => Vec::new(),
+        }
+    }
+
     /// The exit code for this error.
     pub(super) fn exit(&self) -> Exit {
         match self {
@@ -91,7 +111,15 @@ impl ImageError {
             Self::Different { .. } => Exit::ChangesPending,
             Self::Busy { .. } => Exit::Deferred,
             Self::Verification { .. } | Self::Untrusted { .. } | Self::OverBudget { .. } => Exit::VerificationFailed,
+            Self::Advised { error, .. } => error.exit(),
             _ => Exit::Failed,
+        }
+    }
+
+    pub(super) fn hint(self, hint: Hint) -> Self {
+        Self::Advised {
+            error: Box::new(self),
+            hint,
         }
     }
 
@@ -100,11 +128,11 @@ impl ImageError {
         Self::description(path.display().to_string(), message)
     }
 
-    pub(super) fn missing(what: &'static str, path: &Path, remedy: impl Into<String>) -> Self {
+    pub(super) fn missing(what: &'static str, path: &Path, remedy: Hint) -> Self {
         Self::Missing {
             what,
             path: path.to_owned(),
-            remedy: remedy.into(),
+            remedy,
         }
     }
 

@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use provision_base::hint::Hint;
 use provision_base::subprocess::{CommandOutput, Subprocess};
 
 use super::error::{ImageError, file_error};
@@ -248,8 +249,10 @@ pub(super) fn find_etcdctl(named: Option<&Path>) -> Result<PathBuf, ImageError> 
         .ok_or_else(|| ImageError::Missing {
             what: "etcdctl",
             path: named.unwrap_or(Path::new(OWN)).to_owned(),
-            remedy: "install etcd-client or name one with --etcdctl; in a checkout of the sources, tests/tools/install-etcd \
-                     fetches one".to_owned(),
+            remedy: Hint::text(
+                "install etcd-client or name one with --etcdctl; in a checkout of the sources, \
+                 tests/tools/install-etcd fetches one",
+            ),
         })
 }
 

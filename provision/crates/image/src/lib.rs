@@ -118,7 +118,7 @@ pub fn run(build_version: &'static str) -> ExitCode {
             output.final_exit(match result {
                 Ok(()) => Exit::Done,
                 Err(error) => {
-                    output.error(&error.to_string());
+                    output.error_with(&error.to_string(), &error.hints(), &serde_json::Value::Null);
                     error.exit()
                 }
             })

@@ -5,8 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use provision_base::hint::Hint;
 use provision_base::output::print_stderr;
 use provision_base::progress::{Step, note, skip};
+use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
 use serde::Serialize;
 
@@ -67,7 +69,10 @@ pub(super) struct LocalCluster {
 /// Starts the VMs that are not running, then puts a key through the first member and gets it through the others.
 pub(super) fn start(plan: &AppliancePlan, provisioner: &Path) -> Result<LocalCluster, ImageError> {
     if !plan.image.is_file() {
-        let remedy = "make it with `provision image build --image images/cluster`";
+        let remedy = Hint::run(
+            "make it with",
+            shell_command!["provision", "image", "build", "--image", "images/cluster"],
+        );
         return Err(ImageError::missing("image", &plan.image, remedy));
     }
     let _lock = DirLock::acquire(&plan.dir)?;
@@ -134,11 +139,13 @@ fn boot(
     let running = running(dir);
     let disk_name = disk_path(&plan.image, Path::new(""))?;
     if running.iter().flatten().any(|vm| !vm.disk.ends_with(&disk_name)) {
-        let message = format!(
-            "the cluster is running an earlier image; to boot a new, empty cluster from this image, first run `{}`",
-            plan.stop_command
+        let message = "the cluster is running an earlier image";
+        return Err(
+            ImageError::description(plan.dir.display().to_string(), message).hint(Hint::run(
+                "to boot a new, empty cluster from this image, first run",
+                plan.stop_command.clone(),
+            )),
         );
-        return Err(ImageError::description(plan.dir.display().to_string(), message));
     }
     // Each image has its own disks, and new disks are a new cluster.
     if !NAMES.iter().any(|name| dir.join(name).join(&disk_name).exists()) {
@@ -248,10 +255,12 @@ fn wait_until_serving(
     .unwrap_or_else(|| Err(format!("it did not serve within {} s", limit.as_secs())));
     step.finish(&result);
     result.map_err(|why| {
-        machine.error(format!(
-            "{why}; `{}` stops the guests, and removing {} afterwards starts over",
-            plan.stop_command,
-            plan.dir.display()
-        ))
+        machine
+            .error(why)
+            .hint(Hint::run("to stop the guests", plan.stop_command.clone()))
+            .hint(Hint::text(format!(
+                "removing {} afterwards starts over",
+                plan.dir.display()
+            )))
     })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -151,20 +152,20 @@ impl OfflineImage {
 }
 
 impl FileSystemView for OfflineImage {
-    fn entry(&self, path: &str) -> Result<Option<Entry>, String> {
+    fn entry(&self, path: &str) -> io::Result<Option<Entry>> {
         let Some((dir, name)) = path.rsplit_once('/') else {
-            return Err(format!("{path} is not an absolute path"));
+            return Err(io::Error::other(format!("{path} is not an absolute path")));
         };
         let dir = if dir.is_empty() { "/" } else { dir };
-        let entries = self.list(dir).map_err(|error| error.to_string())?;
+        let entries = self.list(dir).map_err(io::Error::other)?;
         Ok(entries
             .into_iter()
             .find(|(found, _)| found == name)
             .map(|(_, entry)| entry))
     }
 
-    fn names(&self, dir: &str) -> Result<Vec<String>, String> {
-        let entries = self.list(dir).map_err(|error| error.to_string())?;
+    fn names(&self, dir: &str) -> io::Result<Vec<String>> {
+        let entries = self.list(dir).map_err(io::Error::other)?;
         Ok(entries.into_iter().map(|(name, _)| name).collect())
     }
 }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::hint::Hint;
+use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
@@ -66,8 +68,10 @@ impl PreparedInputs {
     pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
         let path = dir.join(INPUTS_FILE);
         let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
-        serde_json::from_str(&text)
-            .map_err(|error| ImageError::invalid(&path, format!("{error}; run `provision image inputs` again")))
+        serde_json::from_str(&text).map_err(|error| {
+            ImageError::invalid(&path, error.to_string())
+                .hint(Hint::run("run again", shell_command!["provision", "image", "inputs"]))
+        })
     }
 
     /// Marks the inputs in `dir` as incomplete until the next [`Self::write`].
@@ -87,12 +91,13 @@ impl PreparedInputs {
         let description = description.select_system(needed_libc(&[&dir.join("holdfast"), &dir.join("provision")]))?;
         if description.system.name != self.system {
             let message = format!(
-                "needs the base system {}, but the inputs have {}; run `provision image inputs --image {}`",
-                description.system.name,
-                self.system,
-                image.display()
+                "needs the base system {}, but the inputs have {}",
+                description.system.name, self.system
             );
-            return Err(ImageError::invalid(image, message));
+            return Err(ImageError::invalid(image, message).hint(Hint::run(
+                "run",
+                shell_command!["provision", "image", "inputs", "--image", image.display()],
+            )));
         }
         Ok(description)
     }

@@ -17,6 +17,8 @@ use super::error::{ImageError, file_error};
 use super::manifest::ImageFormat;
 use super::remove::remove;
 use super::signature;
+use provision_base::hint::Hint;
+use provision_base::shell_command;
 
 /// The files of one image in a directory.
 #[derive(Debug, Clone)]
@@ -199,7 +201,10 @@ impl ImageArtifacts {
         if path.is_file() {
             return Ok(path);
         }
-        let remedy = "it is written by `provision image build`, and comes with a released image";
+        let remedy = Hint::run(
+            "it comes with a released image, and is written by",
+            shell_command!["provision", "image", "build"],
+        );
         Err(ImageError::missing("list of digests", &path, remedy))
     }
 

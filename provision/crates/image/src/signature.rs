@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::hint::Hint;
+use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
 
 use super::error::{ImageError, file_error};
@@ -14,7 +16,10 @@ const NAMESPACE: &str = "holdfast-image";
 /// Signs a file, and writes the signature next to it.
 pub(super) fn sign(path: &Path, key: &Path) -> Result<PathBuf, ImageError> {
     if !key.is_file() {
-        let remedy = "make one with `ssh-keygen -t ed25519 -f FILE`, or name the .pub of one in your agent";
+        let remedy = Hint::run(
+            "name the .pub of a key in your agent, or make one with",
+            shell_command!["ssh-keygen", "-t", "ed25519", "-f", "FILE"],
+        );
         return Err(ImageError::missing("key", key, remedy));
     }
     let mut signature = path.as_os_str().to_owned();
@@ -38,7 +43,7 @@ pub(super) fn verify(path: &Path, signature: &Path, signers: &Path) -> Result<St
         reason,
     };
     if !signers.is_file() {
-        let remedy = "create it with one line per signer: `NAME ssh-ed25519 AAAA…`";
+        let remedy = Hint::text("create it with one line per signer: `NAME ssh-ed25519 AAAA…`");
         return Err(ImageError::missing("file of allowed signers", signers, remedy));
     }
     if !signature.is_file() {

@@ -133,7 +133,9 @@ impl ArchiveStore<'_> {
     pub(crate) fn read(&self, segment: Segment) -> Result<Vec<u8>, BackupError> {
         match self.read_once(segment) {
             // The damage may have occurred on the way.
-            Err(BackupError::Refused(_) | BackupError::Segment { .. }) => self.read_once(segment),
+            Err(BackupError::SegmentChecksum(_) | BackupError::SegmentRemoved(_) | BackupError::Segment { .. }) => {
+                self.read_once(segment)
+            }
             result => result,
         }
     }
@@ -150,14 +152,11 @@ impl ArchiveStore<'_> {
             |content: &[u8]| segment.legacy_term.is_some() || segment.with_checksum(&self.cluster, content) == segment;
         let problem = match content {
             Some(content) if is_intact(&content) => return Ok(content),
-            Some(_) => {
-                "has a wrong checksum: it is damaged, or from another cluster. Move it away, and `provision backup \
-                 list` shows what can be restored without it"
-            }
-            None => "was removed meanwhile; run the command again",
+            Some(_) => BackupError::SegmentChecksum,
+            None => BackupError::SegmentRemoved,
         };
-        let text = format!("{}{segment} {problem}", self.display_location());
-        Err(BackupError::Refused(text))
+        let segment = format!("{}{segment}", self.display_location());
+        Err(problem(segment))
     }
 
     /// Removes a segment; does nothing if it does not exist.

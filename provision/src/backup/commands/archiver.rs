@@ -16,7 +16,7 @@ use crate::backup::archive::{self, Segment, SegmentChain};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::{self, BackupError, catalog};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::StoragePrefix;
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
@@ -180,9 +180,7 @@ impl Archiver<'_> {
                 self.record_incarnation(&position);
             }
             if position.incarnation.is_none() {
-                return Err(BackupError::Refused(
-                    "the log entries have no timestamps: this member or the leader runs etcd or an earlier release of Holdfast".to_owned(),
-                ));
+                return Err(BackupError::NoTimestamps);
             }
             if spec.backup.remote.is_none() {
                 return Ok(Some((ArchiverRole::Alone, position)));
@@ -224,7 +222,7 @@ impl Archiver<'_> {
     fn record_incarnation(&self, position: &LogPosition) {
         let state = &self.arguments.test_paths.state_dir;
         if let Err(error) = catalog::record_incarnation(state, position.storage_prefix()) {
-            self.warn(&error.to_string());
+            self.warn(&error.with_advice());
         }
     }
 
@@ -247,7 +245,7 @@ impl Archiver<'_> {
         if let Err(error) = maintenance::record_archive_state(&path, &self.state) {
             // A failure to record the state is only logged, because an alert fires when the recorded state becomes
             // stale.
-            self.warn(&error.to_string());
+            self.warn(&error.with_advice());
         }
     }
 

@@ -15,7 +15,7 @@ use crate::backup::{
 };
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, HttpUrl, Remote, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
@@ -192,7 +192,10 @@ fn save(
         bar: &bar,
     };
     if let Err(error) = ScratchDir::clear(&backup_job.dir.join(SCRATCH)) {
-        output.progress(&format!("Files of an earlier test could not be removed: {error}"));
+        output.progress(&format!(
+            "Files of an earlier test could not be removed: {}",
+            error.with_advice()
+        ));
     }
     let created = match backup::create_confirmed(spec, &mut client, &backup_job) {
         // The previous run may have stopped after its backup, before it removed older backups. So prune now, and retry

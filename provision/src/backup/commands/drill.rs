@@ -9,7 +9,7 @@ use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::{self, BackupError, BackupMeta, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Remote, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
@@ -24,6 +24,19 @@ const PHASE: &str = "drill";
 const SPARE_SPACE: ByteSize = ByteSize::from_mib(256);
 /// The log archive must have caught up with a backup within this many seconds plus the archive interval.
 const ARCHIVE_DELAY_MAX: u64 = 300;
+
+/// Why the log archive has failed a drill.
+#[derive(Debug, thiserror::Error)]
+enum ReplayFailure {
+    #[error("the newest data cannot be restored: {why}")]
+    EndUnreachable { why: &'static str },
+    #[error("no point in time after this backup can be restored")]
+    NothingAfterBackup,
+    #[error("the hash at revision {revision} is {restored}, but the member has {hash}")]
+    Hash { revision: i64, restored: u32, hash: u32 },
+    #[error("{}", .0.with_advice())]
+    Replay(BackupError),
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct DrillArguments {
@@ -56,7 +69,7 @@ pub(crate) fn run(spec: &Spec, arguments: &DrillArguments, output: &Output) -> R
     let result = test_newest_backup(spec, arguments, &mut drill, output);
     drill.took_ms = u64::try_from(start_time.elapsed().as_millis()).unwrap_or(u64::MAX);
     if let Err(error) = &result {
-        drill.why = error.to_string();
+        drill.why = error.with_advice();
     }
     let verdict = arguments.test_paths.state_file(paths::DRILL_VERDICT);
     backup::record_drill(&verdict, &drill)?;
@@ -160,7 +173,7 @@ fn test_newest_backup(
             }
         }
         Err(why) => {
-            drill.why = why;
+            drill.why = why.to_string();
             if local_backups.iter().any(|backup| backup.name == meta.name) {
                 // This marks the backup if it is the cause. The drill has failed either way.
                 let _ = backup::verify(dir, &meta.name, &tool, deadline);
@@ -179,7 +192,7 @@ fn test_point_in_time_restore(
     meta: &BackupMeta,
     deadline: Deadline,
     output: &Output,
-) -> Result<Result<Option<u64>, String>, BackupError> {
+) -> Result<Result<Option<u64>, ReplayFailure>, BackupError> {
     let recovery = Recovery::open(
         spec,
         arguments.backup_dir.dir(spec),
@@ -190,13 +203,13 @@ fn test_point_in_time_restore(
     let id = meta.storage_prefix();
     let incarnation = recovery.repository.incarnation(id)?;
     if let Some(Err(why)) = incarnation.plan_to_end() {
-        return Ok(Err(format!("the newest data cannot be restored: {why}")));
+        return Ok(Err(ReplayFailure::EndUnreachable { why }));
     }
     let spans = incarnation.spans();
     let is_overdue = clock::unix_seconds()
         > meta.unix_seconds() + ARCHIVE_DELAY_MAX + spec.backup.archive.interval.as_duration().as_secs();
     if is_overdue && spans.last().is_none_or(|span| *span.end() < meta.usable_from()) {
-        return Ok(Err("no point in time after this backup can be restored".to_owned()));
+        return Ok(Err(ReplayFailure::NothingAfterBackup));
     }
     let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();
     let random = getrandom::u64().unwrap_or_default() % count.max(1);
@@ -205,8 +218,13 @@ fn test_point_in_time_restore(
         return Ok(Ok(None));
     };
     let restored = match recovery.replay(&plan, RestoreTarget::Second(second), deadline) {
-        Err(error @ (BackupError::Tool(_) | BackupError::Refused(_) | BackupError::Segment { .. })) => {
-            return Ok(Err(error.to_string()));
+        Err(
+            error @ (BackupError::Tool(_)
+            | BackupError::SegmentChecksum(_)
+            | BackupError::SegmentRemoved(_)
+            | BackupError::Segment { .. }),
+        ) => {
+            return Ok(Err(ReplayFailure::Replay(error)));
         }
         other => other?,
     };
@@ -226,10 +244,13 @@ fn test_point_in_time_restore(
     let revision = i64::try_from(restored.replayed.revision).unwrap_or(i64::MAX);
     let mut client = backup::connect(&MemberAddress::local(spec))?;
     Ok(match client.hash_kv(revision, deadline.remaining()) {
-        Ok((hash, compacted)) if compacted == found.compact_revision && hash != found.hash => Err(format!(
-            "the hash at revision {revision} is {}, but the member has {hash}",
-            found.hash
-        )),
+        Ok((hash, compacted)) if compacted == found.compact_revision && hash != found.hash => {
+            Err(ReplayFailure::Hash {
+                revision,
+                restored: found.hash,
+                hash,
+            })
+        }
         Ok((_, compacted)) if compacted == found.compact_revision => Ok(Some(second)),
         Ok(_) => not_compared("it has compacted its history since"),
         Err(error) => not_compared(&error.to_string()),

@@ -9,7 +9,7 @@ use crate::backup::archive::Segment;
 use crate::backup::catalog::{Lineage, RestorePlan};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::clock::Deadline;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::HistoryQuery;
@@ -58,8 +58,8 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
         restore_plan(own, since, end).is_some()
     })?;
     let Some(plan) = restore_plan(&lineage, since, end) else {
-        let text = "the log archive has nothing from that time; see: provision backup list";
-        return Err(BackupError::Refused(text.to_owned()).into());
+        let text = "the log archive has nothing from that time";
+        return Err(CommandError::refused(text).hint(Hint::run("see", shell_command!["provision", "backup", "list"])));
     };
     let first = plan.base.meta.usable_from();
     if first > since {

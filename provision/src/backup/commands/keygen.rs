@@ -10,7 +10,7 @@ use age::x25519::Identity;
 use clap::Args;
 use serde_json::json;
 
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint};
 use crate::exit_code::Exit;
 use crate::host::{file_error, sync_parent};
 use crate::output::Output;
@@ -27,10 +27,10 @@ pub(super) fn run(arguments: &KeygenArguments, output: &Output) -> Result<Exit, 
     let mut file = match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             let text = format!(
-                "{} already exists, and earlier backups may need its key; choose another name",
+                "{} already exists, and earlier backups may need its key",
                 path.display()
             );
-            return Err(CommandError::usage(text));
+            return Err(CommandError::usage(text).hint(Hint::text("choose another name")));
         }
         file => file.map_err(file_error("create", path.display()))?,
     };

@@ -10,7 +10,7 @@ use super::common::SCRATCH;
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage, RestorePlan};
 use crate::backup::{self, BackupError, BackupMeta, ScratchDir, archive, catalog};
 use crate::clock::{self, Deadline};
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, Spec, StoragePrefix};
 use crate::host::arguments::TestPaths;
 use crate::host::{LogSources, ReplaySummary, ServerTool, file_error};
@@ -138,9 +138,10 @@ impl<'a> Recovery<'a> {
                 [only] => lineage = repository.lineage_of(only.id)?,
                 several => {
                     return Err(CommandError::usage(format!(
-                        "the remote has backups of several clusters; name the backup, or the cluster with --from-cluster.{}",
+                        "the remote has backups of several clusters:{}",
                         catalog::describe(several.iter().copied())
-                    )));
+                    ))
+                    .hint(Hint::text("name the backup, or the cluster with --from-cluster")));
                 }
             }
         }
@@ -179,13 +180,20 @@ impl<'a> Recovery<'a> {
             .unwrap_or_default();
         match &ids[..] {
             [only] => Ok(self.repository.lineage_of(*only)?),
-            [] => Err(CommandError::usage(format!(
-                "there is no verified backup for {wanted:?}; see: provision backup list, also with --remote"
-            ))),
-            several => Err(CommandError::usage(format!(
-                "several clusters have a backup {wanted}; choose one with --from-cluster: {}",
-                Vec::from_iter(several.iter().map(ToString::to_string)).join(", ")
-            ))),
+            [] => Err(
+                CommandError::usage(format!("there is no verified backup for {wanted:?}"))
+                    .hint(Hint::run("see", shell_command!["provision", "backup", "list"]))
+                    .hint(Hint::run(
+                        "for the bucket, see",
+                        shell_command!["provision", "backup", "list", "--remote"],
+                    )),
+            ),
+            several => Err(
+                CommandError::usage(format!("several clusters have a backup {wanted}")).hint(Hint::text(format!(
+                    "choose one with --from-cluster: {}",
+                    Vec::from_iter(several.iter().map(ToString::to_string)).join(", ")
+                ))),
+            ),
         }
     }
 
@@ -199,16 +207,14 @@ impl<'a> Recovery<'a> {
             );
             text.push_str(&catalog::describe(&others));
         }
-        BackupError::Refused(text).into()
+        CommandError::refused(text)
     }
 
     /// The error for a choice that only the operator can make. It lists all that can be restored.
     pub(crate) fn ambiguous(&self, why: &str) -> CommandError {
         let all = catalog::describe(&self.repository.incarnations().unwrap_or_default());
-        BackupError::Refused(format!(
-            "{why}, so nothing was restored. Name a backup, or a cluster with --from-cluster:{all}"
-        ))
-        .into()
+        CommandError::refused(format!("{why}, so nothing was restored:{all}"))
+            .hint(Hint::text("name a backup, or a cluster with --from-cluster"))
     }
 
     /// Refuses a backup of a cluster with another name, unless this host's member belongs to that cluster.
@@ -259,10 +265,13 @@ impl<'a> Recovery<'a> {
                 .ok_or_else(|| unrestorable_reason(&lineage, second)),
             RestoreTarget::Latest => lineage.plan_to_end().map_err(|why| {
                 let nearest = timespec::timeline::describe_nearest(&lineage.spans(), u64::MAX);
-                format!("the newest data cannot be restored: {why}; {nearest}")
+                (
+                    format!("the newest data cannot be restored: {why}; {nearest}"),
+                    Vec::new(),
+                )
             }),
         };
-        let plan = plan.map_err(|why| self.no_backup_error(why, &lineage))?;
+        let plan = plan.map_err(|(why, hints)| self.no_backup_error(why, &lineage).with_hints(hints))?;
         match target {
             _ if selection.is_named() => {}
             RestoreTarget::Second(_) => self.check_name(&plan.base.meta)?,
@@ -346,26 +355,37 @@ impl<'a> Recovery<'a> {
 }
 
 /// Explains why the Unix time `second` cannot be restored.
-fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
+fn unrestorable_reason(lineage: &Lineage, second: u64) -> (String, Vec<Hint>) {
     let spans = lineage.spans();
     let mut bases = lineage.incarnations.iter().flat_map(|it| &it.bases);
     let has_later_log = lineage.incarnations.iter().any(|it| it.has_log_from(second));
     let (cause, advice) = match (spans.first(), spans.last()) {
-        _ if !bases.any(|base| base.meta.usable_from() <= second) => ("there is no backup from before that time", ""),
-        (Some(first), _) if second < *first.start() => ("the log archive begins later", ""),
+        _ if !bases.any(|base| base.meta.usable_from() <= second) => {
+            ("there is no backup from before that time", Vec::new())
+        }
+        (Some(first), _) if second < *first.start() => ("the log archive begins later", Vec::new()),
         (_, Some(last)) if second > *last.end() && !has_later_log => (
             "the log archive ends before it",
-            ". `--at latest` restores all that is archived. If a member still has later changes, start it and run: \
-             provision backup archive --once",
+            vec![
+                Hint::text("`--at latest` restores all that is archived"),
+                Hint::run(
+                    "if a member still has later changes, start it and run",
+                    shell_command!["provision", "backup", "archive", "--once"],
+                ),
+            ],
         ),
         (Some(_), _) => (
             "the log archive has a gap there: the archiver did not run, segments are missing or from a copy of the \
              data directory, the leader's clock was changed, or the leader ran etcd or an earlier release",
-            "",
+            Vec::new(),
         ),
-        (None, _) => ("no log archive continues a backup; see backup.archive", ""),
+        (None, _) => ("no log archive continues a backup; see backup.archive", Vec::new()),
     };
     let nearest = timespec::timeline::describe_nearest(&spans, second);
     let time = timespec::format_utc(second);
-    format!("{time} cannot be restored: {cause}; {nearest}; see: provision backup list{advice}")
+    let list = Hint::run("see", shell_command!["provision", "backup", "list"]);
+    (
+        format!("{time} cannot be restored: {cause}; {nearest}"),
+        [vec![list], advice].concat(),
+    )
 }

@@ -13,7 +13,7 @@ use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupInfo, RemoteBackups};
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
@@ -131,7 +131,7 @@ pub(super) fn prune_remote(
     match remote.prune(id, spec.backup.retention, &needed, dry_run) {
         // A bucket may refuse deletes by design, so a refusal is only a warning.
         Err(error @ BackupError::Remote(StoreError::Refused { status: 400..500, .. })) => {
-            let text = format!("old backups stay in the remote: {error}");
+            let text = format!("old backups stay in the remote: {}", error.with_advice());
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
             Ok(Vec::new())
         }
@@ -150,12 +150,10 @@ pub(super) fn prune_remote(
 fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandError> {
     let runs = maintenance::last_runs(&test_paths.state_file(paths::BACKUP_RUNS))?;
     match runs.and_then(|runs| runs.result) {
-        Some(code) if code != Exit::Done.code() => {
-            Err(BackupError::Refused(format!(
-                "the last backup failed (exit code {code}), so nothing is removed; first make a new one: provision backup create"
-            ))
-            .into())
-        }
+        Some(code) if code != Exit::Done.code() => Err(CommandError::refused(format!(
+            "the last backup failed (exit code {code}), so nothing is removed; first make a new one: provision \
+             backup create"
+        ))),
         _ => Ok(()),
     }
 }

@@ -22,9 +22,9 @@ use crate::backup::snapshot::remove_tree;
 use crate::backup::{self, BackupError, MemberDirs, ScratchDir, split_brain_check};
 use crate::clock;
 use crate::clock::Deadline;
-use crate::command::CommandError;
 use crate::command::confirm::{confirm, finish_plan_only};
 use crate::command::guard::Consent;
+use crate::command::{CommandError, Failure, Hint};
 use crate::config::{ByteSize, ClusterId, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
@@ -94,10 +94,10 @@ pub(crate) fn run(
     let member = LocalMember::new(&spec, &arguments.service)?;
     let _host = if arguments.look { None } else { member.lock(global)? };
     if let Some(description) = member.describe_if_has_leader() {
-        return Err(BackupError::Refused(format!(
-            "the cluster has a leader ({description}), so a majority of its members is running; replace the lost members instead"
+        return Err(CommandError::refused(format!(
+            "the cluster has a leader ({description}), so a majority of its members is running"
         ))
-        .into());
+        .hint(Hint::text("replace the lost members instead")));
     }
     let deadline = Deadline::within(RECOVERY_TIMEOUT);
     if arguments.look {
@@ -147,7 +147,7 @@ pub(crate) fn run(
             },
         )
     {
-        output.log(StepStatus::Warning, PHASE, &error.to_string(), json!({}));
+        output.log(StepStatus::Warning, PHASE, &error.with_advice(), json!({}));
     }
     // Clients may have seen revisions that this member lacks. Rebuilding it like a backup also gives the cluster a new
     // ID, which keeps the old members out.

@@ -16,8 +16,8 @@ use crate::backup::revision::{BUMP_MIN, highest_saved_revision, next_revision};
 use crate::backup::{self, BackupError, NewMember, RemoteBackups, split_brain_check};
 use crate::clock;
 use crate::clock::Deadline;
-use crate::command::CommandError;
 use crate::command::confirm::confirm;
+use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{Spec, cluster_id_from_flags};
 use crate::exit_code::Exit;
 use crate::host::ServerTool;
@@ -189,7 +189,10 @@ impl<'a> Restore<'a> {
         };
         let token = new_token(spec, &selected, bump);
         if let Err(error) = record_lineage(spec, &recovery, &selected, &arguments.test_paths.state_dir) {
-            let text = format!("another restore of the previous cluster may need --from-cluster: {error}");
+            let text = format!(
+                "another restore of the previous cluster may need --from-cluster: {}",
+                error.with_advice()
+            );
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
         let new = NewMember {
@@ -221,11 +224,15 @@ impl<'a> Restore<'a> {
         let Some(description) = self.member.describe_if_has_leader() else {
             return Ok(());
         };
-        let refusal = BackupError::Refused(format!(
-            "the server answers at {} ({description}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
+        let refusal = CommandError::refused(format!(
+            "the server answers at {} ({description}), and a restore would replace its data",
             self.spec.local_client()
+        ))
+        .hint(Hint::run(
+            "to restore anyway, first run on all hosts of the cluster",
+            shell_command!["systemctl", "disable", "--now", "holdfast.service"],
         ));
-        Err(refusal.into())
+        Err(refusal)
     }
 
     fn open_recovery<'b>(&'b self, reachable: &'b Spec) -> Result<Recovery<'b>, BackupError> {
@@ -347,7 +354,7 @@ fn without_failing_bucket(spec: &Spec, arguments: &RestoreArguments, output: &Ou
         && !arguments.source.needs_bucket(arguments.backup_dir.dir(&spec))
         && let Err(error) = RemoteBackups::open(remote, output.bar(PHASE)).and_then(|remote| remote.clusters())
     {
-        let text = format!("the bucket may have a newer backup: {error}");
+        let text = format!("the bucket may have a newer backup: {}", error.with_advice());
         output.log(StepStatus::Warning, PHASE, &text, json!({}));
         spec.backup.remote = None;
     }
@@ -369,16 +376,17 @@ fn highest_revision(
 
 /// The step from the revision `restored` to the first one of the new cluster. Several hosts must take the same step, so
 /// theirs cannot depend on the time or on what each of them knows.
-fn default_bump(restored: u64, known: u64, is_alone: bool) -> Result<u64, BackupError> {
+fn default_bump(restored: u64, known: u64, is_alone: bool) -> Result<u64, CommandError> {
     let bump = next_revision(known.max(restored), clock::unix_time()) - restored;
     if is_alone {
         Ok(bump)
     } else if known <= restored + BUMP_MIN {
         Ok(BUMP_MIN)
     } else {
-        Err(BackupError::Refused(format!(
-            "the cluster has already served revision {known}, so clients that watch would miss changes; add on all hosts: --bump-revision {bump}"
-        )))
+        Err(CommandError::refused(format!(
+            "the cluster has already served revision {known}, so clients that watch would miss changes"
+        ))
+        .hint(Hint::text(format!("add on all hosts: --bump-revision {bump}"))))
     }
 }
 

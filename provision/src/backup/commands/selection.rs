@@ -9,7 +9,7 @@ use super::point_in_time::{BackupSelection, Recovery, RestoreTarget};
 use crate::backup::{self, ScratchDir, catalog};
 use crate::backup::{BackupError, BackupMeta};
 use crate::clock::Deadline;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint};
 use crate::config::{Spec, StoragePrefix};
 use crate::host::ServerTool;
 
@@ -61,7 +61,11 @@ impl SourceArguments {
     pub(super) fn require_same_on_all_hosts(&self) -> Result<(), CommandError> {
         match self.at.as_deref() {
             None if self.name.is_some() || self.file.is_some() => Ok(()),
-            None | Some("latest") => Err(CommandError::usage("each host has another newest backup; with --initial-cluster, give all of them the same name of a backup, --file or --at TIME".to_owned())),
+            None | Some("latest") => Err(
+                CommandError::usage("each host has another newest backup").hint(Hint::text(
+                    "with --initial-cluster, give all of them the same name of a backup, --file or --at TIME",
+                )),
+            ),
             Some(at) => refuse_relative(at),
         }
     }
@@ -118,9 +122,12 @@ fn refuse_relative(at: &str) -> Result<(), CommandError> {
     let now = crate::clock::unix_seconds();
     match (timespec::parse(at, now), timespec::parse(at, now + 1)) {
         (Ok(second), Ok(later)) if second != later => Err(CommandError::usage(format!(
-            "--at {at} resolves to a different time on each host; with --initial-cluster, use on all of them: --at {}",
+            "--at {at} resolves to a different time on each host"
+        ))
+        .hint(Hint::text(format!(
+            "with --initial-cluster, use on all of them: --at {}",
             timespec::format_utc(second)
-        ))),
+        )))),
         _ => Ok(()),
     }
 }

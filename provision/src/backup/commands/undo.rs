@@ -64,7 +64,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     let own = recovery
         .host
         .running
-        .ok_or_else(|| BackupError::Refused(format!("no member responds at {}", spec.local_client())))?;
+        .ok_or_else(|| CommandError::refused(format!("no member responds at {}", spec.local_client())))?;
     let lineage = recovery.repository.lineage(&recovery.host)?;
     let choice = BackupSelection {
         cluster: arguments

@@ -7,7 +7,7 @@ use super::common::{PHASE, SCRATCH, remote_of};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::clock::Deadline;
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
@@ -92,9 +92,8 @@ fn select_backups<'a, B>(
     }
     let find = |wanted: &String| {
         available.iter().find(|one| name(one) == wanted).ok_or_else(|| {
-            CommandError::usage(format!(
-                "there is no backup {wanted:?} in {location}; see: provision backup list"
-            ))
+            CommandError::usage(format!("there is no backup {wanted:?} in {location}"))
+                .hint(Hint::run("see", shell_command!["provision", "backup", "list"]))
         })
     };
     arguments.names.iter().map(find).collect()
@@ -118,7 +117,7 @@ fn report_verification(
             }
             Err(error @ BackupError::Damaged { .. }) => {
                 damaged.push(name.clone());
-                (StepStatus::Failed, error.to_string())
+                (StepStatus::Failed, error.with_advice())
             }
             Err(error) => return Err(error.into()),
         };

@@ -233,7 +233,7 @@ fn download_snapshot(
             "{left} bytes are missing at the end of the stream"
         )));
     }
-    let whole = check.finish().map_err(BackupError::InvalidSnapshot)?;
+    let whole = check.finish()?;
     file.sync_all().map_err(file_error("sync", path.display()))?;
     Ok(whole)
 }
@@ -257,20 +257,22 @@ impl TrailerCheck {
     }
 
     /// Checks the trailer; returns the size and hash of the whole stream.
-    fn finish(self) -> Result<(u64, Sha256Hex), String> {
+    fn finish(self) -> Result<(u64, Sha256Hex), BackupError> {
         let trailer = u64::try_from(TRAILER_BYTES).expect("32 fits");
         if self.size <= trailer || self.size % PAGE_ALIGNMENT != trailer {
-            return Err(format!(
+            return Err(BackupError::InvalidSnapshot(format!(
                 "{} bytes are not a multiple of the page size plus a hash",
                 self.size
-            ));
+            )));
         }
         let mut whole = self.hasher.clone();
         let found = Sha256Hex::from_digest(&self.hasher.finalize());
         let expected = Sha256Hex::from_digest(&self.tail);
         if found != expected {
             let (found, expected) = (found.as_str(), expected.as_str());
-            return Err(format!("its SHA-256 is {found}, but its trailer has {expected}"));
+            return Err(BackupError::InvalidSnapshot(format!(
+                "its SHA-256 is {found}, but its trailer has {expected}"
+            )));
         }
         whole.update(&self.tail);
         Ok((self.size, Sha256Hex::from_digest(&whole.finalize())))

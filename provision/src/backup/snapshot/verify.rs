@@ -17,6 +17,26 @@ use crate::host::{ServerTool, ToolError, file_error};
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
+/// What is wrong with a backup.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::backup) enum Damage {
+    #[error("{name}: {error}")]
+    Unreadable { name: &'static str, error: std::io::Error },
+    #[error("{META}: {error}")]
+    InvalidMeta { error: serde_json::Error },
+    #[error("{name} is missing")]
+    Missing { name: &'static str },
+    #[error("the SHA-256 of {name} is {found}, but {SUMS} has another")]
+    Checksum { name: &'static str, found: String },
+    #[error("revision, pairs and hash are {found:?}, but {META} has {recorded:?}")]
+    Content {
+        found: (u64, u64, u32),
+        recorded: (u64, u64, u32),
+    },
+    #[error("{0}")]
+    Snapshot(String),
+}
+
 /// Reads a backup completely, compares every hash, and opens it as a restore would. A damaged backup is marked and no
 /// longer counts as verified.
 ///
@@ -26,7 +46,7 @@ pub(crate) fn verify(dir: &Path, name: &str, tool: &ServerTool, deadline: Deadli
     let path = dir.join(name);
     let damage = match verify_files(&path, tool, deadline)? {
         Ok(meta) => return Ok(meta),
-        Err(damage) => damage,
+        Err(damage) => damage.to_string(),
     };
     write_private(&path.join(DAMAGED), &format!("{damage}\n"))?;
     Err(BackupError::Damaged {
@@ -37,11 +57,11 @@ pub(crate) fn verify(dir: &Path, name: &str, tool: &ServerTool, deadline: Deadli
 
 /// Verifies the files of a backup. The inner result holds the backup's metadata if the backup is intact, or else a
 /// description of the damage.
-fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Result<BackupMeta, String>, BackupError> {
-    let read = |name: &str| match std::fs::read_to_string(path.join(name)) {
+fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Result<BackupMeta, Damage>, BackupError> {
+    let read = |name: &'static str| match std::fs::read_to_string(path.join(name)) {
         Ok(text) => Ok(Ok(text)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
-            Ok(Err(format!("{name}: {error}")))
+            Ok(Err(Damage::Unreadable { name, error }))
         }
         Err(error) => Err(file_error("read", path.join(name).display())(error)),
     };
@@ -51,22 +71,22 @@ fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Re
     };
     let meta: BackupMeta = match serde_json::from_str(&meta) {
         Ok(meta) => meta,
-        Err(error) => return Ok(Err(format!("{META}: {error}"))),
+        Err(error) => return Ok(Err(Damage::InvalidMeta { error })),
     };
     for name in [SNAPSHOT, META, CONFIG] {
         let found = match hash_file(&path.join(name)) {
             Ok(found) => found,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Ok(Err(format!("{name} is missing")));
+                return Ok(Err(Damage::Missing { name }));
             }
             Err(error) => return Err(file_error("read", path.join(name).display())(error).into()),
         };
         let line = format!("{}  {name}", found.as_str());
         if !sums.lines().any(|other| other == line) {
-            return Ok(Err(format!(
-                "the SHA-256 of {name} is {}, but {SUMS} has another",
-                found.as_str()
-            )));
+            return Ok(Err(Damage::Checksum {
+                name,
+                found: found.as_str().to_owned(),
+            }));
         }
     }
     verify_snapshot(&path.join(SNAPSHOT), meta, tool, deadline)
@@ -78,18 +98,16 @@ pub(in crate::backup) fn verify_snapshot(
     meta: BackupMeta,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Result<BackupMeta, String>, BackupError> {
+) -> Result<Result<BackupMeta, Damage>, BackupError> {
     let summary = match summarize_snapshot(tool, snapshot, deadline) {
         Ok(summary) => summary,
-        Err(BackupError::InvalidSnapshot(damage)) => return Ok(Err(damage)),
+        Err(BackupError::InvalidSnapshot(damage)) => return Ok(Err(Damage::Snapshot(damage))),
         Err(error) => return Err(error),
     };
     let found = (summary.revision, summary.pairs, summary.content_hash);
     let recorded = (meta.revision, meta.pairs, meta.content_hash);
     if found != recorded || summary.key_hash != meta.key_hash {
-        return Ok(Err(format!(
-            "revision, pairs and hash are {found:?}, but {META} has {recorded:?}"
-        )));
+        return Ok(Err(Damage::Content { found, recorded }));
     }
     Ok(Ok(meta))
 }

@@ -1,5 +1,7 @@
 //! Why a request to the store failed.
 
+use crate::command::{Failure, Hint};
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     #[error("{place} has no credentials for backup.remote; it needs {needed}")]
@@ -12,17 +14,15 @@ pub(crate) enum StoreError {
     },
     #[error("backup.remote cannot be used: {0}")]
     Setup(String),
-    #[error("no response from {store}: {cause}; check backup.remote.endpoint and the network")]
+    #[error("no response from {store}: {cause}")]
     Unreachable { store: String, cause: String },
-    #[error(
-        "{server} has no credentials for backup.remote: {cause}; give this machine a role that may use the bucket, or name a file with keys in backup.remote.credentials"
-    )]
+    #[error("{server} has no credentials for backup.remote: {cause}")]
     NoKeys { server: String, cause: String },
-    #[error("the connection to {store} broke during the transfer of {key}: {cause}; run the command again")]
+    #[error("the connection to {store} broke during the transfer of {key}: {cause}")]
     Interrupted { store: String, key: String, cause: String },
-    #[error("{key} was replaced in {store} during its download; run the command again")]
+    #[error("{key} was replaced in {store} during its download")]
     Replaced { store: String, key: String },
-    #[error("{store} rejected {key}: {message} ({code}, {status}){advice}")]
+    #[error("{store} rejected {key}: {message} ({code}, {status})")]
     Refused {
         store: String,
         key: String,
@@ -31,12 +31,28 @@ pub(crate) enum StoreError {
         message: String,
         advice: &'static str,
     },
-    #[error(
-        "unexpected response from {store} for {key}: {what}; check that backup.remote.endpoint is a store of this kind"
-    )]
+    #[error("unexpected response from {store} for {key}: {what}")]
     UnexpectedResponse { store: String, key: String, what: String },
     #[error("{0}")]
     Sink(#[from] std::io::Error),
+}
+
+impl Failure for StoreError {
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            StoreError::Unreachable { .. } => vec![Hint::text("check backup.remote.endpoint and the network")],
+            StoreError::NoKeys { .. } => vec![Hint::text(
+                "give this machine a role that may use the bucket, or name a file with keys in \
+                 backup.remote.credentials",
+            )],
+            StoreError::Interrupted { .. } | StoreError::Replaced { .. } => vec![Hint::text("run the command again")],
+            StoreError::UnexpectedResponse { .. } => {
+                vec![Hint::text("check that backup.remote.endpoint is a store of this kind")]
+            }
+            StoreError::Refused { advice, .. } if !advice.is_empty() => vec![Hint::text(*advice)],
+            _ => Vec::new(),
+        }
+    }
 }
 
 impl StoreError {
@@ -145,17 +161,17 @@ pub(super) fn parse_error_body(body: &str) -> (String, String) {
 pub(super) fn advice_for(status: u16, code: &str, message: &str) -> &'static str {
     match (status, code) {
         // A signature is valid for only a few minutes, so an expired signature indicates a wrong clock.
-        (403, _) if message.contains("expired") => "; set this host's clock",
+        (403, _) if message.contains("expired") => "set this host's clock",
         (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "AuthenticationFailed") => {
-            "; check backup.remote.credentials and backup.remote.region"
+            "check backup.remote.credentials and backup.remote.region"
         }
-        (_, "RequestTimeTooSkewed" | "RequestExpired") => "; set this host's clock",
-        (_, "NoSuchBucket" | "ContainerNotFound") => "; create the bucket, or correct backup.remote.bucket",
-        (_, "SlowDown" | "ServiceUnavailable" | "ServerBusy") => "; run the command again later",
+        (_, "RequestTimeTooSkewed" | "RequestExpired") => "set this host's clock",
+        (_, "NoSuchBucket" | "ContainerNotFound") => "create the bucket, or correct backup.remote.bucket",
+        (_, "SlowDown" | "ServiceUnavailable" | "ServerBusy") => "run the command again later",
         (_, "PermanentRedirect" | "AuthorizationHeaderMalformed") | (301 | 307, _) => {
-            "; the bucket is in another region: correct backup.remote.region and endpoint"
+            "the bucket is in another region: correct backup.remote.region and endpoint"
         }
-        (403, _) => "; the key needs permission to put, get, list and delete objects with the prefix",
+        (403, _) => "the key needs permission to put, get, list and delete objects with the prefix",
         _ => "",
     }
 }

@@ -27,6 +27,7 @@ use super::StoreError;
 use super::error::{RequestFailure, is_error, is_transient, parse_error_body};
 use super::signer::Md5Signer;
 use crate::client::net::{HttpEndpoint, root_cause, send};
+use crate::command::CommandError;
 use crate::config::{AbsolutePath, Remote};
 
 /// Timeout for name resolution, TCP and TLS together.
@@ -126,7 +127,7 @@ impl HttpTransport {
     }
 
     /// The endpoint of a request: the store, or a credential service.
-    fn endpoint(&self, uri: &Uri) -> Result<HttpEndpoint, String> {
+    fn endpoint(&self, uri: &Uri) -> Result<HttpEndpoint, CommandError> {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let is_store = authority == self.0.authority;
@@ -134,10 +135,10 @@ impl HttpTransport {
         let tls = if is_secure {
             let config = match &self.0.tls {
                 Some(config) if is_store => config.clone(),
-                _ => client_config(None).map_err(|error| error.to_string())?,
+                _ => client_config(None)?,
             };
             let name = ServerName::try_from(host.to_owned());
-            Some((config, name.map_err(|error| error.to_string())?))
+            Some((config, name.map_err(CommandError::caused_by)?))
         } else {
             None
         };
@@ -152,7 +153,9 @@ impl HttpTransport {
 
     async fn exchange(&self, request: HttpRequest) -> Result<Response<Incoming>, (HttpErrorKind, String)> {
         let (head, body) = request.into_parts();
-        let endpoint = self.endpoint(&head.uri).map_err(|why| (HttpErrorKind::Unknown, why))?;
+        let endpoint = self
+            .endpoint(&head.uri)
+            .map_err(|error| (HttpErrorKind::Unknown, error.to_string()))?;
         let server = head.uri.authority();
         let is_store = server.is_some_and(|it| it.as_str() == self.0.authority);
         let limit = if !is_store && head.uri.scheme_str() == Some("http") {

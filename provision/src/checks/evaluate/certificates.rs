@@ -286,7 +286,7 @@ mod tests {
             });
         }
         check_with(OWN, id, Verdict::Unknown, |measured| {
-            measured.certificates = Some(Err("denied".to_owned()));
+            measured.certificates = Some(Err(std::io::Error::other("denied").into()));
         });
     }
 

@@ -9,6 +9,7 @@ use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::fsync::{self, FsyncRound};
 use crate::checks::measure::{DiskSpace, Measurements};
+use crate::checks::measure_error::MeasureError;
 use crate::config::{ByteSize, CheckId, Spec};
 
 /// Synced writes per second: what a busy member needs, and the minimum for any member.
@@ -24,7 +25,7 @@ pub(super) const DATABASE_COPIES: u64 = 3;
 pub(in crate::checks) const LOW_LATENCY_SCHEDULERS: [&str; 3] = ["none", "mq-deadline", "kyber"];
 
 /// The storage of a path, or why it is unknown.
-pub(super) type StorageResult = Result<PathStorage, String>;
+pub(super) type StorageResult = Result<PathStorage, MeasureError>;
 
 /// If the log has its own directory, evaluates both locations and returns the worse finding.
 pub(super) fn worst_storage(measured: &Measurements, evaluate: impl Fn(&StorageResult) -> Finding) -> Finding {
@@ -244,11 +245,13 @@ pub(super) fn fsync_rate(round: &FsyncRound) -> f64 {
     f64::from(writes) / round.total.as_secs_f64().max(f64::MIN_POSITIVE)
 }
 
-pub(super) fn usable(rounds: &Result<Vec<FsyncRound>, String>) -> Result<(&[FsyncRound], FsyncRound), String> {
+pub(super) fn usable(
+    rounds: &Result<Vec<FsyncRound>, MeasureError>,
+) -> Result<(&[FsyncRound], FsyncRound), MeasureError> {
     let rounds = rounds.as_ref().map_err(Clone::clone)?;
-    let median = fsync::median(rounds).ok_or("no round was measured")?;
+    let median = fsync::median(rounds).ok_or(MeasureError::NoRound)?;
     if median.writes == 0 {
-        return Err("no write finished within the time limit of a round".to_owned());
+        return Err(MeasureError::NoWrite);
     }
     Ok((rounds, median))
 }

@@ -237,7 +237,7 @@ pub(super) fn data(spec: &Spec, measured: &Measurements) -> Finding {
             Finding::new(id, Verdict::Warn, format!("{dir} contains {name}"), THRESHOLD)
                 .advice("use a separate directory for the database")
         }
-        DataState::Unreadable => unknown(id, THRESHOLD, &format!("no permission to read {dir}"))
+        DataState::Unreadable => unknown(id, THRESHOLD, format!("no permission to read {dir}"))
             .advice("run the check as root"),
     }
 }

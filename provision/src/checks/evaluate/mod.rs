@@ -101,7 +101,7 @@ fn downgrade_in_dev(finding: &mut Finding, spec: &Spec) {
     }
 }
 
-fn unknown(id: CheckId, threshold: &str, why: &str) -> Finding {
+fn unknown(id: CheckId, threshold: &str, why: impl std::fmt::Display) -> Finding {
     let value = format!("not determined: {why}");
     Finding::new(id, Verdict::Unknown, value, threshold)
 }

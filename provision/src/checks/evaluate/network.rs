@@ -228,7 +228,7 @@ pub(super) fn mtu(measured: &Measurements) -> Finding {
             let value = format!("{bytes} to every member");
             Finding::new(id, Verdict::Ok, value, THRESHOLD)
         }
-        PathMtu::Unknown(why) => unknown(id, THRESHOLD, &format!("{why} ({url})")),
+        PathMtu::Unknown(why) => unknown(id, THRESHOLD, format!("{why} ({url})")),
         PathMtu::Lower { link, path } => {
             let value = format!("{path} to {url}, {link} on the link");
             Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(format!(
@@ -612,7 +612,9 @@ mod tests {
         let loopback: IpAddr = "127.0.1.1".parse().expect("address");
         let other: IpAddr = "192.0.2.9".parse().expect("address");
         let name = |owner, addresses: Result<Vec<IpAddr>, &str>, has_peers: bool| {
-            let addresses = addresses.map(|all| all.into_iter().collect()).map_err(str::to_owned);
+            let addresses = addresses
+                .map(|all| all.into_iter().collect())
+                .map_err(|why| std::io::Error::other(why).into());
             move |measured: &mut Measurements| {
                 measured.own_addresses = BTreeSet::from([own, "127.0.0.1".parse().expect("address")]);
                 measured.names = vec![ResolvedName {
@@ -649,7 +651,7 @@ mod tests {
         let records = |targets: Vec<SrvTarget>| move |measured: &mut Measurements| measured.srv = Some(Ok(targets));
         check(id, Verdict::Ok, |measured| measured.srv = None);
         check(id, Verdict::Unknown, |measured| {
-            measured.srv = Some(Err("no name server".to_owned()));
+            measured.srv = Some(Err(crate::client::srv::SrvError::TimedOut));
         });
         let own = || target("n1.example", 2380);
         check_with(config, id, Verdict::Ok, records(vec![own()]));

@@ -156,7 +156,7 @@ fn worst_device_in_the_stack_determines_the_verdict() {
         storage_mut(measured).leaves.clear();
     });
     check(id, Verdict::Unknown, |measured| {
-        measured.wal_storage = Err("no".to_owned());
+        measured.wal_storage = Err(std::io::Error::other("no").into());
     });
 }
 
@@ -172,7 +172,7 @@ fn ephemeral_disk_fails_without_backups() {
     check_with(without, id, Verdict::Fail, cloud);
     check_with(without, id, Verdict::Ok, |_| {});
     check(id, Verdict::Unknown, |m| {
-        m.wal_storage = Err("no".to_owned());
+        m.wal_storage = Err(std::io::Error::other("no").into());
     });
 }
 
@@ -303,7 +303,7 @@ fn median_fsync_p99_has_warn_and_fail_thresholds() {
     check(id, Verdict::Warn, with([150, 150, 150]));
     check(id, Verdict::Fail, with([151, 151, 2]));
     check(id, Verdict::Unknown, |measured| {
-        measured.fsync_rounds = Err("denied".to_owned());
+        measured.fsync_rounds = Err(std::io::Error::other("denied").into());
     });
     let stricter = "[preflight]\nfsync_p99_warn = \"1ms\"\nfsync_p99_fail = \"5ms\"\n";
     check_with(stricter, id, Verdict::Fail, with([6, 6, 6]));

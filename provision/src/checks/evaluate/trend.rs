@@ -8,6 +8,7 @@ use crate::checks::baseline::Percentiles;
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::fsync::{self, FsyncRound};
 use crate::checks::measure::Measurements;
+use crate::checks::measure_error::MeasureError;
 use crate::config::{CheckId, Spec, TimeSpan};
 
 const COMMIT_OK: TimeSpan = TimeSpan::from_millis(25);
@@ -90,7 +91,7 @@ struct Comparison {
 fn compare(
     what: &str,
     then: Percentiles,
-    now: &Result<Vec<FsyncRound>, String>,
+    now: &Result<Vec<FsyncRound>, MeasureError>,
     limit: TimeSpan,
 ) -> Option<Comparison> {
     let now = fsync::median(now.as_ref().ok()?).filter(|round| round.writes > 0)?;
@@ -151,7 +152,7 @@ mod tests {
         check(id, Verdict::Warn, with(250));
         check(id, Verdict::Fail, with(251));
         check(id, Verdict::Unknown, |measured| {
-            measured.commits = Err("denied".to_owned());
+            measured.commits = Err(std::io::Error::other("denied").into());
         });
     }
 

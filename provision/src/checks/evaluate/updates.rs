@@ -69,7 +69,7 @@ mod tests {
         check(id, Verdict::Warn, with(0, 15));
         check(id, Verdict::Warn, with(1, 0));
         check(id, Verdict::Unknown, |measured| {
-            measured.updates = Err("no lists".to_owned());
+            measured.updates = Err(std::io::Error::other("no lists").into());
         });
     }
 

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Map, Value, json};
 
-use crate::cli::explain::{self, ExplainError};
+use crate::cli::explain::{self};
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::output::{Output, wrap_text};
@@ -44,13 +44,4 @@ pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit,
         }
     }
     Ok(Exit::Done)
-}
-
-impl From<ExplainError> for CommandError {
-    fn from(error: ExplainError) -> CommandError {
-        match error {
-            ExplainError::Render(error) => error.into(),
-            unknown @ ExplainError::Unknown { .. } => CommandError::usage(unknown.to_string()),
-        }
-    }
 }

@@ -9,9 +9,9 @@ pub(crate) mod command;
 mod exits;
 mod settings;
 
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, nearest};
 use crate::exit_code::Exit;
-use crate::host::render::RenderError;
 
 /// The explanation of one name: paragraphs with their headings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,20 +24,11 @@ pub(crate) struct Explanation {
 /// The maximum number of names suggested for a partial name.
 const HINTS_MAX: usize = 12;
 
-/// Why a name cannot be explained.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ExplainError {
-    #[error(transparent)]
-    Render(#[from] RenderError),
-    #[error("unknown name {name:?}; {hint}")]
-    Unknown { name: String, hint: String },
-}
-
 /// The explanation of `name`: a check, a setting, or an exit code (`exit.2`, or `2`).
 ///
 /// # Errors
 /// When the name is unknown.
-pub(crate) fn explain(name: &str) -> Result<Explanation, ExplainError> {
+pub(crate) fn explain(name: &str) -> Result<Explanation, CommandError> {
     if let Some(id) = CheckId::by_name(name) {
         return Ok(checks::explanation(id));
     }
@@ -56,23 +47,18 @@ pub(crate) fn explain(name: &str) -> Result<Explanation, ExplainError> {
         .take(HINTS_MAX)
         .collect();
     let hint = match nearest(name, names.iter().map(String::as_str)) {
-        Some(word) => format!("did you mean {word:?}?"),
-        None if !containing.is_empty() && name.len() > 2 => {
-            format!("there are {}", containing.join(", "))
-        }
-        None => "provision explain lists every name".to_owned(),
+        Some(word) => Hint::text(format!("did you mean {word:?}?")),
+        None if !containing.is_empty() && name.len() > 2 => Hint::text(format!("there are {}", containing.join(", "))),
+        None => Hint::run("to list every name", shell_command!["provision", "explain"]),
     };
-    Err(ExplainError::Unknown {
-        name: name.to_owned(),
-        hint,
-    })
+    Err(CommandError::usage(format!("unknown name {name:?}")).hint(hint))
 }
 
 /// Lists every name that can be explained, each with a short description.
 ///
 /// # Errors
 /// When the configuration's template cannot be rendered.
-pub(crate) fn names() -> Result<Vec<(String, String)>, ExplainError> {
+pub(crate) fn names() -> Result<Vec<(String, String)>, CommandError> {
     let checks = CheckId::ALL
         .into_iter()
         .map(|id| (id.name().to_owned(), id.about().question.to_owned()));
@@ -110,6 +96,6 @@ mod tests {
         let error = explain("disk.fsync_p9").expect_err("a slip").to_string();
         assert!(error.contains("\"disk.fsync_p99\""), "{error}");
         let error = explain("weather").expect_err("nothing").to_string();
-        assert!(error.contains("lists every name"), "{error}");
+        assert!(error.contains("to list every name"), "{error}");
     }
 }

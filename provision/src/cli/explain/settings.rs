@@ -1,6 +1,6 @@
 //! Explanations of settings, taken from the comments of the configuration that `init-config` prints.
 
-use super::{ExplainError, Explanation};
+use super::Explanation;
 use crate::config::Profile;
 use crate::host::render::{self, RenderError};
 
@@ -21,7 +21,7 @@ pub(super) fn all() -> Result<Vec<Setting>, RenderError> {
 }
 
 /// The explanation of a key, or of a key inside its value (`storage.compaction.mode`).
-pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, ExplainError> {
+pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, RenderError> {
     let all = all()?;
     let within = |setting: &&Setting| {
         name == setting.name

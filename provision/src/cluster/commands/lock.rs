@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::client;
 use crate::client::{MemberAddress, MemberClient};
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::HttpUrl;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -59,7 +59,12 @@ pub(crate) fn run(global: &GlobalArguments, command: &LockCommand, output: &Outp
             Ok(Exit::Deferred)
         }
         LockCommand::Break(BreakArguments { yes: false, .. }) => Err(CommandError::usage(format!(
-            "{holder}; if the holder is dead, the lock expires by itself within a minute, or 15 minutes after a reboot began. To break it anyway: provision lock break --yes"
+            "{holder}; if the holder is dead, the lock expires by itself within a minute, or 15 minutes after a \
+             reboot began"
+        ))
+        .hint(Hint::run(
+            "to break it anyway",
+            shell_command!["provision", "lock", "break", "--yes"],
         ))),
         LockCommand::Break(_) => {
             client::break_lock(&mut client)?;

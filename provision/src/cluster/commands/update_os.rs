@@ -11,7 +11,7 @@ use crate::clock::{self, Deadline};
 use crate::cluster::rolling::reboot::{self, Reboot};
 use crate::cluster::rolling::turn::wait_for_turn;
 use crate::cluster::rolling::{self, LiveCluster, RollingError};
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{RebootPolicy, Spec, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ClusterCall, GlobalArguments};
@@ -209,9 +209,11 @@ impl UpdateRun<'_> {
     fn reboot(&self, lock: &ClusterLock, reason: Option<&str>) -> Result<(), CommandError> {
         self.check_window("reboot")?;
         if reboot::would_upgrade_server()? {
-            return Err(deferred(
-                "a reboot would start a version of the server that has not run here yet; first run provision upgrade --rolling".to_owned(),
-            ));
+            return Err(
+                deferred("a reboot would start a version of the server that has not run here yet".to_owned()).hint(
+                    Hint::run("first run", shell_command!["provision", "upgrade", "--rolling"]),
+                ),
+            );
         }
         let config = &self.global.config;
         let config = std::path::absolute(config).map_err(file_error("find", config.display()))?;
@@ -265,8 +267,9 @@ impl UpdateRun<'_> {
     fn check_window(&self, step: &str) -> Result<(), CommandError> {
         if self.window.is_some_and(|end| end.remaining().is_zero()) {
             return Err(deferred(format!(
-                "the maintenance window is closed, so the {step} waits for the next one, or for provision update-os"
-            )));
+                "the maintenance window is closed, so the {step} waits for the next one"
+            ))
+            .hint(Hint::run("to continue now", shell_command!["provision", "update-os"])));
         }
         Ok(())
     }

@@ -10,12 +10,12 @@ use clap::Args;
 use serde_json::json;
 
 use super::restart::SERVE_TIMEOUT;
-use crate::backup::{BackupError, commands};
+use crate::backup::commands;
 use crate::checks::has_data;
 use crate::client::{LockHolder, MemberAddress, MemberClient, inspect_cluster};
 use crate::cluster::rolling::{self, GateStep, LiveCluster, LocalOperation, RollingError, find_blockers, turn};
-use crate::command::CommandError;
 use crate::command::confirm::finish_plan_only;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -68,10 +68,11 @@ pub(crate) fn run(
     let environment = std::fs::read_to_string(paths::ENVIRONMENT_FILE).unwrap_or_default();
     if would_require_client_certs(&spec, &environment) {
         let text = format!(
-            "tls.client_auth is false, but {} was written by an earlier version, and with it this server would reject clients without a certificate. First: provision apply",
+            "tls.client_auth is false, but {} was written by an earlier version, and with it this server would \
+             reject clients without a certificate",
             paths::ENVIRONMENT_FILE
         );
-        return Err(CommandError::usage(text));
+        return Err(CommandError::usage(text).hint(Hint::run("first", shell_command!["provision", "apply"])));
     }
     let endpoint = MemberAddress::local(&spec);
     let installed = PathBuf::from(paths::SERVER_BINARY);
@@ -89,7 +90,7 @@ pub(crate) fn run(
             new.path.display(),
             new.version
         );
-        return Err(BackupError::Refused(text).into());
+        return Err(CommandError::refused(text));
     }
     let has_outdated_services = restart_outdated_services(arguments.plan, output)?;
     let Some(old) = running else {
@@ -181,8 +182,12 @@ pub(crate) fn run(
         "kept": old.path,
     }));
     let is_older = version::is_older(&old.version, &new.version);
-    let flag = if is_older { "--downgrade " } else { "" };
-    output.line(&format!("To roll back: provision upgrade {flag}{}", old.path.display()));
+    let roll_back = if is_older {
+        shell_command!["provision", "upgrade", "--downgrade", old.path.display()]
+    } else {
+        shell_command!["provision", "upgrade", old.path.display()]
+    };
+    output.line(&format!("To roll back: {roll_back}"));
     Ok(Exit::Done)
 }
 
@@ -237,8 +242,10 @@ fn end_trial(
     let view = inspect_cluster(spec, &MemberAddress::local(spec))?;
     let mut blockers = find_blockers(&view, GateStep::HealthCheck);
     if !blockers.is_empty() {
-        blockers.push(format!("version {} stays on trial until the next boot; to roll back now: provision upgrade FILE, with the one in {}", new.version, paths::PROGRAMS_DIR));
-        return Err(RollingError::Deferred(blockers).into());
+        blockers.push(format!("version {} stays on trial until the next boot", new.version));
+        let purpose = format!("to roll back now, with the binary in {}", paths::PROGRAMS_DIR);
+        let roll_back = Hint::run(purpose, shell_command!["provision", "upgrade", "FILE"]);
+        return Err(CommandError::from(RollingError::Deferred(blockers)).hint(roll_back));
     }
     new.clone().ensure_installed()?.select()?;
     let text = format!(
@@ -261,8 +268,9 @@ fn start_stopped_server(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if !has_data(spec) {
-        let text = format!("{SERVER_UNIT} is not running and has no data; first: provision bootstrap");
-        return Err(HostError::NotServing(text).into());
+        let text = format!("{SERVER_UNIT} is not running and has no data");
+        return Err(CommandError::from(HostError::NotServing(text))
+            .hint(Hint::run("first", shell_command!["provision", "bootstrap"])));
     }
     let text = format!(
         "{SERVER_UNIT} is not running; start it with version {} ({})",
@@ -311,11 +319,15 @@ fn refuse_failed(endpoint: &MemberAddress, key: &str, new: &ServerBinary) -> Res
         return Ok(());
     };
     let LockHolder { host, since, .. } = LockHolder::parse(&value);
-    Err(BackupError::Refused(format!(
-        "version {} did not become healthy on {host} at {since} and was rolled back there, so it is not tried here; see journalctl -u holdfast on that host. To try it anyway: --again",
+    Err(CommandError::refused(format!(
+        "version {} did not become healthy on {host} at {since} and was rolled back there, so it is not tried here",
         new.version
     ))
-    .into())
+    .hint(Hint::run(
+        "see on that host",
+        shell_command!["journalctl", "-u", "holdfast"],
+    ))
+    .hint(Hint::text("to try it anyway: --again")))
 }
 
 /// Replaces one binary with another.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::RollingError;
+use crate::client::LockLoss;
 use crate::client::{ClusterLock, ClusterView, MemberAddress, MemberClient, inspect_cluster};
 use crate::clock;
 use crate::config::Spec;
@@ -28,7 +29,7 @@ pub(crate) trait ClusterOps {
         self.sleep(time);
     }
     /// Checks that the cluster's lock is still held. The error says why the lock was lost.
-    fn check_lock(&self) -> Result<(), String>;
+    fn check_lock(&self) -> Result<(), LockLoss>;
 }
 
 /// An operation on this host's member, while the other members continue without it.
@@ -150,13 +151,14 @@ impl ClusterOps for LiveCluster<'_> {
         std::thread::sleep(time);
     }
 
-    fn check_lock(&self) -> Result<(), String> {
+    fn check_lock(&self) -> Result<(), LockLoss> {
         if let ClusterLock::Leader = self.lock {
-            let status = MemberClient::status_at(self.endpoint).map_err(|it| it.to_string())?;
+            let status = MemberClient::status_at(self.endpoint)
+                .map_err(|error| LockLoss::Unconfirmed { why: error.to_string() })?;
             return if status.leader_id == Some(status.member_id) {
                 Ok(())
             } else {
-                Err("another member has become the leader".to_owned())
+                Err(LockLoss::LeaderChanged)
             };
         }
         self.lock.still_held()

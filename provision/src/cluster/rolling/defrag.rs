@@ -7,11 +7,25 @@ use std::time::Duration;
 use super::{ClusterOps, GateStep, RollingError, find_blockers};
 use crate::client::{ClusterView, LockError, MemberView};
 use crate::cluster::defrag_policy::DefragDecision;
+use crate::command::CommandError;
 use crate::config::ByteSize;
 
 /// The maximum number of times to check, after a step, whether the members are healthy again.
 const SETTLE_POLLS_MAX: u32 = 30;
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Why the cluster is not healthy after a step.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unsettled {
+    #[error("the member left the cluster")]
+    MemberLeft,
+    #[error(transparent)]
+    Unreachable(#[from] std::sync::Arc<crate::client::ReachError>),
+    #[error("{}", .0.join("; "))]
+    Blocked(Vec<String>),
+    #[error(transparent)]
+    Inspection(CommandError),
+}
 
 /// The next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,7 +165,7 @@ pub(crate) fn run(
                     .defragment(&view, member)
                     .map_err(|error| failed(error.to_string()))?;
                 let after = cluster.inspect().map_err(|error| failed(error.to_string()))?;
-                let result = result(&view, &after, member, elapsed).map_err(failed)?;
+                let result = result(&view, &after, member, elapsed).map_err(|why| failed(why.to_string()))?;
                 on_result(&result);
                 done.push(result);
             }
@@ -164,7 +178,7 @@ pub(crate) fn run(
                 moved = true;
             }
         }
-        view = settle(cluster, &view, run.settle).map_err(|why| stopped(&done, moved, why))?;
+        view = settle(cluster, &view, run.settle).map_err(|why| stopped(&done, moved, why.to_string()))?;
     }
 }
 
@@ -223,11 +237,16 @@ fn deferred_reasons(
         .collect()
 }
 
-fn result(before: &ClusterView, after: &ClusterView, member: u64, elapsed: Duration) -> Result<DefragResult, String> {
+fn result(
+    before: &ClusterView,
+    after: &ClusterView,
+    member: u64,
+    elapsed: Duration,
+) -> Result<DefragResult, Unsettled> {
     let seen = |view: &ClusterView| {
-        let member = view.member(member).ok_or("the member left the cluster")?;
+        let member = view.member(member).ok_or(Unsettled::MemberLeft)?;
         let status = member.status.clone()?;
-        Ok::<_, String>((member.name(), status))
+        Ok::<_, Unsettled>((member.name(), status))
     };
     let (name, was) = seen(before)?;
     let (_, is) = seen(after)?;
@@ -246,22 +265,22 @@ pub(super) fn settle(
     cluster: &mut dyn ClusterOps,
     before: &ClusterView,
     time: Duration,
-) -> Result<ClusterView, String> {
+) -> Result<ClusterView, Unsettled> {
     if before.members.len() > 1 {
         cluster.pause(time);
     }
     let mut polls = 0;
     loop {
-        let blockers = match cluster.inspect() {
+        let unsettled = match cluster.inspect() {
             Ok(view) => match find_blockers(&view, GateStep::HealthCheck) {
                 blockers if blockers.is_empty() => return Ok(view),
-                blockers => blockers.join("; "),
+                blockers => Unsettled::Blocked(blockers),
             },
-            Err(error) => error.to_string(),
+            Err(error) => Unsettled::Inspection(error.into()),
         };
         polls += 1;
         if polls >= SETTLE_POLLS_MAX {
-            return Err(blockers);
+            return Err(unsettled);
         }
         cluster.sleep(SETTLE_POLL_INTERVAL);
     }

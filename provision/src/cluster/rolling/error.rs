@@ -1,7 +1,7 @@
 //! Why an operation on all members was not done, or not completed.
 
 use crate::client::{LockError, MemberError};
-use crate::command::{ErrorKind, Failure};
+use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::host::HostError;
 
 #[derive(Debug, thiserror::Error)]
@@ -13,9 +13,9 @@ pub(crate) enum RollingError {
     #[error(transparent)]
     Lock(#[from] LockError),
     /// The operation was postponed before anything was changed.
-    #[error("not now: {}; see: provision status", .0.join("; "))]
+    #[error("not now: {}", .0.join("; "))]
     Deferred(Vec<String>),
-    #[error("the member at {url} cannot be defragmented: {why}; see provision status and the server's log")]
+    #[error("the member at {url} cannot be defragmented: {why}")]
     Unhealthy { url: String, why: String },
     /// The operation failed and was rolled back, so this host's member runs as before.
     #[error(
@@ -23,9 +23,7 @@ pub(crate) enum RollingError {
     )]
     RolledBack(String),
     /// Part of the work is done, and the next step is not safe.
-    #[error(
-        "stopped after {done}: {why}; no other member was changed. When the cause is fixed, run the command again to resume"
-    )]
+    #[error("stopped after {done}: {why}; no other member was changed")]
     Stopped { done: String, why: String },
 }
 
@@ -39,6 +37,23 @@ impl Failure for RollingError {
             RollingError::Member(error) => error.kind(),
             RollingError::Host(error) => error.kind(),
             RollingError::Lock(error) => error.kind(),
+        }
+    }
+
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            RollingError::Member(error) => error.hints(),
+            RollingError::Host(error) => error.hints(),
+            RollingError::Lock(error) => error.hints(),
+            RollingError::Deferred(_) => vec![Hint::run("see", shell_command!["provision", "status"])],
+            RollingError::Unhealthy { .. } => vec![
+                Hint::run("see", shell_command!["provision", "status"]),
+                Hint::run("see the server's log", shell_command!["journalctl", "-u", "holdfast"]),
+            ],
+            RollingError::Stopped { .. } => {
+                vec![Hint::text("when the cause is fixed, run the command again to resume")]
+            }
+            RollingError::RolledBack(_) => Vec::new(),
         }
     }
 }

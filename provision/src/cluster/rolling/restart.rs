@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::defrag::settle;
 use super::{ClusterOps, GateStep, RollingError, find_blockers};
 use crate::client::{ClusterView, LockError, MemberView};
+use crate::command::Failure;
 
 /// The result of a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,8 +21,8 @@ pub(crate) struct RestartOutcome {
 /// When the restart cannot be done or completed. The [`RollingError`] variant says whether anything was changed.
 pub(crate) fn run(cluster: &mut dyn ClusterOps, time: Duration) -> Result<RestartOutcome, RollingError> {
     let (view, new_leader) = prepare_stop(cluster)?;
-    cluster.restart_local().map_err(|error| stopped(error.to_string()))?;
-    settle(cluster, &view, time).map_err(stopped)?;
+    cluster.restart_local().map_err(|error| stopped(error.with_advice()))?;
+    settle(cluster, &view, time).map_err(|why| stopped(why.to_string()))?;
     Ok(RestartOutcome { new_leader })
 }
 
@@ -45,21 +46,21 @@ pub(crate) fn restart_or_roll_back(
 ) -> Result<RestartOutcome, RollingError> {
     let (view, new_leader) = prepare_stop(cluster)?;
     let why = match cluster.restart_local() {
-        Ok(()) => match settle(cluster, &view, time) {
+        Ok(()) => match settle(cluster, &view, time).map_err(|why| why.to_string()) {
             Ok(_) => return Ok(RestartOutcome { new_leader }),
             // This host's member is healthy, so the problem is another member. A rollback would stop this member again
             // and make things worse.
             Err(why) if is_local_member_healthy(cluster) => return Err(stopped(why)),
             Err(why) => why,
         },
-        Err(error) => error.to_string(),
+        Err(error) => error.with_advice(),
     };
     let failed = |error: String| RollingError::Stopped {
         done: "an attempt that could not be rolled back".to_owned(),
         why: format!("{why}; then: {error}"),
     };
-    cluster.roll_back_local().map_err(|error| failed(error.to_string()))?;
-    settle(cluster, &view, Duration::ZERO).map_err(failed)?;
+    cluster.roll_back_local().map_err(|error| failed(error.with_advice()))?;
+    settle(cluster, &view, Duration::ZERO).map_err(|why| failed(why.to_string()))?;
     Err(RollingError::RolledBack(why))
 }
 
@@ -92,7 +93,7 @@ fn prepare_stop(cluster: &mut dyn ClusterOps) -> Result<(ClusterView, Option<Str
             done: "moving leadership".to_owned(),
             why,
         };
-        view = settle(cluster, &view, Duration::ZERO).map_err(moved)?;
+        view = settle(cluster, &view, Duration::ZERO).map_err(|why| moved(why.to_string()))?;
         let blockers = find_blockers(&view, GateStep::TakeOffline { member: own });
         if !blockers.is_empty() {
             return Err(moved(blockers.join("; ")));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::client::{Alarm, ClusterView, LockError, MemberStatus, MemberView, PeerMember, SlowDisk};
+use crate::client::{LockLoss, ReachError};
 use crate::cluster::defrag_policy::DefragDecision;
 use crate::command::Failure;
 use crate::config::ByteSize;
@@ -65,11 +66,17 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
         }
     }
     check(&[], |_| {});
-    check(&["n3 is unavailable (gone)", "1 of 3 members would be left"], |view| {
-        view.members[2].status = Err("gone".to_owned());
-    });
+    check(
+        &[
+            "n3 is unavailable (it has not started yet)",
+            "1 of 3 members would be left",
+        ],
+        |view| {
+            view.members[2].status = Err(ReachError::NotStarted.into());
+        },
+    );
     check(&["n2 is unavailable"], |view| {
-        view.members[1].status = Err("gone".to_owned());
+        view.members[1].status = Err(ReachError::NotStarted.into());
     });
     let slow = |unsynced_bytes| Some(SlowDisk { unsynced_bytes });
     check(&["the slow disk of n3"], |view| {
@@ -206,7 +213,7 @@ impl FakeCluster {
         }
         self.calls.push(call);
         if self.loses_a_member_after == Some(self.calls.len()) {
-            self.view.members[2].status = Err("gone".to_owned());
+            self.view.members[2].status = Err(ReachError::NotStarted.into());
         }
         Ok(())
     }
@@ -245,7 +252,7 @@ impl ClusterOps for FakeCluster {
     fn restart_local(&mut self) -> Result<(), RollingError> {
         self.change("restart".to_owned())?;
         if self.exits_after_restart {
-            self.view.members[1].status = Err("ended".to_owned());
+            self.view.members[1].status = Err(ReachError::NotStarted.into());
         }
         Ok(())
     }
@@ -258,9 +265,9 @@ impl ClusterOps for FakeCluster {
 
     fn sleep(&mut self, _: Duration) {}
 
-    fn check_lock(&self) -> Result<(), String> {
+    fn check_lock(&self) -> Result<(), LockLoss> {
         match self.loses_the_lock_after {
-            Some(after) if self.calls.len() >= after => Err("broken".to_owned()),
+            Some(after) if self.calls.len() >= after => Err(LockLoss::Broken),
             _ => Ok(()),
         }
     }
@@ -337,7 +344,7 @@ fn defrag_stops_when_a_member_goes_down_or_the_cluster_lock_is_lost() {
         let mut cluster = FakeCluster::new();
         cluster.loses_a_member_after = Some(changes);
         let error = defragment_all(&mut cluster).expect_err("it is gone");
-        assert!(error.to_string().contains("gone"), "{error}");
+        assert!(error.to_string().contains("has not started"), "{error}");
         assert_eq!(cluster.calls, ALL[..changes]);
 
         let mut cluster = FakeCluster::new();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::client::parallel_map;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::deploy::DeployError;
 use crate::deploy::advice::{self, Condition};
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
@@ -81,8 +81,8 @@ pub(crate) fn status(path: &Path, limit: Duration, output: &Output) -> Result<Cl
         .collect();
     let history = History::newest(copies.iter().flatten(), &context.file);
     let plan = format!(
-        "To see what differs on the hosts, run: provision deploy {} --plan",
-        context.file_argument()
+        "To see what differs on the hosts, run: {}",
+        shell_command!["provision", "deploy", context.file_argument(), "--plan"]
     );
     let deployed = match history.last() {
         Some(last) if last.entries == context.file.entries => Some(format!("Last deployed {last}, from this file.")),
@@ -96,7 +96,10 @@ pub(crate) fn status(path: &Path, limit: Duration, output: &Output) -> Result<Cl
         None => None,
     };
     Ok(ClusterStatus {
-        advice: advice::for_cluster(&conditions, &context.file_argument()),
+        advice: advice::for_cluster(&conditions, &context.file_argument())
+            .iter()
+            .map(Hint::to_string)
+            .collect(),
         deployed,
         hosts,
     })

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::backup::commands::create::{CreateArguments, SavedBackup};
 use crate::backup::hash_file;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint};
 use crate::deploy::DeployError;
 use crate::deploy::context::{Context, Options};
 use crate::deploy::file::ClusterFile;
@@ -24,7 +24,7 @@ pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> 
     if let Some(out) = arguments.out.as_ref().filter(|out| out.exists()) {
         return Err(CommandError::usage(format!("--out {}: the file exists", out.display())));
     }
-    let mut problems = Vec::new();
+    let (mut problems, mut hints) = (Vec::new(), Vec::new());
     let bar = output.bar(PHASE);
     let context = Context::new(file, Options::reading(), output)?;
     for host in &context.remotes {
@@ -35,6 +35,7 @@ pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> 
             Ok(saved) => saved,
             Err(error) => {
                 problems.extend(error.problems);
+                hints.extend(error.hints);
                 continue;
             }
         };
@@ -65,6 +66,7 @@ pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> 
     Err(DeployError {
         exit: Exit::Failed,
         problems,
+        hints,
     }
     .into())
 }
@@ -105,10 +107,8 @@ fn fetch(host: &Remote, saved: &SavedBackup, out: &Path) -> Result<(), CommandEr
     };
     if download().map_err(file_error("fetch", part.display()))? != saved.backup.sha256 {
         return Err(host
-            .error(
-                Exit::VerificationFailed,
-                "the snapshot was damaged on the way; run the command again",
-            )
+            .error(Exit::VerificationFailed, "the snapshot was damaged on the way")
+            .hint(Hint::text("run the command again"))
             .into());
     }
     std::fs::rename(&part, out).map_err(file_error("rename to", out.display()))?;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::recovery::{self, RestoreRequest, Source};
-use crate::command::CommandError;
 use crate::command::guard::Consent;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
 use crate::deploy::context::{AbsentHosts, Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions};
 use crate::deploy::converge::{Run, converge, with_next_step};
@@ -88,9 +88,8 @@ impl DeployArguments {
             (Some(file), Some(id)) if self.restore.is_some() && self.from_cluster.is_none() => {
                 Ok((file, Some(id.parse().map_err(CommandError::usage)?)))
             }
-            _ => Err(CommandError::usage(
-                "name the cluster's file once: provision deploy FILE".to_owned(),
-            )),
+            _ => Err(CommandError::usage("name the cluster's file once")
+                .hint(Hint::run("as in", shell_command!["provision", "deploy", "FILE"]))),
         }
     }
 

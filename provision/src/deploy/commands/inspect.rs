@@ -68,7 +68,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     }
     if !state.members.is_empty() {
         let access = query_access(spec, &mut state);
-        state.access = Some(access.map_err(|error| error.to_string()));
+        state.access = Some(access.map_err(Into::into));
     }
     output.line("This command is for provision deploy, and needs --json.");
     output.result(json!(state));

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use crate::client::parallel_map;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{LeafRole, TlsMode};
 use crate::deploy::DeployError;
 use crate::deploy::context::{Context, Options};
@@ -61,8 +61,13 @@ fn find_signer(mut context: Context<'_>) -> Result<(Host, Option<&'static str>),
         .find(|host| host.state.pki.rotation.is_some())
         .or(signing_host(&hosts))
     else {
-        let text = "no reachable host has the cluster's CA. If its host is lost, provision deploy names the next step";
-        return Err(DeployError::new(Exit::Failed, text).into());
+        let text = "no reachable host has the cluster's CA";
+        return Err(DeployError::new(Exit::Failed, text)
+            .hint(Hint::run(
+                "if its host is lost, this names the next step",
+                shell_command!["provision", "deploy", context.file_argument()],
+            ))
+            .into());
     };
     let ca_flag = Credentials::new(&context, &hosts, Some(signer)).and_then(|it| it.ca_flag());
     Ok((signer.clone(), ca_flag))

@@ -12,8 +12,8 @@ use crate::backup::commands::recover_quorum::{RecoverArguments, SurvivorState, l
 use crate::backup::commands::restore::RestorePreview;
 use crate::client::parallel_map;
 use crate::clock;
-use crate::command::CommandError;
 use crate::command::confirm::{confirm, finish_plan_only};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::StoragePrefix;
 use crate::deploy::context::{AbsentHosts, Context, Options, PackageUse, STAGING_DIR};
 use crate::deploy::converge::{Run, converge, same_command, with_next_step};
@@ -107,9 +107,12 @@ pub(super) fn restore(
                 .is_some_and(|it| it.is_finished && it.request == task)
     };
     if hosts.iter().any(has_finished) && !request.may_repeat {
-        let text = "this restore was interrupted, and another run has finished it. To restore once more, and undo what \
-                    was written since, add --again";
-        return Err(DeployError::new(Exit::RefusedForSafety, text).into());
+        let text = "this restore was interrupted, and another run has finished it";
+        return Err(DeployError::new(Exit::RefusedForSafety, text)
+            .hint(Hint::text(
+                "to restore once more, and undo what was written since, add --again",
+            ))
+            .into());
     }
     if hosts.iter().all(|host| !host.state.has_data) {
         run.intent.backups = find_backups(&hosts[0].remote, request.storage_prefix)?;
@@ -305,7 +308,9 @@ fn best_survivor<'a>(context: &Context<'_>, hosts: &'a [Host]) -> Result<&'a Hos
             .and_then(|outcome| outcome.result())
             .map_err(|error| match error.exit {
                 Exit::RefusedForSafety => error,
-                _ => error.and("It may have the newest data. To recover without it, move its data directory away."),
+                _ => error
+                    .and("It may have the newest data.")
+                    .hint(Hint::text("to recover without it, move its data directory away")),
             })?;
         context.show(StepStatus::Ok, host.name(), RECOVER, &state.to_string());
         survivors.push((host, state));
@@ -314,8 +319,11 @@ fn best_survivor<'a>(context: &Context<'_>, hosts: &'a [Host]) -> Result<&'a Hos
         .iter()
         .max_by_key(|(_, state)| (state.revision, state.applied));
     best.map(|(host, _)| *host).ok_or_else(|| {
-        let text = "no host has usable data; restore a backup with provision deploy --restore latest";
-        DeployError::new(Exit::RefusedForSafety, text)
+        let text = "no host has usable data";
+        DeployError::new(Exit::RefusedForSafety, text).hint(Hint::run(
+            "restore a backup with",
+            shell_command!["provision", "deploy", context.file_argument(), "--restore", "latest"],
+        ))
     })
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::clock::{self, Deadline};
-use crate::command::CommandError;
 use crate::command::guard::{self, Consent, Loss};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::deploy::context::{AbsentHosts, Context, Options};
 use crate::deploy::converge::{Run, same_command};
 use crate::deploy::execute::{self, Credentials, read_authority_file, write_authority_file};
@@ -58,15 +58,18 @@ pub(crate) fn run(path: &Path, request: &RotateArguments, output: &Output) -> Re
     match rotator.run() {
         // Exit code 7 would invite a second rotation.
         Err(error) if rotator.is_done => {
-            let text = format!(
-                "{error}\nThe CA is replaced. To get the new files, run: provision deploy {}",
-                context.file_argument()
-            );
-            Err(DeployError::new(Exit::Failed, text).into())
+            let error = DeployError::of(&error.with_kind(ErrorKind::Failed)).and("The CA is replaced.");
+            let deploy = shell_command!["provision", "deploy", context.file_argument()];
+            Err(error.hint(Hint::run("to get the new files, run", deploy)).into())
         }
         Err(error) if context.changes() > 0 => {
-            let text = format!("{error}\nOld keys may still work. Once the cause is fixed, the same command resumes.");
-            Err(DeployError::new(Exit::PartlyDone, text).into())
+            let error = DeployError::of(&error.with_kind(ErrorKind::PartlyDone)).and("Old keys may still work.");
+            Err(error
+                .hint(Hint::run(
+                    "once the cause is fixed, the same command resumes",
+                    same_command(),
+                ))
+                .into())
         }
         result => result,
     }
@@ -115,8 +118,13 @@ impl Rotator<'_> {
                 }
             }
         }
-        let text = "the hosts do not keep their new certificates; see provision status --cluster";
-        Err(DeployError::new(Exit::PartlyDone, text).into())
+        let text = "the hosts do not keep their new certificates";
+        Err(DeployError::new(Exit::PartlyDone, text)
+            .hint(Hint::run(
+                "see",
+                shell_command!["provision", "status", "--cluster", self.context.file_argument()],
+            ))
+            .into())
     }
 
     fn send(&self, host: &Host, request: Request<'_>) -> Result<(), DeployError> {
@@ -204,9 +212,9 @@ impl Rotator<'_> {
                     PHASE,
                     &format!(
                         "the backup on {} failed (see there: journalctl -u holdfast-backup). Until a backup records the \
-                         new CA, a restore could bring back the old one. Run: provision backup create --cluster {}",
+                         new CA, a restore could bring back the old one. Run: {}",
                         signer.name(),
-                        self.context.file_argument()
+                        shell_command!["provision", "backup", "create", "--cluster", self.context.file_argument()]
                     ),
                 ),
             }
@@ -264,6 +272,7 @@ impl Rotator<'_> {
                     return Err(DeployError {
                         exit: Exit::PartlyDone,
                         problems: pending.into_iter().map(|step| step.detail).collect(),
+                        hints: Vec::new(),
                     });
                 }
                 _ => break outcome.success().map(drop)?,
@@ -292,7 +301,10 @@ impl Rotator<'_> {
         }
         let may_renew = !signer.state.pki.applications.validities.is_empty();
         if rotation::members(hosts).len() < file.hosts.len() || (!may_renew && !file.clients.is_empty()) {
-            output.line(&format!("Next: provision deploy {}", self.context.file_argument()));
+            output.line(&format!(
+                "Next: {}",
+                shell_command!["provision", "deploy", self.context.file_argument()]
+            ));
         }
         Ok(Exit::Done)
     }

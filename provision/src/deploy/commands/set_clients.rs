@@ -2,7 +2,6 @@
 
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::CommandError;
-use crate::deploy::DeployError;
 use crate::deploy::file::clients::access_changes;
 use crate::deploy::plan::applications::WantedClients;
 use crate::exit_code::Exit;
@@ -18,7 +17,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let client = MemberClient::connect(&MemberAddress::local(&spec))?;
     let changes = access_changes(&client.access()?, &wanted.users);
-    for change in changes.map_err(|why| DeployError::new(Exit::RefusedForSafety, why))? {
+    for change in changes? {
         client.change_access(change)?;
     }
     let dir = CertDir::for_host(&spec.tls);

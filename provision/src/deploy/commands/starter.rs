@@ -65,7 +65,8 @@ pub(crate) fn text(
         let members = context.on_all("inspect", |host, progress| {
             host.stage_package(progress)?;
             let state = inspect(host, progress)?;
-            let present = PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why))?;
+            let present =
+                PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why.to_string()))?;
             let is_member = state.has_data || state.etcd_config.is_some();
             Ok(state.name.filter(|_| is_member).map(|name| (name, present)))
         })?;

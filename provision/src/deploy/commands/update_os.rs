@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::clock::{self, Deadline};
 use crate::cluster::commands::update_os::UpdateResult;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint};
 use crate::deploy::DeployError;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::file::ClusterFile;
@@ -44,9 +44,9 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
             if has_changed {
                 error.exit = Exit::PartlyDone;
             }
-            let text = "The remaining hosts were not updated; run the command again to continue.";
-            error.problems.push(text.to_owned());
             error
+                .and("The remaining hosts were not updated.")
+                .hint(Hint::text("run the command again to continue"))
         };
         let table = output.progress_table(PHASE);
         let row = table.row(name);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{RETRY_PAUSE, Task};
 use crate::clock::Deadline;
+use crate::command::Failure;
 use crate::config::LeafRole;
 use crate::deploy::DeployError;
 use crate::deploy::context::Context;
@@ -113,5 +114,5 @@ pub(crate) fn sign(signer: &Remote, roles: &[LeafRole], flags: &[&str]) -> Resul
 }
 
 fn failed(error: &HostError) -> DeployError {
-    DeployError::new(Exit::Failed, error.to_string())
+    DeployError::new(Exit::Failed, error.to_string()).with_hints(error.hints())
 }

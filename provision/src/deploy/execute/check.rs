@@ -1,6 +1,7 @@
 //! Runs the checks of a host, and reports their findings.
 
 use crate::checks::{FindingEvent, Verdict};
+use crate::command::{Hint, shell_command};
 use crate::config::{CheckId, Profile};
 use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
@@ -26,17 +27,17 @@ pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, De
     if failed.is_empty() {
         return Ok(warning_texts(&warnings, host.state.member.is_some()));
     }
-    let problem = |finding: &FindingEvent| {
-        format!(
-            "{}: {}. To accept it, add to [preflight]: skip = [{{ name = {:?}, reason = \"...\" }}]",
-            host.name(),
-            finding_text(finding),
+    let problem = |finding: &&FindingEvent| format!("{}: {}", host.name(), finding_text(finding));
+    let hint = |finding: &&FindingEvent| {
+        Hint::text(format!(
+            "to accept it, add to [preflight]: skip = [{{ name = {:?}, reason = \"...\" }}]",
             finding.check
-        )
+        ))
     };
     Err(DeployError {
         exit: Exit::CheckFailed,
-        problems: failed.into_iter().map(problem).collect(),
+        problems: failed.iter().map(problem).collect(),
+        hints: failed.iter().map(hint).collect(),
     })
 }
 
@@ -56,8 +57,9 @@ fn warning_texts(warnings: &[&FindingEvent], is_member: bool) -> Vec<String> {
     if is_member && !warnings.is_empty() {
         let names: Vec<&str> = warnings.iter().map(|it| it.check.as_str()).collect();
         return vec![format!(
-            "warnings of {}; provision check --cluster has the details",
-            names.join(", ")
+            "warnings of {}; {} has the details",
+            names.join(", "),
+            shell_command!["provision", "check", "--cluster", "FILE"]
         )];
     }
     warnings
@@ -93,7 +95,7 @@ mod tests {
         assert_eq!(warning_texts(&warnings, false), ["a: bad; turn it off", "b: bad"]);
         assert_eq!(
             warning_texts(&warnings, true),
-            ["warnings of a, b; provision check --cluster has the details"]
+            ["warnings of a, b; provision check --cluster FILE has the details"]
         );
         assert!(warning_texts(&[], true).is_empty());
     }

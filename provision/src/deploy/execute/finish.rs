@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::credentials::{Credentials, Issued};
 use crate::client::parallel_map;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, ClusterId, TlsMode};
 use crate::deploy::DeployError;
 use crate::deploy::context::Context;
@@ -158,11 +158,10 @@ fn test_bucket(host: &Host) -> Result<(), DeployError> {
     if outcome.exit == Exit::Done {
         return Ok(());
     }
-    let text = format!(
-        "its backups cannot reach the bucket: {}. deploy.backup_credentials copies the credentials to the hosts",
-        outcome.error
-    );
-    Err(host.remote.error(Exit::Unhealthy, &text))
+    let text = format!("its backups cannot reach the bucket: {}", outcome.error);
+    Err(host.remote.error(Exit::Unhealthy, &text).hint(Hint::text(
+        "deploy.backup_credentials copies the credentials to the hosts",
+    )))
 }
 
 /// Prints the members of a cluster that matches its file, and whether it works.
@@ -208,8 +207,8 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         _ => format!("Cluster {name} is healthy after {} s.", elapsed.as_secs()),
     });
     output.line(&format!(
-        "Clients: . {}; holdfast put hello world",
-        client_env.display()
+        "Clients: {}; holdfast put hello world",
+        shell_command![".", client_env.display()]
     ));
     if issued.for_applications > 0 {
         output.line("Unless an application already renews its certificate with this CA, copy its directory to its host, and run there: provision pki renew-client DIR --install");

@@ -25,6 +25,7 @@ use super::plan::{Action, Step};
 use super::remote::{Input, Outcome, Package, Progress, Readers, Remote, Request, Script};
 use crate::client::parallel_map;
 use crate::clock::{self, Deadline};
+use crate::command::Hint;
 use crate::config::SecretSource;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
@@ -215,9 +216,9 @@ impl Task<'_> {
     fn suggest_replacement(&self, error: DeployError) -> DeployError {
         let (name, state) = (self.host.name(), &self.host.state);
         if state.has_data && state.member.is_none() && self.context.remotes.len() > 2 {
-            error.and(format!(
-                "If the data of {name} is damaged and the other members serve, add: --replace {name}"
-            ))
+            error.hint(Hint::text(format!(
+                "if the data of {name} is damaged and the other members serve, add: --replace {name}"
+            )))
         } else {
             error
         }
@@ -279,7 +280,9 @@ impl Task<'_> {
 
 fn suggest_old_package(error: DeployError) -> DeployError {
     if matches!(error.exit, Exit::VerificationFailed | Exit::RefusedForSafety) {
-        error.and("To keep the previous version, name its package in deploy.packages.")
+        error.hint(Hint::text(
+            "to keep the previous version, name its package in deploy.packages",
+        ))
     } else {
         error
     }

@@ -1,5 +1,6 @@
 //! Stops the units of a host whose member was removed, and deletes its keys. Its data and backups stay.
 
+use crate::command::shell_command;
 use crate::config::{LeafRole, MemberName};
 use crate::deploy::context::Context;
 use crate::deploy::history::History;
@@ -24,8 +25,9 @@ pub(crate) fn retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: 
         Err(error) => (
             StepStatus::Warning,
             format!(
-                "its keys are still on its host, and so is the CA's key if that host had it. Repeat --remove when the \
-                 host is reachable, destroy its disk, or run provision pki rotate-ca --cluster. The cause: {error}"
+                "its keys are still on its host, and so is the CA's key if that host had it. Repeat --remove when \
+                 the host is reachable, destroy its disk, or run {}. The cause: {error}",
+                shell_command!["provision", "pki", "rotate-ca", "--cluster", context.file_argument()]
             ),
         ),
     };

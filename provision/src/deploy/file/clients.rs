@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::client::access::{AccessChange, AccessState, Grant, MANAGED_ROLE_PREFIX, ROOT};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, LeafRole, TimeSpan, Tls, VALIDITY_MAX, is_certificate_name};
 use crate::pki::common_name;
 
@@ -96,7 +97,7 @@ impl ClientEntry {
 ///
 /// # Errors
 /// When a user that was made by hand has the name of a wanted one.
-pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Result<Vec<AccessChange>, String> {
+pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Result<Vec<AccessChange>, CommandError> {
     let mut changes = Vec::new();
     for name in state
         .managed
@@ -111,10 +112,12 @@ pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Res
     for user in wanted {
         let name = &user.name;
         if state.users.contains_key(name) && !state.managed.contains_key(name) {
-            return Err(format!(
-                "the user {name} was made by hand; rename the client, or let deploy replace that user's roles, but not its password: holdfast role add {}",
-                role_of(name)
-            ));
+            return Err(
+                CommandError::refused(format!("the user {name} was made by hand")).hint(Hint::run(
+                    "rename the client, or let deploy replace that user's roles, but not its password",
+                    shell_command!["holdfast", "role", "add", role_of(name)],
+                )),
+            );
         }
         changes.extend(changes_of_user(state, user));
     }
@@ -206,12 +209,12 @@ mod tests {
     use super::*;
     use crate::deploy::ClusterFile;
 
-    fn parse(clients: &str, more: &str) -> Result<ClusterFile, String> {
+    fn parse(clients: &str, more: &str) -> Result<ClusterFile, CommandError> {
         let text = format!("hosts = [{{ name = 'a', address = 'a.test' }}]\nclients = [{clients}]\n{more}");
-        ClusterFile::parse(Path::new("c.toml"), &text).map_err(|error| error.to_string())
+        ClusterFile::parse(Path::new("c.toml"), &text).map_err(CommandError::from)
     }
 
-    fn plan(state: &AccessState, clients: &str) -> Result<Vec<String>, String> {
+    fn plan(state: &AccessState, clients: &str) -> Result<Vec<String>, CommandError> {
         let wanted: Vec<_> = parse(clients, "")?.clients.iter().map(ClientEntry::user).collect();
         Ok(access_changes(state, &wanted)?
             .iter()
@@ -239,7 +242,7 @@ mod tests {
     #[test]
     fn authentication_is_enabled_last_and_only_for_clients() {
         let fresh = AccessState::default();
-        assert_eq!(plan(&fresh, ""), Ok(Vec::new()));
+        assert!(plan(&fresh, "").expect("a plan").is_empty());
         assert_eq!(
             plan(&fresh, "{ name = 'k', kubernetes = true }").unwrap(),
             [
@@ -257,9 +260,10 @@ mod tests {
     #[test]
     fn only_managed_users_change() {
         let state = deployed();
-        assert_eq!(
-            plan(&state, "{ name = 'web', read = ['/a/'], write = ['/b/', '/a/'] }"),
-            Ok(Vec::new())
+        assert!(
+            plan(&state, "{ name = 'web', read = ['/a/'], write = ['/b/', '/a/'] }")
+                .expect("a plan")
+                .is_empty()
         );
         assert_eq!(
             plan(&state, "{ name = 'web', read = ['/a/'] }").unwrap(),
@@ -272,6 +276,7 @@ mod tests {
         assert!(
             plan(&state, "{ name = 'ann', read = [''] }")
                 .unwrap_err()
+                .to_string()
                 .contains("made by hand")
         );
     }
@@ -336,7 +341,7 @@ mod tests {
             ),
             ("{ name = 'a', read = ['a'] }", "tls.mode = 'off'", "needs TLS"),
         ] {
-            let error = parse(clients, more).unwrap_err();
+            let error = parse(clients, more).unwrap_err().to_string();
             assert!(error.contains(words), "{error}");
         }
     }

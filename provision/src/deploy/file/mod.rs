@@ -15,6 +15,7 @@ use toml::{Spanned, Table, Value};
 use self::clients::ClientEntry;
 use self::settings::Settings;
 use super::DeployError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{
     self, AdvertisedUrl, ClusterToken, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, KeySource, MemberName,
     RawSpec, SecretSource, Spec, Tls,
@@ -210,16 +211,20 @@ impl ClusterFile {
     }
 
     /// Reads and validates the file.
-    pub(crate) fn read(path: &Path) -> Result<ClusterFile, ConfigError> {
+    pub(crate) fn read(path: &Path) -> Result<ClusterFile, CommandError> {
         let source_name = path.display().to_string();
-        let bytes = provision_base::config_file::read(path).map_err(|error| ConfigError {
-            source_name: source_name.clone(),
-            issues: vec![issue(format!(
-                "{error}; to write such a file: provision init-config --hosts HOST..."
-            ))],
+        let bytes = provision_base::config_file::read(path).map_err(|error| {
+            let unreadable = ConfigError {
+                source_name: source_name.clone(),
+                issues: vec![issue(error.to_string())],
+            };
+            CommandError::from(unreadable).hint(Hint::run(
+                "to write such a file",
+                shell_command!["provision", "init-config", "--hosts", "HOST..."],
+            ))
         })?;
         let text = config::text(&ConfigSource::File(source_name), &bytes)?;
-        ClusterFile::parse(path, text)
+        Ok(ClusterFile::parse(path, text)?)
     }
 
     /// Validates `text`. Relative paths in it start at the directory of `path`.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::client::access::AccessState;
+use crate::command::Failure;
 use crate::config::{ClusterId, ClusterRecord, MemberId, Stage};
 use crate::pki::PkiInventory;
 
@@ -47,7 +48,7 @@ pub(crate) struct HostState {
     pub(crate) rejection: Option<String>,
     /// The users and roles, or why they are unknown; absent without a quorum, and from earlier releases.
     #[serde(default)]
-    pub(crate) access: Option<Result<AccessState, String>>,
+    pub(crate) access: Option<Result<AccessState, ReportedError>>,
     /// The common names with which clients have lately connected to the member.
     #[serde(default)]
     pub(crate) connecting: Vec<String>,
@@ -139,6 +140,21 @@ impl ClusterMember {
             self.id.to_string()
         } else {
             self.name.clone()
+        }
+    }
+}
+
+/// An error on a host. Released versions send only its text.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct ReportedError {
+    pub(crate) message: String,
+}
+
+impl<F: Failure> From<F> for ReportedError {
+    fn from(failure: F) -> ReportedError {
+        ReportedError {
+            message: failure.with_advice(),
         }
     }
 }

@@ -19,6 +19,7 @@ use super::context::Context;
 use super::history::{self, History};
 use super::remote::{Progress, Remote, Request, Script};
 use super::{DeployError, HostEntry};
+use crate::command::Hint;
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::UnitAction;
@@ -122,11 +123,14 @@ fn refuse_downgrade(host: &Host) -> Result<(), DeployError> {
     match (host.remote.machine().package, present) {
         (Some(package), Some(present)) if version::is_older(&package.version, present) => {
             let text = format!(
-                "its server is version {present}, but {} is version {}; name the newer package, or add --downgrade",
+                "its server is version {present}, but {} is version {}",
                 package.path.display(),
                 package.version
             );
-            Err(host.remote.error(Exit::RefusedForSafety, &text))
+            Err(host
+                .remote
+                .error(Exit::RefusedForSafety, &text)
+                .hint(Hint::text("name the newer package, or add --downgrade")))
         }
         _ => Ok(()),
     }
@@ -142,8 +146,11 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, De
     remote.stage_package(progress)?;
     remote.stage_config(&entry.config_text())?;
     let state = inspect(remote, progress)?;
-    let present = PresentConfig::of(&state)
-        .map_err(|why| remote.error(Exit::BadConfiguration, &format!("{why}; correct or remove it")))?;
+    let present = PresentConfig::of(&state).map_err(|why| {
+        remote
+            .error(Exit::BadConfiguration, &why.to_string())
+            .hint(Hint::text("correct or remove it"))
+    })?;
     remote.stage_config(&present.complete(&entry.settings).to_config())?;
 
     let plan = remote

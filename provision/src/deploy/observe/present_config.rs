@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::host_state::{ConfigFile, HostState};
+use crate::command::CommandError;
 use crate::config::Spec;
 use crate::deploy::file::DERIVED_KEYS;
 use crate::deploy::file::settings::{Key, Settings, is_from_deploy, show};
@@ -42,17 +43,16 @@ pub(crate) struct SettingChange {
 impl PresentConfig {
     /// # Errors
     /// When a file is not TOML.
-    pub(crate) fn of(state: &HostState) -> Result<PresentConfig, String> {
+    pub(crate) fn of(state: &HostState) -> Result<PresentConfig, CommandError> {
         let etcd = state.etcd_config.clone().map(|text| ConfigFile {
             path: "the running etcd".to_owned(),
             text,
         });
         let mut present = PresentConfig::default();
         for file in state.config_files.iter().chain(&etcd) {
-            let table = file
-                .text
-                .parse()
-                .map_err(|error: toml::de::Error| format!("{} is not TOML: {}", file.path, error.message()))?;
+            let table = file.text.parse().map_err(|error: toml::de::Error| {
+                CommandError::bad_configuration(format!("{} is not TOML: {}", file.path, error.message()))
+            })?;
             let settings = Settings::from_table(table);
             if file.path.starts_with(paths::IMAGE_LAYERS) {
                 present.image.0.extend(settings.0);

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::access::{AccessChange, AccessState};
 use crate::command::guard::{Consent, Loss};
+use crate::command::{Hint, shell_command};
 use crate::config::LeafRole;
 use crate::deploy::file::clients::{ClientEntry, ManagedUser, access_changes, lost_access};
 use crate::deploy::history::History;
@@ -43,9 +44,9 @@ pub(crate) fn plan<'a>(
     let reports = hosts.iter().filter_map(|host| host.state.access.clone());
     let (state, listing_error) = match reports.reduce(Result::or).transpose() {
         Ok(state) => (state.unwrap_or_default(), None),
-        Err(why) => (AccessState::default(), Some(why)),
+        Err(error) => (AccessState::default(), Some(error.message)),
     };
-    let changes = access_changes(&state, &wanted.users).map_err(|why| DeployError::new(Exit::RefusedForSafety, why))?;
+    let changes = access_changes(&state, &wanted.users).map_err(|error| DeployError::of(&error))?;
     if changes.contains(&AccessChange::Enable) {
         refuse_lockout(file, hosts, &state)?;
     }
@@ -130,9 +131,11 @@ fn refuse_lockout(file: &ClusterFile, hosts: &[Host], state: &AccessState) -> Re
         return Ok(());
     }
     let text = format!(
-        "[[clients]] enables authentication, which would lock out {}, who connected within the last day. \
-         Add each to the file, or accept it with: holdfast user add NAME --no-password",
+        "[[clients]] enables authentication, which would lock out {}, who connected within the last day",
         Vec::from_iter(unknown).join(", ")
     );
-    Err(DeployError::new(Exit::RefusedForSafety, text))
+    Err(DeployError::new(Exit::RefusedForSafety, text).hint(Hint::run(
+        "add each to the file, or accept it with",
+        shell_command!["holdfast", "user", "add", "NAME", "--no-password"],
+    )))
 }

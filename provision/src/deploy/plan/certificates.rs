@@ -2,9 +2,11 @@
 
 use super::{Action, CaIdentity, Intent, Plan, running_cluster, select};
 use crate::command::guard::Consent;
+use crate::command::{Hint, shell_command};
 use crate::config::{HttpUrl, TlsMode};
 use crate::deploy::observe::{Backups, ClusterMember, Host, NewestBackup};
 use crate::pki::{Rotation, SIGNER_PORT};
+use provision_base::hint::with_hints;
 
 /// What happens if a host needs certificates, and nobody has the key of the members' CA.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -141,23 +143,25 @@ pub(super) fn provide<'a>(
         "no host has the CA's key, so no certificate can be issued or renewed"
     };
     let remedy = "If somebody has the current ca.key, copy it into the secrets directory beside the file";
-    let text = if may_be_skipped {
-        problem.to_owned()
+    let rotate = shell_command!["provision", "pki", "rotate-ca", "--cluster", intent.file];
+    let (text, hints) = if may_be_skipped {
+        (problem, Vec::new())
     } else if is_being_replaced {
-        format!(
-            "no certificate can be issued until the CA is replaced; resume that: provision pki rotate-ca --cluster {}",
-            intent.file
+        (
+            "no certificate can be issued until the CA is replaced",
+            vec![Hint::run("resume that", rotate)],
         )
     } else {
-        format!(
-            "{problem}. {remedy}. Otherwise replace the CA: provision pki rotate-ca --cluster {}",
-            intent.file
+        (
+            problem,
+            vec![Hint::text(remedy), Hint::run("otherwise replace the CA", rotate)],
         )
     };
     if !wanted.iter().any(|host| is_unusable(host, &in_use)) {
-        plan.notes.push(text);
+        plan.notes.push(with_hints(&text, &hints));
     } else if lost_ca == LostCa::Rotate {
-        plan.refusals.push(text);
+        plan.refusals.push(text.to_owned());
+        plan.hints.extend(hints);
     } else {
         let text = format!("{problem}. With a new CA, every client is locked out until it has new files. {remedy}");
         plan.lose(Consent::NewCa(first.spec().token.to_string()), text);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Intent, Plan};
+use crate::command::Hint;
 use crate::config::{self, CheckId, ClusterId};
 use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
@@ -17,11 +18,9 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
             && (intent.keeps_data(host) || host.state.etcd_config.is_some())
             && name != host.name()
         {
-            let text = format!(
-                "{} has the data of member {name}; use that name in the file, or correct the host's address",
-                host.entry().ssh
-            );
+            let text = format!("{} has the data of member {name}", host.entry().ssh);
             plan.refuse(host, &text);
+            plan.advise(Hint::text("use that name in the file, or correct the host's address"));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::certificates::LostCa;
 use super::{Action, Intent, Plan, certificates, identity, leader_last, running_cluster, select};
 use crate::command::guard::Consent;
+use crate::command::{Hint, shell_command};
 use crate::config::{Stage, quorum};
 use crate::deploy::advice::{self, Condition};
 use crate::deploy::observe::{Backups, ClusterMember, Host};
@@ -38,8 +39,12 @@ pub(super) fn converge<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Inte
     } else if let Some(members) = running_cluster(hosts) {
         planner.change(members);
     } else if !intent.skipped.is_empty() {
-        let text = "--skip needs a running cluster; see provision status --cluster";
+        let text = "--skip needs a running cluster";
         plan.refusals.push(text.to_owned());
+        plan.advise(Hint::run(
+            "see",
+            shell_command!["provision", "status", "--cluster", intent.file],
+        ));
     } else if is_new_cluster(hosts) {
         planner.create();
     } else {
@@ -100,8 +105,10 @@ impl<'a> Planner<'a, '_> {
     fn adopt(&mut self, etcd: &[&'a Host]) {
         for host in etcd {
             if !self.intent.adopt && !host.state.is_adopting {
-                let text = "etcd runs on this host; to replace it with holdfast on the same data, add --adopt";
+                let text = "etcd runs on this host";
                 self.plan.refuse(host, text);
+                self.plan
+                    .advise(Hint::text("to replace it with holdfast on the same data, add --adopt"));
             }
             for note in &host.state.adoption_notes {
                 self.plan.notes.push(format!("{}: {note}", host.name()));
@@ -162,22 +169,41 @@ impl<'a> Planner<'a, '_> {
         // Members with expired certificates run, but reject each other.
         let expired = select(running, |host| host.state.pki.is_incomplete);
         if with_data.is_empty() {
-            let text = "the hosts were members, but none has its data intact; mount their disks, or restore a backup with \
-                        --restore latest. To start empty, reinstall the hosts and add --recreate";
+            let text = "the hosts were members, but none has its data intact";
             self.plan.refusals.push(text.to_owned());
+            self.plan.advise(Hint::text(
+                "mount their disks, or restore a backup with --restore latest. To start empty, reinstall the hosts \
+                 and add --recreate",
+            ));
         } else if with_data.len() < needed {
             let names: Vec<&str> = with_data.iter().map(|host| host.name()).collect();
             self.plan.refusals.push(format!(
-                "the cluster has no quorum; hosts with data: {}. See provision status --cluster. If most members are \
-                 lost for good, run: provision recover-quorum --cluster {}",
-                names.join(", "),
-                intent.file
+                "the cluster has no quorum; hosts with data: {}",
+                names.join(", ")
+            ));
+            self.plan.advise(Hint::run(
+                "see",
+                shell_command!["provision", "status", "--cluster", intent.file],
+            ));
+            self.plan.advise(Hint::run(
+                "if most members are lost for good, run",
+                shell_command!["provision", "recover-quorum", "--cluster", intent.file],
             ));
         } else if stopped.is_empty() && expired.is_empty() {
-            self.plan.refusals.push(format!(
-                "the servers run, but none responds with a leader; see provision status --cluster, and journalctl -u \
-                 holdfast on the hosts. If most members are lost for good, run: provision recover-quorum --cluster {}",
-                intent.file
+            self.plan
+                .refusals
+                .push("the servers run, but none responds with a leader".to_owned());
+            self.plan.advise(Hint::run(
+                "see",
+                shell_command!["provision", "status", "--cluster", intent.file],
+            ));
+            self.plan.advise(Hint::run(
+                "see on the hosts",
+                shell_command!["journalctl", "-u", "holdfast"],
+            ));
+            self.plan.advise(Hint::run(
+                "if most members are lost for good, run",
+                shell_command!["provision", "recover-quorum", "--cluster", intent.file],
             ));
         }
         self.install(&stopped);
@@ -203,7 +229,11 @@ impl<'a> Planner<'a, '_> {
         };
         let serving = leader_last(having(&[Standing::Serving]));
         let Some(&via) = serving.first() else {
-            let text = "no host has a healthy voting member; see provision status --cluster";
+            let text = "no host has a healthy voting member";
+            self.plan.advise(Hint::run(
+                "see",
+                shell_command!["provision", "status", "--cluster", self.intent.file],
+            ));
             return self.plan.refusals.push(text.to_owned());
         };
         let (healthy_surplus, dead_surplus): (Vec<_>, Vec<_>) = self
@@ -247,8 +277,9 @@ impl<'a> Planner<'a, '_> {
         if members.len() > 1 {
             let restarts = serving.iter().any(|host| host.needs_restart || needs_upgrade(host));
             if restarts && hosts.len() + intent.skipped.len() == 2 {
-                let text = "two members lose their quorum while one restarts; add a third host, or remove one";
+                let text = "two members lose their quorum while one restarts";
                 self.plan.refusals.push(text.to_owned());
+                self.plan.advise(Hint::text("add a third host, or remove one"));
             }
             let is_whole = members.iter().all(|member| member.is_serving);
             self.roll(&serving, is_full && is_whole);
@@ -302,19 +333,20 @@ impl<'a> Planner<'a, '_> {
             (Some(own), _) if is_joining || (own.is_learner && state.has_data) => Standing::Joining,
             (Some(own), _) if own.is_serving && state.member.is_some() => Standing::Serving,
             (Some(_), _) if keeps_data => {
-                if let damaged @ Condition::Damaged(_) = Condition::of(state) {
-                    let advice = advice::for_host(host.name(), &damaged, &self.intent.file);
-                    self.plan.refuse(host, &advice.unwrap_or_default());
+                if let Condition::Damaged(damage) = Condition::of(state) {
+                    self.plan.refuse(host, &format!("its data is damaged ({damage})"));
+                    self.plan
+                        .advise(advice::replace_damaged(host.name(), &self.intent.file));
                 }
                 Standing::Stopped
             }
             (None, _) if keeps_data => {
-                let text = format!(
-                    "it has data, but is not a member of the cluster. To move the data aside and add the host: \
-                     --replace {}",
+                let text = "it has data, but is not a member of the cluster";
+                self.plan.refuse(host, text);
+                self.plan.advise(Hint::text(format!(
+                    "to move the data aside and add the host: --replace {}",
                     host.name()
-                );
-                self.plan.refuse(host, &text);
+                )));
                 Standing::New
             }
             _ if !state.has_data && members.iter().any(is_added) => Standing::Joining,

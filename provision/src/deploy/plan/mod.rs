@@ -22,6 +22,7 @@ pub(crate) use identity::refuse_foreign;
 use self::certificates::LostCa;
 use super::DeployError;
 use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};
+use crate::command::Hint;
 use crate::command::guard::{Consent, Loss};
 use crate::config::ClusterId;
 
@@ -110,6 +111,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) losses: Vec<Loss>,
     /// Why the plan must not be executed.
     refusals: Vec<String>,
+    /// The next steps after the refusals.
+    hints: Vec<Hint>,
 }
 
 /// The steps towards the cluster that `hosts` describe.
@@ -227,6 +230,10 @@ impl<'a> Plan<'a> {
         self.refusals.push(format!("{}: {problem}", host.name()));
     }
 
+    fn advise(&mut self, hint: Hint) {
+        self.hints.push(hint);
+    }
+
     fn lose(&mut self, consent: Consent, text: String) {
         self.losses.push(Loss { consent, text });
     }
@@ -235,7 +242,7 @@ impl<'a> Plan<'a> {
         if self.refusals.is_empty() {
             Ok(self)
         } else {
-            Err(DeployError::refused(self.refusals))
+            Err(DeployError::refused(self.refusals).with_hints(self.hints))
         }
     }
 }

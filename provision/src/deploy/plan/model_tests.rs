@@ -12,6 +12,7 @@ use super::rotation::Next;
 use super::tests::{fresh, remote};
 use super::*;
 use crate::client::access::{AccessState, Grant};
+use crate::command::CommandError;
 use crate::command::guard;
 use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage, quorum};
 use crate::deploy::ClusterFile;
@@ -126,8 +127,8 @@ fn position(name: &str) -> usize {
     HOSTS.iter().position(|it| *it == name).expect("a host")
 }
 
-fn stop(error: DeployError) -> Stop {
-    error.problems.into_iter().collect::<Vec<_>>().join("\n")
+fn stop(error: impl Into<CommandError>) -> Stop {
+    error.into().to_string()
 }
 
 impl World {

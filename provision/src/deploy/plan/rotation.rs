@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::certificates::{self, LostCa};
 use super::{Action, Intent, Plan, Step, identity, leader_last, membership, running_cluster, select};
 use crate::command::guard::{Consent, Loss};
+use crate::command::{Hint, shell_command};
 use crate::config::{LeafRole, TlsMode};
 use crate::deploy::DeployError;
 use crate::deploy::observe::{Host, SeenClient};
@@ -82,7 +83,11 @@ pub(crate) fn next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bo
         });
     };
     if signer.state.member.is_none() {
-        plan.refuse(signer, "it has the CA, but is not a member; run provision deploy first");
+        plan.refuse(signer, "it has the CA, but is not a member");
+        plan.advise(Hint::run(
+            "first run",
+            shell_command!["provision", "deploy", intent.file],
+        ));
     }
     discard_certificates_of_others(&mut plan, hosts);
     let steps = plan.finish()?.steps;
@@ -120,12 +125,19 @@ fn remove_lost_members<'a>(
     }
     let members = running_cluster(hosts).unwrap_or_default();
     if members.is_empty() {
-        plan.refusals
-            .push("the cluster has no quorum; run provision deploy first".to_owned());
+        plan.refusals.push("the cluster has no quorum".to_owned());
+        plan.advise(Hint::run(
+            "first run",
+            shell_command!["provision", "deploy", intent.file],
+        ));
     }
     for member in membership::surplus(hosts, members, intent) {
-        let text = "this member is not in the file, so it would not get the new CA; add its host, or run provision deploy first";
+        let text = "this member is not in the file, so it would not get the new CA";
         plan.refusals.push(format!("{}: {text}", member.label()));
+        plan.advise(Hint::run(
+            "add its host, or first run",
+            shell_command!["provision", "deploy", intent.file],
+        ));
     }
     for member in members {
         let host = hosts.iter().find(|host| host.name() == member.name);
@@ -133,8 +145,12 @@ fn remove_lost_members<'a>(
         if is_lost && !member.is_serving {
             plan.together(Action::RemoveLost(member.name.clone()), &serving[..1]);
         } else if is_lost || !member.is_serving || host.is_some_and(|host| host.state.member.is_none()) {
-            let text = "its member is not healthy; start it, or run provision deploy first";
+            let text = "its member is not healthy";
             plan.refusals.push(format!("{}: {text}", member.label()));
+            plan.advise(Hint::run(
+                "start it, or first run",
+                shell_command!["provision", "deploy", intent.file],
+            ));
         }
     }
     Ok(plan.finish()?.steps)

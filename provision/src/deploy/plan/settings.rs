@@ -1,6 +1,7 @@
 //! Refuses settings and packages that a host cannot take, or that would undo a change made on the host.
 
 use super::{Intent, Plan};
+use crate::command::{Hint, shell_command};
 use crate::config::{self, Spec};
 use crate::deploy::observe::{Host, SettingChange};
 use crate::paths;
@@ -19,16 +20,21 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
             plan.refuse(host, conflict);
         }
         if changes_tls_between_members(host, intent) {
-            let text = "the file changes tls.mode or TLS between members, which would cut the first changed member off \
-                        from the others; keep the host's setting. provision init-config --import writes a file with the \
-                        present settings";
+            let text = "the file changes tls.mode or TLS between members, which would cut the first changed member \
+                        off from the others";
             plan.refuse(host, text);
+            plan.advise(Hint::text("keep the host's setting"));
+            plan.advise(Hint::run(
+                "to write a file with the present settings",
+                shell_command!["provision", "init-config", "--import", "--hosts", "HOST..."],
+            ));
         } else if !intent.overwrite_drift {
             check_drift(plan, host);
         }
         if host.needs_install && host.is_package_held {
-            let text = "the package holdfast is on hold, so apt would refuse to replace it; run there: apt-mark unhold holdfast";
+            let text = "the package holdfast is on hold, so apt would refuse to replace it";
             plan.refuse(host, text);
+            plan.advise(Hint::run("run there", shell_command!["apt-mark", "unhold", "holdfast"]));
         }
     }
     check_quotas(plan, hosts);
@@ -42,11 +48,9 @@ fn check_listeners(plan: &mut Plan<'_>, host: &Host, hosts: &[Host]) {
             && !host.state.addresses.contains(ip)
             && let Some(owner) = hosts.iter().find(|it| it.state.addresses.contains(ip))
         {
-            let text = format!(
-                "it cannot listen on {url}, which is an address of {}; use 0.0.0.0, or set it in that host's table",
-                owner.name()
-            );
+            let text = format!("it cannot listen on {url}, which is an address of {}", owner.name());
             plan.refuse(host, &text);
+            plan.advise(Hint::text("use 0.0.0.0, or set it in that host's table"));
         }
     }
 }
@@ -71,10 +75,11 @@ fn check_drift(plan: &mut Plan<'_>, host: &Host) {
         }
     }
     for path in host.drifted.iter().filter(|it| *it != paths::CONFIG_FILE) {
-        let text = format!(
-            "{path} was edited by hand; move the change into the cluster's file, or discard it with --overwrite-drift"
-        );
+        let text = format!("{path} was edited by hand");
         plan.refuse(host, &text);
+        plan.advise(Hint::text(
+            "move the change into the cluster's file, or discard it with --overwrite-drift",
+        ));
     }
 }
 

@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 use self::ssh::{Call, Ssh, SshError};
 use super::{DeployError, HostEntry};
 use crate::backup::hash_file;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::host::state::Sha256Hex;
 use crate::output::PROGRESS_VARIABLE;
@@ -93,21 +94,27 @@ impl Remote {
         let limit = SHORT_LIMIT.min(self.session.time_limit);
         let reply = self.ssh.run(&Call::script(script::PROBE, []), limit, &mut |_, _| {});
         let mut machine = lock(&self.machine);
-        let (presence, exit, why) = match reply.map(|reply| Machine::parse(&reply.stdout, &self.entry.ssh, packages)) {
+        let (presence, error) = match reply.map(|reply| Machine::parse(&reply.stdout, &self.entry.ssh, packages)) {
             Ok(Ok(found)) => {
                 *machine = found;
                 if machine.presence == Presence::Usable {
                     return Ok(());
                 }
-                let why = "Holdfast is not installed; provision deploy installs it if this machine has the file of deploy.packages";
-                (Presence::Bare, Exit::BadConfiguration, why.to_owned())
+                let install = Hint::run(
+                    "to install it, on a machine that has the file of deploy.packages",
+                    shell_command!["provision", "deploy", "FILE"],
+                );
+                (
+                    Presence::Bare,
+                    CommandError::bad_configuration("Holdfast is not installed").hint(install),
+                )
             }
-            Ok(Err(why)) => (Presence::Unsuitable, Exit::BadConfiguration, why),
-            Err(SshError::Unreachable(why)) => (Presence::Unreachable, Exit::Failed, why),
-            Err(SshError::Other(why)) => (Presence::Unknown, Exit::Failed, why),
+            Ok(Err(error)) => (Presence::Unsuitable, error),
+            Err(SshError::Unreachable(error)) => (Presence::Unreachable, error),
+            Err(SshError::Other(error)) => (Presence::Unknown, error),
         };
         machine.presence = presence;
-        Err(self.error(exit, &why))
+        Err(DeployError::of(&error.context(self.name())))
     }
 
     /// Probes the host again, which may have rebooted or got its package.
@@ -306,7 +313,7 @@ impl Remote {
         }
         self.ssh
             .run(&self.as_root(call), limit, on_line)
-            .map_err(|error| self.error(Exit::Failed, error.text()))
+            .map_err(|error| DeployError::of(&error.reason().clone().context(self.name())))
     }
 }
 

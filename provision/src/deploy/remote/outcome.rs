@@ -3,13 +3,14 @@
 //! The host may run another release. So those structs keep their keys, a new key needs a default, and unknown keys and
 //! events are ignored. A missing key is an error, never a guess.
 
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::Reply;
 use crate::backup::BackupMeta;
 use crate::checks::FindingEvent;
-use crate::command::ErrorKind;
+use crate::command::{ErrorKind, Hint, shell_command};
 use crate::deploy::DeployError;
 use crate::exit_code::Exit;
 use crate::output::{StepEvent, StepStatus};
@@ -24,11 +25,19 @@ pub(crate) const PROTOCOL: u32 = 2;
 pub(crate) struct Outcome {
     host: String,
     pub(crate) exit: Exit,
-    /// Why the command failed.
+    /// Why the command failed, with its advice.
     pub(crate) error: String,
+    /// The same in parts. Hosts before 0.3.0 report none.
+    parts: Option<ErrorParts>,
     /// `None` without an error, or if the host names no kind.
     kind: Option<String>,
     events: Vec<Value>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct ErrorParts {
+    cause: String,
+    hints: Vec<Hint>,
 }
 
 impl Outcome {
@@ -44,6 +53,7 @@ impl Outcome {
             host: host.to_owned(),
             exit: exit_for(reply.code),
             error: error.map_or_else(|| failure_text(reply), str::to_owned),
+            parts: failure.and_then(|event| ErrorParts::deserialize(event).ok()),
             kind: failure.and_then(|event| event["kind"].as_str().map(str::to_owned)),
             events,
         }
@@ -60,6 +70,9 @@ impl Outcome {
             Ok(self)
         } else if self.is_unknown_request() {
             Err(self.other_version("it lacks a command").and(&self.error))
+        } else if let Some(ErrorParts { cause, hints }) = self.parts {
+            let hints = hints.into_iter().map(|hint| hint.on_host(&self.host));
+            Err(DeployError::on(&self.host, self.exit, &cause).with_hints(hints))
         } else {
             Err(DeployError::on(&self.host, self.exit, &self.error))
         }
@@ -141,11 +154,14 @@ impl Outcome {
     }
 
     fn other_version(&self, why: &str) -> DeployError {
-        let text = format!(
-            "its provision is of another version ({why}); name the package of version {} in deploy.packages, and run provision deploy",
-            crate::version::current()
-        );
-        DeployError::on(&self.host, Exit::BadConfiguration, &text)
+        let text = format!("its provision is of another version ({why})");
+        DeployError::on(&self.host, Exit::BadConfiguration, &text).hint(Hint::run(
+            format!(
+                "name the package of version {} in deploy.packages, and run",
+                crate::version::current()
+            ),
+            shell_command!["provision", "deploy", "FILE"],
+        ))
     }
 }
 
@@ -169,6 +185,7 @@ mod tests {
     use super::*;
     use crate::checks::Verdict;
     use crate::cluster::commands::update_os::UpdateResult;
+    use crate::command::CommandError;
     use crate::host::UnitAction;
 
     use crate::pki::commands::token::CreatedToken;
@@ -212,6 +229,24 @@ mod tests {
             {"detail":"edited","phase":"drift","status":"warn"}"#,
         );
         assert_eq!(plan.retention_warnings().expect("steps"), ["2 backups"]);
+    }
+
+    #[test]
+    fn hints_of_a_host_are_passed_on() {
+        let error_of = |stdout: &str| {
+            let failed = Outcome {
+                exit: Exit::Failed,
+                ..outcome(stdout)
+            };
+            CommandError::from(failed.success().expect_err("it has failed"))
+        };
+        let new = error_of(r#"{"error":"full; see: df","cause":"full","hints":[{"text":"see","command":["df"]}]}"#);
+        assert_eq!(new.cause().to_string(), "n1: full");
+        assert_eq!(new.hints(), [Hint::run("on n1: see", shell_command!["df"])]);
+
+        let old = error_of(r#"{"error":"full; see: df"}"#);
+        assert_eq!(old.cause().to_string(), "n1: full; see: df");
+        assert!(old.hints().is_empty());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::Subprocess;
 use sha2::{Digest, Sha256};
 
+use crate::command::{Hint, shell_command};
 use crate::deploy::DeployError;
 use crate::exit_code::Exit;
 use crate::host::state::Sha256Hex;
@@ -29,9 +30,12 @@ impl Package {
             DeployError::new(Exit::BadConfiguration, text)
         };
         let content = std::fs::read(path).map_err(|error| {
-            invalid(format!(
-                "{error}; make deb builds it, or provision package from the installed binaries"
-            ))
+            invalid(error.to_string())
+                .hint(Hint::run("to build it", shell_command!["make", "deb"]))
+                .hint(Hint::run(
+                    "or, from the installed binaries",
+                    shell_command!["provision", "package", "--holdfast", crate::paths::SERVER_BINARY],
+                ))
         })?;
         let control = |name: &str| {
             let command = Subprocess::new("dpkg-deb").args(["--info", "--"]);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Package;
+use crate::command::{CommandError, Hint, shell_command};
 
 /// How far the last probe has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,31 +39,38 @@ impl Machine {
     ///
     /// # Errors
     /// When `provision` cannot run there as root.
-    pub(super) fn parse(output: &str, login: &str, packages: &[Package]) -> Result<Machine, String> {
+    pub(super) fn parse(output: &str, login: &str, packages: &[Package]) -> Result<Machine, CommandError> {
         let facts: BTreeMap<&str, &str> = output.lines().filter_map(|it| it.split_once('=')).collect();
         let fact = |name: &str| facts.get(name).copied().unwrap_or_default();
         let architecture = fact("architecture");
         let package = packages.iter().find(|it| it.architecture == architecture);
         if fact("uid") != "0" && fact("sudo") != "ok" {
-            return Err(format!(
-                "{login} is not root and cannot use sudo without a password ({}). Log in as root, or allow the user in \
-                 /etc/sudoers.d: USER ALL=(ALL) NOPASSWD: ALL",
+            return Err(CommandError::bad_configuration(format!(
+                "{login} is not root and cannot use sudo without a password ({})",
                 fact("sudo")
-            ));
+            ))
+            .hint(Hint::text(
+                "log in as root, or allow the user in /etc/sudoers.d: USER ALL=(ALL) NOPASSWD: ALL",
+            )));
         }
         if fact("systemd").is_empty() {
-            return Err("it does not run systemd; use a Debian or Ubuntu host".to_owned());
+            return Err(CommandError::bad_configuration("it does not run systemd")
+                .hint(Hint::text("use a Debian or Ubuntu host")));
         }
         if !packages.is_empty() && architecture.is_empty() {
-            let text = "it has no dpkg; use a Debian or Ubuntu host, or install Holdfast there yourself and leave \
-                        deploy.packages empty";
-            return Err(text.to_owned());
+            let text = "it has no dpkg";
+            return Err(CommandError::bad_configuration(text).hint(Hint::text(
+                "use a Debian or Ubuntu host, or install Holdfast there yourself and leave deploy.packages empty",
+            )));
         }
         if !packages.is_empty() && package.is_none() {
-            return Err(format!(
-                "its architecture is {architecture}, which no package in deploy.packages has; run make deb on such a \
-                 machine, and add the result there"
-            ));
+            return Err(CommandError::bad_configuration(format!(
+                "its architecture is {architecture}, which no package in deploy.packages has"
+            ))
+            .hint(Hint::run(
+                "build a package on such a machine, and add it there",
+                shell_command!["make", "deb"],
+            )));
         }
         // Hosts from an image have the binaries without a package.
         let is_broken = !["", "installed", "not-installed"].contains(&fact("package"));

@@ -16,6 +16,7 @@ use std::time::Duration;
 use provision_base::text::shell_quote;
 
 use crate::clock::{self, Deadline};
+use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 
 /// The exit code of `ssh` for its own errors.
 const SSH_FAILED: i32 = 255;
@@ -144,24 +145,24 @@ pub(crate) enum Input<'a> {
     File(&'a Path),
 }
 
-/// Why a script did not run to its end. The text includes the next step.
+/// Why a script did not run to its end.
 #[derive(Debug)]
 pub(super) enum SshError {
     /// The host does not respond.
-    Unreachable(String),
-    Other(String),
+    Unreachable(CommandError),
+    Other(CommandError),
 }
 
 impl From<String> for SshError {
     fn from(text: String) -> SshError {
-        SshError::Other(text)
+        SshError::Other(CommandError::failed(text))
     }
 }
 
 impl SshError {
-    pub(super) fn text(&self) -> &str {
+    pub(super) fn reason(&self) -> &CommandError {
         match self {
-            SshError::Unreachable(text) | SshError::Other(text) => text,
+            SshError::Unreachable(reason) | SshError::Other(reason) => reason,
         }
     }
 }
@@ -371,9 +372,11 @@ impl Ssh {
         Some(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    fn login(&self) -> String {
-        let config = self.config.as_ref().map(|path| format!(" -F {}", path.display()));
-        format!("ssh{} {}", config.unwrap_or_default(), self.destination)
+    fn login(&self) -> ShellCommand {
+        match &self.config {
+            Some(path) => shell_command!["ssh", "-F", path.display(), self.destination],
+            None => shell_command!["ssh", self.destination],
+        }
     }
 
     /// Only a jump host that has tried the host knows that it is unreachable.
@@ -384,38 +387,40 @@ impl Ssh {
         }
         let is_cause = |line: &&str| !line.contains(PROXY_CLOSED) && !line.contains("kex_exchange_identification");
         let cause = lines.rfind(is_cause).unwrap_or("no message");
-        SshError::Other(format!(
-            "the connection to its jump host failed ({cause}), so the state of this host is unknown. Check: {}",
-            self.login()
-        ))
+        let cause = format!("the connection to its jump host failed ({cause}), so the state of this host is unknown");
+        SshError::Other(CommandError::failed(cause).hint(Hint::run("check", self.login())))
     }
 
     /// The cause of a failed connection, and the next step.
     fn explain(&self, stderr: &str, has_started: bool) -> SshError {
-        let login = self.login();
+        let failed = |cause: &str, advice: &str| CommandError::failed(cause).hint(Hint::run(advice, self.login()));
         let last = stderr
             .lines()
             .map(str::trim)
             .rfind(|line| !line.is_empty())
             .unwrap_or("no message");
         SshError::Other(if has_started {
-            format!("the connection was lost during a command, which may still be running. Check: {login}")
+            failed(
+                "the connection was lost during a command, which may still be running",
+                "check",
+            )
         } else if stderr.contains("REMOTE HOST IDENTIFICATION HAS CHANGED") {
-            format!(
-                "its host key has changed. If the host was rebuilt, remove the old key with ssh-keygen -R, then verify \
-                 the new one: {login}"
+            failed(
+                "its host key has changed",
+                "if the host was rebuilt, remove the old key with ssh-keygen -R, then verify the new one",
             )
         } else if stderr.contains("Host key verification failed") {
-            format!("its host key is unknown. Log in once and verify the fingerprint: {login}")
+            failed("its host key is unknown", "log in once and verify the fingerprint")
         } else if stderr.contains("Permission denied") {
-            format!(
-                "the login was refused ({last}). Add your key to ssh-agent and to the host, or set another user in the \
-                 host's ssh key, until this needs no password: {login}"
+            failed(
+                &format!("the login was refused ({last})"),
+                "add your key to ssh-agent and to the host, or set another user in the host's ssh key, until this \
+                 needs no password",
             )
         } else if stderr.trim().is_empty() || NETWORK_ERRORS.iter().any(|words| stderr.contains(words)) {
-            return SshError::Unreachable(format!("it is unreachable ({last}). Check: {login}"));
+            return SshError::Unreachable(failed(&format!("it is unreachable ({last})"), "check"));
         } else {
-            format!("ssh failed ({last}). Check: {login}")
+            failed(&format!("ssh failed ({last})"), "check")
         })
     }
 }
@@ -462,7 +467,7 @@ mod tests {
                 .ssh("db-1")
                 .run(&Call::program(["true"]), Duration::from_secs(60), &mut |_, _| {});
             let error = result.expect_err("no connection");
-            assert!(error.text().contains(message), "{error:?}");
+            assert!(error.reason().to_string().contains(message), "{error:?}");
             assert_eq!(matches!(error, SshError::Unreachable(_)), is_unreachable, "{error:?}");
         };
         check("admin@bastion: Permission denied (publickey).", false);
@@ -487,8 +492,8 @@ mod tests {
         }
         let stderr = "Can't open user config file x: No such file or directory";
         assert_eq!(
-            ssh.explain(stderr, false).text(),
-            format!("ssh failed ({stderr}). Check: ssh db-1")
+            ssh.explain(stderr, false).reason().to_string(),
+            format!("ssh failed ({stderr}); check: ssh db-1")
         );
     }
 }

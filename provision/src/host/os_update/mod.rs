@@ -8,7 +8,7 @@ pub(crate) mod window;
 
 use provision_base::subprocess::SubprocessError;
 
-use crate::command::Failure;
+use crate::command::{Failure, Hint, shell_command};
 
 /// Why updates could not be found or installed.
 #[derive(Debug, thiserror::Error)]
@@ -17,24 +17,33 @@ pub(crate) enum OsUpdateError {
     Child(#[from] SubprocessError),
     #[error("this host has no apt; only Debian and Ubuntu can be updated")]
     NoApt,
-    #[error("only root can update the operating system; run the command with sudo")]
+    #[error("only root can update the operating system")]
     NotRoot,
-    #[error(
-        "cannot refresh the package lists, so pending updates are unknown; check the network and the sources in /etc/apt: {0}"
-    )]
+    #[error("cannot refresh the package lists, so pending updates are unknown: {0}")]
     Refresh(SubprocessError),
-    #[error(
-        "apt has no source of security updates; add the suite CODENAME-security, such as bookworm-security, in /etc/apt/sources.list.d"
-    )]
+    #[error("apt has no source of security updates")]
     NoSecuritySource,
-    #[error(
-        "apt would also {0}, which update-os never does; resolve that by hand with apt-get, then run the command again"
-    )]
+    #[error("apt would also {0}, which update-os never does")]
     ForbiddenChange(String),
-    #[error("dpkg has not finished installing {0}; see: dpkg --audit")]
+    #[error("dpkg has not finished installing {0}")]
     Unfinished(String),
     #[error("cannot find the maintenance window in the output of systemd-analyze calendar: {0}")]
     Calendar(String),
 }
 
-impl Failure for OsUpdateError {}
+impl Failure for OsUpdateError {
+    fn hints(&self) -> Vec<Hint> {
+        match self {
+            OsUpdateError::NotRoot => vec![Hint::text("run the command with sudo")],
+            OsUpdateError::Refresh(_) => vec![Hint::text("check the network and the sources in /etc/apt")],
+            OsUpdateError::NoSecuritySource => vec![Hint::text(
+                "add the suite CODENAME-security, such as bookworm-security, in /etc/apt/sources.list.d",
+            )],
+            OsUpdateError::ForbiddenChange(_) => vec![Hint::text(
+                "resolve that by hand with apt-get, then run the command again",
+            )],
+            OsUpdateError::Unfinished(_) => vec![Hint::run("see", shell_command!["dpkg", "--audit"])],
+            _ => Vec::new(),
+        }
+    }
+}

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, shell_command};
 use crate::deploy::ClusterFile;
 use crate::exit_code::Exit;
 use crate::host::parent_dir;
@@ -41,8 +41,8 @@ pub(crate) fn run(arguments: &SeedsArguments, output: &Output) -> Result<Exit, C
     if needs_deploy {
         let text = format!(
             "seeds create no users and no files for [[clients]], and leave authentication off. Once the cluster has formed, \
-             run: provision deploy {}",
-            file.display()
+             run: {}",
+            shell_command!["provision", "deploy", file.display()]
         );
         output.log(StepStatus::Warning, "clients", &text, json!({}));
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::console::announce;
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
@@ -62,17 +62,20 @@ pub(super) fn get_certificates(
             match joined {
                 // The signing host may start later than this host, so keep retrying.
                 Err(error @ PkiError::SignerUnreachable { .. }) => {
-                    if error.to_string() != last_error {
-                        last_error = error.to_string();
+                    if error.with_advice() != last_error {
+                        last_error = error.with_advice();
                         output.progress(&last_error);
                     }
                     std::thread::sleep(SIGNER_RETRY_INTERVAL);
                 }
                 // The token has expired or is for other hosts. Retrying would not help.
                 Err(PkiError::Refused(why)) => {
-                    return Err(CommandError::usage(format!(
-                        "this host's token was rejected: {why}. Create a new one on the host that signs (provision token create --allow NAME), and pass it to this host as provision.token"
-                    )));
+                    return Err(CommandError::usage(format!("this host's token was rejected: {why}"))
+                        .hint(Hint::run(
+                            "create a new one on the host that signs",
+                            shell_command!["provision", "token", "create", "--allow", "NAME"],
+                        ))
+                        .hint(Hint::text("pass it to this host as provision.token")));
                 }
                 joined => {
                     let made = joined?.len();

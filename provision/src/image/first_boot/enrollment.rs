@@ -10,7 +10,7 @@ use super::cluster_seed::DEPLOY_HINT;
 use super::console::announce;
 use crate::client::parallel_map;
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::{HttpUrl, ListedMember, Spec};
 use crate::host::arguments::GlobalArguments;
 use crate::host::file_error;
@@ -80,7 +80,8 @@ pub(super) fn confirm(seed: &SeedDocument, spec: &Spec, output: &Output) {
         && let Err(error) = pki::confirm_join(&CertDir::for_host(&spec.tls))
     {
         output.progress(&format!(
-            "The seed's token is deleted at the next contact with the signing host: {error}"
+            "The seed's token is deleted at the next contact with the signing host: {}",
+            error.with_advice()
         ));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::cloud_config::UserData;
 use super::inputs::BootInputs;
+use crate::command::CommandError;
 use crate::config::MemberName;
 
 /// The first line of user data meant for provision. User data for cloud-init starts with `#cloud-config`.
@@ -23,12 +24,13 @@ pub(super) const LOCAL_FILES: &str = "its own files";
 ///
 /// # Errors
 /// When a name is invalid.
-pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, String> {
+pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, CommandError> {
     let mut layers = Vec::new();
     let mut source = LOCAL_FILES;
     let name_layer = |name: &str, from: &str| {
-        let name = MemberName::try_from(name.trim().to_owned()).map_err(|error| format!("{from}: {error}"))?;
-        Ok::<_, String>(format!("[node]\nname = \"{name}\"\n"))
+        let name = MemberName::try_from(name.trim().to_owned())
+            .map_err(|error| CommandError::usage(format!("{from}: {error}")))?;
+        Ok::<_, CommandError>(format!("[node]\nname = \"{name}\"\n"))
     };
     let on_command_line = inputs
         .command_line
@@ -182,7 +184,10 @@ mod tests {
                 ..BootInputs::default()
             };
             let error = identify(&inputs).expect_err(bad);
-            assert!(error.starts_with("the credential provision.name"), "{error}");
+            assert!(
+                error.to_string().starts_with("the credential provision.name"),
+                "{error}"
+            );
         }
     }
 }

@@ -147,7 +147,7 @@ fn apply_inputs(output: &Output) -> Result<(BootInputs, Option<SeedDocument>, Id
     // Also with an invalid seed, so that its SSH keys work.
     apply_seed(&mut inputs, cluster_seed.as_ref().ok().and_then(Option::as_ref), output)?;
     let cluster_seed = cluster_seed?;
-    let identity = identify(&inputs).map_err(CommandError::usage)?;
+    let identity = identify(&inputs)?;
     for (name, text) in &identity.layers {
         write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::checks::preflight::{FixMode, run_fixes};
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Cluster};
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{Configuration, WhenMissing, configuration, lock_host};
@@ -34,7 +34,10 @@ pub(super) fn tune(global: &GlobalArguments, output: &Output) -> Result<(), Comm
         && let Err(error) = run_fixes(&fixes, FixMode::Apply, output)
     {
         // The server also works without the fixes, and `provision check` reports them.
-        output.progress(&format!("The kernel settings were not changed: {error}"));
+        output.progress(&format!(
+            "The kernel settings were not changed: {}",
+            error.with_advice()
+        ));
     }
     if is_quota_open(&configuration) {
         let quota = checks::fitting_quota(&measured, spec.quota);

@@ -9,9 +9,9 @@ use provision_base::text::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::SeedError;
 use super::disk::make_disk;
 use super::user_data::{Secrets, SeededHost, check_hosts, render_all};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::MemberName;
 use crate::deploy::HostEntry;
 use crate::host::{Ownership, file_error, lock, remove_if_present, replace_file};
@@ -58,7 +58,7 @@ pub(crate) fn write_seeds(
     dir: &Path,
     replace: bool,
     now: u64,
-) -> Result<SeedSet, SeedError> {
+) -> Result<SeedSet, CommandError> {
     // 1. Check everything before anything is written.
     let hosts = check_hosts(entries, base)?;
     let names: Vec<String> = entries.iter().map(|host| host.name.to_string()).collect();
@@ -69,7 +69,10 @@ pub(crate) fn write_seeds(
         created.map_err(file_error("create", dir.display()))?;
         write_private(&dir.join(".gitignore"), b"*\n")?;
     }
-    let _lock = lock::try_lock_dir(dir)?.ok_or_else(|| SeedError::Locked(dir.display().to_string()))?;
+    let _lock = lock::try_lock_dir(dir)?.ok_or_else(|| {
+        let cause = format!("another command is writing seeds into {}", dir.display());
+        CommandError::new(ErrorKind::Deferred, cause).hint(Hint::text("wait until it has finished"))
+    })?;
 
     // 2. Continue the recorded set, or record a new one after removing the files of the old.
     let is_new = match read_record(dir) {
@@ -87,7 +90,7 @@ pub(crate) fn write_seeds(
             for path in old_names.iter().chain(&names).flat_map(|name| paths(dir, name)) {
                 if !replace && path.exists() {
                     let why = format!("{} exists, but is not recorded in {RECORD_FILE}", path.display());
-                    return Err(SeedError::Conflict(why));
+                    return Err(conflict(&why));
                 }
                 remove_if_present(&path)?;
             }
@@ -134,7 +137,7 @@ fn refuse_other_set(
     hosts: &[SeededHost<'_>],
     texts: &[String],
     now: u64,
-) -> Result<(), SeedError> {
+) -> Result<(), CommandError> {
     let expires_at = first_expiry(hosts, &record.secrets);
     let why = if record.digest != digest(texts) {
         "were written for other hosts, settings or SSH keys".to_owned()
@@ -143,21 +146,21 @@ fn refuse_other_set(
     } else {
         return Ok(());
     };
-    Err(SeedError::Conflict(format!("the seeds in {} {why}", dir.display())))
+    Err(conflict(&format!("the seeds in {} {why}", dir.display())))
 }
 
 fn first_expiry(hosts: &[SeededHost<'_>], secrets: &Secrets) -> u64 {
     hosts.iter().map(|host| secrets.expiry(host)).min().unwrap_or_default()
 }
 
-fn read_record(dir: &Path) -> Result<Option<SetRecord>, SeedError> {
+fn read_record(dir: &Path) -> Result<Option<SetRecord>, CommandError> {
     let path = dir.join(RECORD_FILE);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(file_error("read", path.display()))?,
     };
     // The parser's own message could quote a secret.
-    let damaged = |_| SeedError::Conflict(format!("{} is damaged", path.display()));
+    let damaged = |_| conflict(&format!("{} is damaged", path.display()));
     serde_json::from_slice(&bytes).map(Some).map_err(damaged)
 }
 
@@ -171,6 +174,17 @@ fn digest(texts: &[String]) -> String {
     hex(&digest)
 }
 
-fn write_private(path: &Path, content: &[u8]) -> Result<(), SeedError> {
+fn write_private(path: &Path, content: &[u8]) -> Result<(), CommandError> {
     Ok(replace_file(path, content, Ownership::current_user(0o600))?)
+}
+
+/// The directory has other seeds, from which hosts may have booted.
+fn conflict(why: &str) -> CommandError {
+    let cause = format!("{why}; nothing was written. New seeds do not fit hosts that booted from the old ones");
+    CommandError::refused(cause)
+        .hint(Hint::run(
+            "change a running cluster with",
+            shell_command!["provision", "deploy", "FILE"],
+        ))
+        .hint(Hint::text("to start over with all hosts, add --replace"))
 }

@@ -13,9 +13,7 @@ pub(crate) use directory::{SeedFiles, SeedSet, write_seeds};
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{ErrorKind, Failure};
-use crate::host::HostError;
-use crate::pki::{PkiError, StoredToken, TokenSecret};
+use crate::pki::{StoredToken, TokenSecret};
 
 /// The content of [`crate::paths::SEED_FILE`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,33 +35,4 @@ pub(crate) enum Enrollment {
     CreateCa { tokens: Vec<StoredToken> },
     /// The other hosts request certificates from the URL `signer`.
     Join { signer: String, token: TokenSecret },
-}
-
-/// Why no seeds were written.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SeedError {
-    #[error("{0}")]
-    Invalid(String),
-    /// The directory has other seeds, from which hosts may have booted.
-    #[error(
-        "{0}; nothing was written. New seeds do not fit hosts that booted from the old ones: change a running cluster with provision deploy. To start over with all hosts, add --replace"
-    )]
-    Conflict(String),
-    #[error("another command is writing seeds into {0}; wait until it has finished")]
-    Locked(String),
-    #[error(transparent)]
-    Host(#[from] HostError),
-    #[error(transparent)]
-    Pki(#[from] PkiError),
-}
-
-impl Failure for SeedError {
-    fn kind(&self) -> ErrorKind {
-        match self {
-            SeedError::Invalid(_) => ErrorKind::BadConfiguration,
-            SeedError::Conflict(_) => ErrorKind::RefusedForSafety,
-            SeedError::Locked(_) => ErrorKind::Deferred,
-            SeedError::Host(_) | SeedError::Pki(_) => ErrorKind::Failed,
-        }
-    }
 }

@@ -8,6 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::command::{CommandError, Hint};
 use crate::config::{Host, TimeSpan};
 
 const LIFETIME_DEFAULT: TimeSpan = TimeSpan::from_hours(24);
@@ -50,17 +51,19 @@ pub(super) struct SeedSettings {
 
 impl SeedSettings {
     /// Checks the settings of the host at `address`. Paths are relative to `base`.
-    pub(super) fn parse(table: &toml::Table, address: &Host, base: &Path) -> Result<Self, String> {
+    pub(super) fn parse(table: &toml::Table, address: &Host, base: &Path) -> Result<Self, CommandError> {
         let raw: RawSettings = table.clone().try_into().map_err(|error: toml::de::Error| {
             let text = error.to_string();
             if text.contains("PRIVATE KEY") {
                 return private_key_error("a value");
             }
-            text.trim().replace('\n', " ")
+            CommandError::bad_configuration(text.trim().replace('\n', " "))
         })?;
         let lifetime = raw.lifetime.unwrap_or(LIFETIME_DEFAULT);
         if !(LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime) {
-            return Err(format!("lifetime must be between {LIFETIME_MIN} and {LIFETIME_MAX}"));
+            return Err(CommandError::bad_configuration(format!(
+                "lifetime must be between {LIFETIME_MIN} and {LIFETIME_MAX}"
+            )));
         }
         let mut ssh_keys = Vec::new();
         for (index, entry) in raw.ssh_keys.iter().enumerate() {
@@ -74,12 +77,13 @@ impl SeedSettings {
     }
 }
 
-fn private_key_error(what: &str) -> String {
-    format!("{what} is a private key, which must not be in a seed; use the public key, whose file name ends in .pub")
+fn private_key_error(what: &str) -> CommandError {
+    CommandError::bad_configuration(format!("{what} is a private key, which must not be in a seed"))
+        .hint(Hint::text("use the public key, whose file name ends in .pub"))
 }
 
 /// The keys in entry `number` of `ssh_keys`: a key, or a file of keys. Errors never quote a key.
-fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, String> {
+fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, CommandError> {
     let is_literal = entry.contains('\n')
         || entry.contains("PRIVATE KEY")
         || (entry.contains(' ') && KEY_TYPES.iter().any(|start| entry.starts_with(start)));
@@ -93,12 +97,14 @@ fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, S
         let mut text = String::new();
         std::fs::File::open(&path)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX + 1).read_to_string(&mut text))
-            .map_err(|error| format!("ssh_keys: cannot read {}: {error}", path.display()))?;
+            .map_err(|error| {
+                CommandError::bad_configuration(format!("ssh_keys: cannot read {}: {error}", path.display()))
+            })?;
         if text.len() as u64 > KEY_FILE_BYTES_MAX {
-            return Err(format!(
+            return Err(CommandError::bad_configuration(format!(
                 "ssh_keys: {} is too long for a file of public keys",
                 path.display()
-            ));
+            )));
         }
         (format!("{} in ssh_keys", path.display()), text)
     };
@@ -111,9 +117,9 @@ fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, S
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .collect();
     if keys.is_empty() || !keys.iter().all(|key| is_public_key(key)) {
-        return Err(format!(
+        return Err(CommandError::bad_configuration(format!(
             "{what} is not an OpenSSH public key; each line must look like: ssh-ed25519 AAAA... comment"
-        ));
+        )));
     }
     Ok(keys)
 }
@@ -135,7 +141,7 @@ fn is_public_key(line: &str) -> bool {
     rest.is_empty() && fields.len() > 1 && fields[0] == kind.as_bytes() && !line.contains(char::is_control)
 }
 
-fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, String> {
+fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, CommandError> {
     let Some(prefix_length) = raw.prefix_length else {
         let static_keys = [
             ("gateway", raw.gateway.is_some()),
@@ -144,28 +150,38 @@ fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, St
             ("mac", raw.mac.is_some()),
         ];
         return match static_keys.iter().find(|(_, is_set)| *is_set) {
-            Some((key, _)) => Err(format!(
-                "{key} belongs to a static address: set prefix_length too, or remove it to use DHCP"
-            )),
+            Some((key, _)) => Err(
+                CommandError::bad_configuration(format!("{key} belongs to a static address"))
+                    .hint(Hint::text("set prefix_length too, or remove it to use DHCP")),
+            ),
             None => Ok(None),
         };
     };
     let Host::Ip(ip) = *address else {
-        return Err(format!(
-            "prefix_length needs an IP address, but the host's address is {address}; write the IP address, or use DHCP"
-        ));
+        return Err(CommandError::bad_configuration(format!(
+            "prefix_length needs an IP address, but the host's address is {address}"
+        ))
+        .hint(Hint::text("write the IP address, or use DHCP")));
     };
     let bits = if ip.is_ipv4() { 32 } else { 128 };
     if !(1..=bits).contains(&prefix_length) {
-        return Err(format!("prefix_length must be between 1 and {bits} for {ip}"));
+        return Err(CommandError::bad_configuration(format!(
+            "prefix_length must be between 1 and {bits} for {ip}"
+        )));
     }
     let matches = match (&raw.interface, &raw.mac) {
-        (Some(_), Some(_)) => return Err("set either interface or mac, not both".to_owned()),
+        (Some(_), Some(_)) => return Err(CommandError::bad_configuration("set either interface or mac, not both")),
         (Some(name), None) if is_interface_name(name) => json!({ "name": name }),
-        (Some(name), None) => return Err(format!("interface {name:?} is not a name such as ens3")),
+        (Some(name), None) => {
+            return Err(CommandError::bad_configuration(format!(
+                "interface {name:?} is not a name such as ens3"
+            )));
+        }
         (None, Some(mac)) if is_mac_address(mac) => json!({ "macaddress": mac.to_lowercase() }),
         (None, Some(mac)) => {
-            return Err(format!("mac {mac:?} is not an address such as 52:54:00:12:34:56"));
+            return Err(CommandError::bad_configuration(format!(
+                "mac {mac:?} is not an address such as 52:54:00:12:34:56"
+            )));
         }
         (None, None) => json!({ "name": ANY_INTERFACE }),
     };
@@ -176,9 +192,9 @@ fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, St
     });
     if let Some(gateway) = raw.gateway {
         if !is_reachable(gateway, ip, prefix_length) {
-            return Err(format!(
+            return Err(CommandError::bad_configuration(format!(
                 "gateway {gateway} is not another address in the network of {ip}/{prefix_length}"
-            ));
+            )));
         }
         interface["routes"] = json!([{ "to": "default", "via": gateway }]);
     }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::settings::SeedSettings;
-use super::{Enrollment, SeedDocument, SeedError};
+use super::{Enrollment, SeedDocument};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{TlsMode, is_certificate_name};
 use crate::deploy::HostEntry;
 use crate::paths::{SEED_FILE, USER_DATA_LAYER};
@@ -45,36 +46,42 @@ impl Secrets {
     }
 
     /// The host's token, which is generated on first use.
-    fn token(&mut self, host: &SeededHost<'_>) -> Result<TokenSecret, SeedError> {
+    fn token(&mut self, host: &SeededHost<'_>) -> Result<TokenSecret, CommandError> {
         let token = self.tokens.entry(host.entry.name.to_string());
         Ok(token.or_insert(TokenSecret::generate()?).clone())
     }
 }
 
 /// Checks that these hosts can form a cluster from seeds. Paths are relative to `base`.
-pub(super) fn check_hosts<'a>(entries: &'a [HostEntry], base: &Path) -> Result<Vec<SeededHost<'a>>, SeedError> {
+pub(super) fn check_hosts<'a>(entries: &'a [HostEntry], base: &Path) -> Result<Vec<SeededHost<'a>>, CommandError> {
     if entries.len() < 2 {
-        return Err(SeedError::Invalid(
-            "seeds need at least two hosts, because a single host cannot tell its first boot from a rebuild, and would serve an empty store; use provision deploy, or the single-node image".to_owned(),
-        ));
+        return Err(CommandError::bad_configuration(
+            "seeds need at least two hosts, because a single host cannot tell its first boot from a rebuild, and \
+             would serve an empty store",
+        )
+        .hint(Hint::run(
+            "use the single-node image, or",
+            shell_command!["provision", "deploy", "FILE"],
+        )));
     }
     let mut hosts: Vec<SeededHost<'_>> = Vec::new();
     for entry in entries {
-        let invalid = |why: String| SeedError::Invalid(format!("the seed of {}: {why}", entry.name));
+        let invalid = |why: String| CommandError::bad_configuration(format!("the seed of {}: {why}", entry.name));
         let name = entry.name.as_str();
         if !is_certificate_name(name) || name.starts_with('*') {
             return Err(invalid(
                 "the name becomes the host name, so use only letters, digits, dashes and dots".to_owned(),
             ));
         }
-        let settings = SeedSettings::parse(&entry.seed, &entry.address, base).map_err(invalid)?;
+        let settings = SeedSettings::parse(&entry.seed, &entry.address, base)
+            .map_err(|error| error.context(format!("the seed of {name}")))?;
         hosts.push(SeededHost { entry, settings });
     }
     Ok(hosts)
 }
 
 /// The user data of all hosts, in their order. Adds the tokens that `secrets` lacks.
-pub(super) fn render_all(hosts: &[SeededHost<'_>], secrets: &mut Secrets) -> Result<Vec<String>, SeedError> {
+pub(super) fn render_all(hosts: &[SeededHost<'_>], secrets: &mut Secrets) -> Result<Vec<String>, CommandError> {
     let signer = format!("https://{}:{SIGNER_PORT}", hosts[0].entry.address);
     let mut texts = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
@@ -113,7 +120,7 @@ fn certificate_names(HostEntry { name, spec, .. }: &HostEntry) -> Vec<String> {
     names
 }
 
-fn render(host: &SeededHost<'_>, document: &SeedDocument) -> Result<String, SeedError> {
+fn render(host: &SeededHost<'_>, document: &SeedDocument) -> Result<String, CommandError> {
     // JSON is valid YAML.
     let name = Value::from(host.entry.name.as_str());
     let mut text = format!(
@@ -138,12 +145,12 @@ fn render(host: &SeededHost<'_>, document: &SeedDocument) -> Result<String, Seed
             text.push_str(&format!("      {line}\n"));
         }
     }
-    let invalid = |why: &str| SeedError::Invalid(format!("the seed of {}: {why}", host.entry.name));
+    let invalid = |why: &str| CommandError::bad_configuration(format!("the seed of {}: {why}", host.entry.name));
     // YAML would read these as line breaks, or reject them.
     let is_unsafe =
         |c: char| (c.is_control() && !"\n\t".contains(c)) || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c);
     if text.contains(is_unsafe) {
-        return Err(invalid("a setting or SSH key has a control character; remove it"));
+        return Err(invalid("a setting or SSH key has a control character").hint(Hint::text("remove it")));
     }
     if text.len() > USER_DATA_BYTES_MAX {
         return Err(invalid("it is longer than 256 KiB; list fewer SSH keys"));

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::common::show_issued;
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{LeafRole, Spec, TimeSpan, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name};
 use crate::exit_code::Exit;
 use crate::host::render::PEER_COMMON_NAME;
@@ -97,10 +97,7 @@ pub(crate) fn issue(
     let out = CertDir::new(&arguments.out, owner);
     refuse_existing(&out, &roles)?;
     let signed = sign(&requests)?;
-    let trust = TrustedCas::read(&signed.bundle).map_err(|why| PkiError::File {
-        path: out.bundle_path(),
-        why,
-    })?;
+    let trust = TrustedCas::read(&signed.bundle).map_err(|why| PkiError::file(out.bundle_path(), why))?;
     out.create(false)?;
     out.write_bundle(&signed.bundle)?;
     let now = clock::unix_seconds();
@@ -140,9 +137,9 @@ fn requests(spec: &Spec, arguments: &IssueArguments, roles: &[LeafRole]) -> Resu
     }
     let listens = |role: &LeafRole| matches!(role, LeafRole::Server | LeafRole::Peer);
     if arguments.names.is_empty() && roles.iter().any(listens) {
-        return usage(
-            "name the host as clients and members reach it, such as: provision pki issue --out DIR node-2 192.0.2.12"
-                .to_owned(),
+        let example = shell_command!["provision", "pki", "issue", "--out", "DIR", "node-2", "192.0.2.12"];
+        return Err(
+            CommandError::usage("name the host as clients and members reach it").hint(Hint::run("such as", example))
         );
     }
     if arguments.common_name.is_some() && roles != [LeafRole::Client] {
@@ -186,9 +183,7 @@ fn refuse_existing(cert_dir: &CertDir, roles: &[LeafRole]) -> Result<(), Command
     let mut paths = roles.iter().map(|role| cert_dir.certificate_path(*role));
     match paths.find(existing) {
         None => Ok(()),
-        Some(path) => Err(CommandError::usage(format!(
-            "{} already exists; choose another directory, or remove the file",
-            path.display()
-        ))),
+        Some(path) => Err(CommandError::usage(format!("{} already exists", path.display()))
+            .hint(Hint::text("choose another directory, or remove the file"))),
     }
 }

@@ -7,13 +7,13 @@ use serde_json::json;
 
 use super::common::{PHASE, show_issued};
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::{Output, StepStatus};
-use crate::pki::{self, CertDir, KeyPolicy, PkiError};
+use crate::pki::{self, CertDir, KeyPolicy};
 
 #[derive(Debug, Args)]
 pub(crate) struct RenewArguments {
@@ -61,10 +61,12 @@ fn renew_kubeadm(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if arguments.new_keys {
-        return Err(CommandError::usage(format!(
-            "--new-keys does not replace kubeadm's keys; replace the keys and certificates in {}, then run: provision pki renew",
-            dir.display()
-        )));
+        return Err(
+            CommandError::usage("--new-keys does not replace kubeadm's keys").hint(Hint::run(
+                format!("replace the keys and certificates in {}, then run", dir.display()),
+                shell_command!["provision", "pki", "renew"],
+            )),
+        );
     }
     let now = clock::unix_seconds();
     let renewal = pki::kubeadm::renew(dir, cert_dir, &spec.tls, arguments.all, now);
@@ -76,7 +78,7 @@ fn renew_kubeadm(
         let mut errors: Vec<String> = renewal.errors.iter().map(ToString::to_string).collect();
         errors.sort();
         errors.dedup();
-        return Err(PkiError::Refused(errors.join("\n")).into());
+        return Err(CommandError::failed(errors.join("\n")));
     }
     output.result(json!({ "made": renewal.changed.len() }));
     output.line(if renewal.changed.is_empty() {

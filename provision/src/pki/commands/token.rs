@@ -1,19 +1,19 @@
 //! `provision token`: manages the tokens with which other hosts get certificates.
 
 use clap::{Args, Subcommand};
-use provision_base::subprocess::Subprocess;
+use provision_base::subprocess::{Subprocess, SubprocessError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, TimeSpan, TlsMode};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::render::PKI_UNIT;
 use crate::output::{Output, StepLine, StepStatus};
-use crate::pki::{self, Admission, CertDir, PkiError, StoredToken, TokenPolicy, TokenStore};
+use crate::pki::{self, Admission, CertDir, StoredToken, TokenPolicy, TokenStore};
 
 /// The maximum lifetime of a token. Older tokens tend to be forgotten and never revoked.
 const TTL_MAX: TimeSpan = TimeSpan::from_hours(24 * 30);
@@ -62,8 +62,8 @@ pub(crate) struct CreatedToken {
 pub(crate) fn run(global: &GlobalArguments, command: &TokenCommand, output: &Output) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     if spec.tls.mode != TlsMode::ClusterCa {
-        let message = "tokens need the cluster's own CA: set tls.mode = \"cluster-ca\"";
-        return Err(CommandError::usage(message.to_owned()));
+        let message = "tokens need the cluster's own CA";
+        return Err(CommandError::usage(message).hint(Hint::text("set tls.mode = \"cluster-ca\"")));
     }
     let dir = CertDir::for_host(&spec.tls);
     let authority = dir.authority()?;
@@ -137,7 +137,7 @@ pub(crate) fn start_signing(spec: &Spec, output: &Output) {
 
 /// Starts the unit that signs certificates, which exits by itself when it is not needed. The unit is also enabled,
 /// because hosts that have joined still need it after a reboot.
-fn start_serving() -> Result<(), String> {
+fn start_serving() -> Result<(), SubprocessError> {
     let systemctl = |arguments: &[&str]| Subprocess::new("systemctl").args(arguments).arg(PKI_UNIT);
     // Enabling a unit that is already enabled would make systemd reload all units, so check first.
     let is_enabled = systemctl(&["is-enabled", "--quiet"])
@@ -148,7 +148,7 @@ fn start_serving() -> Result<(), String> {
     } else {
         systemctl(&["enable", "--now"])
     };
-    start.run().map(|_| ()).map_err(|error| error.to_string())
+    start.run().map(|_| ())
 }
 
 fn list(dir: &CertDir, output: &Output) -> Result<Exit, CommandError> {
@@ -197,8 +197,8 @@ fn revoke(dir: &CertDir, id: &str, output: &Output) -> Result<Exit, CommandError
         tokens.tokens.len() < before
     })?;
     if !removed {
-        let why = format!("there is no token {id:?}; see: provision token list");
-        return Err(PkiError::Refused(why).into());
+        let why = format!("there is no token {id:?}");
+        return Err(CommandError::failed(why).hint(Hint::run("see", shell_command!["provision", "token", "list"])));
     }
     output.result(json!({ "revoked": id }));
     output.line("The token is revoked. Hosts that joined with it are not affected.");

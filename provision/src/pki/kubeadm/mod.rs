@@ -10,11 +10,13 @@ mod tests;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::CertificateError;
 use super::authority::PrivateKey;
 use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, RenewalReason, TrustedCas,
     verify_key_pair,
 };
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{API_SERVER_CLIENT, LeafRole, Tls};
 use crate::host::{Ownership, file_error, replace_file};
 
@@ -124,10 +126,17 @@ impl CertificatePair {
     fn renew(&self, dir: &Path, tls: &Tls, now: u64) -> Result<LeafCertificate, PkiError> {
         let (bundle, ca_key) = (read(&dir.join(CA_CERTIFICATE))?, dir.join(CA_KEY));
         if !ca_key.exists() {
-            return Err(invalid(&self.path)(format!(
-                "it cannot be renewed without {}; replace it with a certificate from your CA, then run provision pki renew",
-                ca_key.display()
-            )));
+            return Err(PkiError::Refused(
+                CommandError::failed(format!(
+                    "{}: it cannot be renewed without {}",
+                    self.path.display(),
+                    ca_key.display()
+                ))
+                .hint(Hint::run(
+                    "replace it with a certificate from your CA, then run",
+                    shell_command!["provision", "pki", "renew"],
+                )),
+            ));
         }
         let authority = CertificateAuthority::read(Some(&bundle), &read(&ca_key)?).map_err(invalid(&ca_key))?;
         let key = PrivateKey::read(self.key.clone())
@@ -143,9 +152,9 @@ impl CertificatePair {
             verify_key_pair(&certificate, &self.key)?;
             let leaf = LeafCertificate::read(&certificate)?;
             leaf.verify(self.role, &TrustedCas::read(&bundle)?, now)?;
-            Ok(leaf)
+            Ok::<_, CertificateError>(leaf)
         };
-        let leaf = verified().map_err(|why: String| invalid(&self.path)(format!("its renewal is invalid: {why}")))?;
+        let leaf = verified().map_err(|why| invalid(&self.path)(format!("its renewal is invalid: {why}")))?;
         let old = std::fs::metadata(&self.path).map_err(file_error("access", self.path.display()))?;
         let ownership = Ownership {
             ids: Some((old.uid(), old.gid())),
@@ -165,7 +174,7 @@ fn read(path: &Path) -> Result<String, PkiError> {
     Ok(std::fs::read_to_string(path).map_err(file_error("read", path.display()))?)
 }
 
-fn invalid(path: &Path) -> impl FnOnce(String) -> PkiError {
+fn invalid<E: std::fmt::Display>(path: &Path) -> impl FnOnce(E) -> PkiError {
     let path = path.to_owned();
-    |why| PkiError::File { path, why }
+    |why| PkiError::file(path, why)
 }

@@ -12,6 +12,7 @@ use provision_base::subprocess::{Subprocess, SubprocessError};
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
 
+use crate::command::{CommandError, Failure, Hint};
 use crate::config::flag_of_variable;
 use crate::host::{EffectiveSettings, EtcdProcess, ServerTool, ToolError};
 
@@ -49,15 +50,17 @@ pub(crate) fn effective_settings(
     server: &ServerTool,
     process: &EtcdProcess,
     program: &Path,
-) -> Result<(EffectiveSettings, Vec<String>), String> {
+) -> Result<(EffectiveSettings, Vec<String>), CommandError> {
     let mut dropped = Vec::new();
     let settings = if let Some(path) = config_file(process) {
         let path = process.folder.join(path);
         let keys = read_keys(&path, program, &mut dropped)
-            .map_err(|why| format!("its --{CONFIG_FILE} {} cannot be used: {why}", path.display()))?;
+            .map_err(|error| error.context(format!("its --{CONFIG_FILE} {} cannot be used", path.display())))?;
         server
             .file_settings(&Value::Object(keys).to_string(), SETTINGS_TIMEOUT)
-            .map_err(|error| tool_message(error).replace("/dev/stdin:1", &path.display().to_string()))?
+            .map_err(|error| {
+                CommandError::usage(tool_message(error).replace("/dev/stdin:1", &path.display().to_string()))
+            })?
     } else {
         let mut process = process.clone();
         // A compressed binary shows no names.
@@ -68,7 +71,9 @@ pub(crate) fn effective_settings(
                 _ => process.environment.push((name, value)),
             }
         }
-        server.settings(&process, SETTINGS_TIMEOUT).map_err(tool_message)?
+        server
+            .settings(&process, SETTINGS_TIMEOUT)
+            .map_err(|error| CommandError::usage(tool_message(error)))?
     };
     Ok((settings, dropped))
 }
@@ -77,7 +82,7 @@ pub(crate) fn effective_settings(
 pub(crate) fn tool_message(error: ToolError) -> String {
     match error {
         ToolError::Child(SubprocessError::Failed { message, .. }) => message,
-        error => error.to_string(),
+        error => error.with_advice(),
     }
 }
 
@@ -100,18 +105,18 @@ fn config_file(process: &EtcdProcess) -> Option<&str> {
 }
 
 /// The keys of the file that etcd reads. The names of the others are added to `dropped`.
-fn read_keys(path: &Path, program: &Path, dropped: &mut Vec<String>) -> Result<Map<String, Value>, String> {
+fn read_keys(path: &Path, program: &Path, dropped: &mut Vec<String>) -> Result<Map<String, Value>, CommandError> {
     let is_known = |key: &str| contains(program, &[&format!("json:\"{key}\""), &format!("json:\"{key},")]);
     if !is_known(DATA_DIR)? {
-        return Err("etcd's binary does not show which keys it reads; start etcd with flags instead".to_owned());
+        return Err(CommandError::usage("etcd's binary does not show which keys it reads")
+            .hint(Hint::text("start etcd with flags instead")));
     }
     let mut kept = Map::new();
     for (written, mut value) in parse(path)? {
         let key = written.to_lowercase();
         if UNTAGGED_TLS_FIELDS.contains(&key.as_str()) {
-            return Err(format!(
-                "holdfast does not read its key {written}; start etcd with flags instead"
-            ));
+            return Err(CommandError::usage(format!("holdfast does not read its key {written}"))
+                .hint(Hint::text("start etcd with flags instead")));
         }
         if SECTION_KEYS.contains(&key.as_str()) || !is_known(&key)? {
             dropped.push(written);
@@ -134,18 +139,18 @@ fn read_keys(path: &Path, program: &Path, dropped: &mut Vec<String>) -> Result<M
 }
 
 /// The first document of a file, by the rules of YAML 1.1 that etcd follows.
-fn parse(path: &Path) -> Result<Map<String, Value>, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+fn parse(path: &Path) -> Result<Map<String, Value>, CommandError> {
+    let text = std::fs::read_to_string(path).map_err(CommandError::caused_by)?;
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         legacy_octal_numbers: true,
     };
     let documents: Vec<Value> =
-        serde_saphyr::from_multiple_with_options(&text, options).map_err(|error| error.to_string())?;
+        serde_saphyr::from_multiple_with_options(&text, options).map_err(CommandError::caused_by)?;
     match documents.into_iter().next().filter(|_| !is_first_document_empty(&text)) {
         Some(Value::Object(keys)) => Ok(keys),
         None | Some(Value::Null) => Ok(Map::new()),
-        Some(_) => Err("it is not a mapping of settings".to_owned()),
+        Some(_) => Err(CommandError::usage("it is not a mapping of settings")),
     }
 }
 
@@ -159,12 +164,12 @@ fn is_first_document_empty(text: &str) -> bool {
 }
 
 /// Whether the binary contains one of `texts`.
-fn contains(program: &Path, texts: &[&str]) -> Result<bool, String> {
+fn contains(program: &Path, texts: &[&str]) -> Result<bool, CommandError> {
     let patterns = texts.iter().flat_map(|text| ["-e", *text]);
     let grep = Subprocess::new("grep").arg("-qaF").args(patterns).arg(program);
-    let finished = grep.run_unchecked().map_err(|error| error.to_string())?;
+    let finished = grep.run_unchecked()?;
     match finished.status.code() {
         Some(code @ (0 | 1)) => Ok(code == 0),
-        _ => Err(finished.into_error().to_string()),
+        _ => Err(CommandError::caused_by(finished.into_error())),
     }
 }

@@ -10,6 +10,7 @@ use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use super::{Dependents, shared_unit, stand_in};
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::host::{
     EtcdProcess, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file, sync_parent,
     systemd,
@@ -61,7 +62,7 @@ impl RunningEtcd {
     ///
     /// # Errors
     /// When the processes cannot be read, or an etcd runs in a container.
-    pub(crate) fn all() -> Result<Vec<RunningEtcd>, HostError> {
+    pub(crate) fn all() -> Result<Vec<RunningEtcd>, CommandError> {
         let entries = std::fs::read_dir("/proc").map_err(file_error("read", "/proc"))?;
         let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
         let is_etcd = |pid: &u32| {
@@ -73,7 +74,7 @@ impl RunningEtcd {
         pids.filter(is_etcd).map(RunningEtcd::read).collect()
     }
 
-    fn read(pid: u32) -> Result<RunningEtcd, HostError> {
+    fn read(pid: u32) -> Result<RunningEtcd, CommandError> {
         let dir = PathBuf::from(format!("/proc/{pid}"));
         let parts = |name: &str| {
             let path = dir.join(name);
@@ -99,7 +100,7 @@ impl RunningEtcd {
         let group = parts("cgroup")?.concat();
         let is_in_container = link(&dir.join("ns/pid"))? != link(Path::new("/proc/self/ns/pid"))?;
         let kind = classify_cgroup(&group, is_in_container, Path::new(MANIFEST).exists());
-        let supervisor = match kind.map_err(HostError::NotServing)? {
+        let supervisor = match kind? {
             CgroupKind::Unit(unit) if !is_transient(&unit) => Supervisor::Unit(unit),
             CgroupKind::StaticPod => Supervisor::StaticPod,
             CgroupKind::Unit(_) | CgroupKind::Unmanaged => {
@@ -270,16 +271,20 @@ enum CgroupKind {
 ///
 /// # Errors
 /// When the process runs in a container, whose paths differ from the host's.
-fn classify_cgroup(groups: &str, is_in_container: bool, has_manifest: bool) -> Result<CgroupKind, String> {
+fn classify_cgroup(groups: &str, is_in_container: bool, has_manifest: bool) -> Result<CgroupKind, CommandError> {
     if groups.contains("kubepods") && has_manifest {
         return Ok(CgroupKind::StaticPod);
     }
     let last = |line: &str| line.rsplit('/').next().unwrap_or_default().to_owned();
     if is_in_container {
         let name = groups.lines().map(last).max_by_key(String::len).unwrap_or_default();
-        return Err(format!(
-            "an etcd on this host runs in a container ({name}), whose paths differ from the host's; only kubeadm's static pod can be taken over from a container. Stop the container, start the same etcd on the same data as a systemd unit of this host, then run this command again"
-        ));
+        let cause = format!(
+            "an etcd on this host runs in a container ({name}), whose paths differ from the host's; only kubeadm's \
+             static pod can be taken over from a container"
+        );
+        let advice = "stop the container, start the same etcd on the same data as a systemd unit of this host, then \
+                      run this command again";
+        return Err(CommandError::new(ErrorKind::Unhealthy, cause).hint(Hint::text(advice)));
     }
     let unit = groups
         .split(['/', '\n'])
@@ -328,20 +333,20 @@ mod tests {
 
     #[test]
     fn supervisor_is_derived_from_cgroups() {
-        let etcd_unit = Ok(CgroupKind::Unit("etcd.service".to_owned()));
+        let etcd_unit = Some(CgroupKind::Unit("etcd.service".to_owned()));
         let pod = "0::/kubepods.slice/kubepods-burstable.slice/cri-containerd-1f.scope\n";
-        assert_eq!(classify_cgroup(pod, true, true), Ok(CgroupKind::StaticPod));
+        assert_eq!(classify_cgroup(pod, true, true).ok(), Some(CgroupKind::StaticPod));
         let version_1 = "5:cpu:/\n1:name=systemd:/system.slice/etcd.service\n";
         let version_2 = "0::/system.slice/etcd.service\n";
-        assert_eq!(classify_cgroup(version_1, false, true), etcd_unit);
-        assert_eq!(classify_cgroup(version_2, false, false), etcd_unit);
+        assert_eq!(classify_cgroup(version_1, false, true).ok(), etcd_unit);
+        assert_eq!(classify_cgroup(version_2, false, false).ok(), etcd_unit);
         for groups in [
             "0::/user.slice/user-0.slice/session-3.scope\n",
             "0::/user.slice/user-1000.slice/user@1000.service/app.slice/etcd.service\n",
             "0::/\n",
         ] {
             let kind = classify_cgroup(groups, false, false);
-            assert_eq!(kind, Ok(CgroupKind::Unmanaged), "{groups}");
+            assert_eq!(kind.ok(), Some(CgroupKind::Unmanaged), "{groups}");
         }
         for groups in [
             "0::/system.slice/docker-1f.scope\n",
@@ -349,7 +354,7 @@ mod tests {
             pod,
         ] {
             let error = classify_cgroup(groups, true, false).expect_err(groups);
-            assert!(error.contains("1f"), "{error}");
+            assert!(error.to_string().contains("1f"), "{error}");
         }
     }
 }

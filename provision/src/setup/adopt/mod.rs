@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use toml::Value;
 
 use crate::client::PeerMember;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{
     self, ByteSize, CLIENT_HTTP_URLS, ClusterToken, FlagUnit, HttpUrl, LOG_OUTPUTS, QUOTA_MIN, REQUEST_MAX,
     SERVER_FLAGS, Spec, is_unreserved_flag, log_files, setting_of_flag,
@@ -99,12 +100,12 @@ impl Settings {
     ///
     /// # Errors
     /// When provision cannot use one of etcd's client URLs.
-    pub(crate) fn local_client_urls(&self) -> Result<Vec<HttpUrl>, String> {
+    pub(crate) fn local_client_urls(&self) -> Result<Vec<HttpUrl>, CommandError> {
         let first = self
             .tcp_urls("listen-client-urls", "http://localhost:2379")?
             .into_iter()
             .next();
-        let first = first.ok_or("its --listen-client-urls is empty")?;
+        let first = first.ok_or_else(|| CommandError::usage("its --listen-client-urls is empty"))?;
         let advertised = self.urls("advertise-client-urls", "");
         let advertised = advertised.iter().filter_map(|url| url.parse::<HttpUrl>().ok());
         let mut urls: Vec<HttpUrl> = advertised
@@ -116,14 +117,18 @@ impl Settings {
         Ok(urls)
     }
 
-    fn tcp_urls(&self, flag: &str, default: &str) -> Result<Vec<HttpUrl>, String> {
+    fn tcp_urls(&self, flag: &str, default: &str) -> Result<Vec<HttpUrl>, CommandError> {
         let parse = |url: &String| {
             if url.starts_with("unix") {
-                return Err(format!(
-                    "its --{flag} has the Unix socket {url}, and provision manages only TCP listeners; move the clients of that socket to an http:// or https:// URL, and remove it from the flag"
-                ));
+                return Err(CommandError::usage(format!(
+                    "its --{flag} has the Unix socket {url}, and provision manages only TCP listeners"
+                ))
+                .hint(Hint::text(
+                    "move the clients of that socket to an http:// or https:// URL, and remove it from the flag",
+                )));
             }
-            url.parse().map_err(|why| format!("in its --{flag}, {why}"))
+            url.parse()
+                .map_err(|why| CommandError::usage(format!("in its --{flag}, {why}")))
         };
         self.urls(flag, default).iter().map(parse).collect()
     }
@@ -133,16 +138,25 @@ impl Settings {
     ///
     /// # Errors
     /// When a setting has no equivalent. The error names etcd's flag.
-    pub(crate) fn configuration(&self, own: u64, members: &[PeerMember], size: ByteSize) -> Result<Derived, String> {
+    pub(crate) fn configuration(
+        &self,
+        own: u64,
+        members: &[PeerMember],
+        size: ByteSize,
+    ) -> Result<Derived, CommandError> {
         let own = members
             .iter()
             .find(|member| member.id == own)
-            .ok_or("it is not in its own member list")?;
+            .ok_or_else(|| CommandError::usage("it is not in its own member list"))?;
         if let Some(unstarted) = members.iter().find(|member| member.name.is_empty()) {
-            return Err(format!(
-                "member {0:x} was added but has never started; start it, or run: etcdctl member remove {0:x}",
-                unstarted.id
-            ));
+            return Err(
+                CommandError::usage(format!("member {:x} was added but has never started", unstarted.id)).hint(
+                    Hint::run(
+                        "start it, or run",
+                        shell_command!["etcdctl", "member", "remove", format!("{:x}", unstarted.id)],
+                    ),
+                ),
+            );
         }
         let mut table = TomlBuilder::default();
         table.add_flag("name", text(&own.name));
@@ -172,17 +186,19 @@ impl Settings {
         })
     }
 
-    fn add_dirs(&self, table: &mut TomlBuilder) -> Result<(), String> {
+    fn add_dirs(&self, table: &mut TomlBuilder) -> Result<(), CommandError> {
         let data = self.data_dir();
         table.add_flag("data-dir", path_text(&data));
         let default = data.join("member/wal");
         match self.path("wal-dir").filter(|wal| *wal != default) {
             Some(wal) if wal.starts_with(&data) || data.starts_with(&wal) => {
-                return Err(format!(
-                    "its --wal-dir and --data-dir contain each other; stop etcd, move the log from {} to {}, and start etcd without --wal-dir",
-                    wal.display(),
-                    default.display()
-                ));
+                return Err(
+                    CommandError::usage("its --wal-dir and --data-dir contain each other").hint(Hint::text(format!(
+                        "stop etcd, move the log from {} to {}, and start etcd without --wal-dir",
+                        wal.display(),
+                        default.display()
+                    ))),
+                );
             }
             Some(wal) => table.add_flag("wal-dir", path_text(&wal)),
             None => {}
@@ -249,7 +265,7 @@ impl Settings {
         }
     }
 
-    fn add_listeners(&self, own: &PeerMember, table: &mut TomlBuilder) -> Result<(), String> {
+    fn add_listeners(&self, own: &PeerMember, table: &mut TomlBuilder) -> Result<(), CommandError> {
         let lists = [
             ("listen-client-urls", "http://localhost:2379"),
             ("listen-peer-urls", "http://localhost:2380"),
@@ -273,12 +289,13 @@ impl Settings {
         Ok(())
     }
 
-    fn number(&self, name: &str) -> Result<Option<i128>, String> {
-        let parse = |value| values::integer(value).ok_or_else(|| format!("its --{name} is not a number"));
+    fn number(&self, name: &str) -> Result<Option<i128>, CommandError> {
+        let parse =
+            |value| values::integer(value).ok_or_else(|| CommandError::usage(format!("its --{name} is not a number")));
         self.get(name).map(parse).transpose()
     }
 
-    fn add_limits(&self, size: ByteSize, table: &mut TomlBuilder) -> Result<(), String> {
+    fn add_limits(&self, size: ByteSize, table: &mut TomlBuilder) -> Result<(), CommandError> {
         if let Some(written) = self.number("quota-backend-bytes")?.filter(|quota| *quota != 0) {
             let quota = match u64::try_from(written) {
                 Ok(bytes) => bytes.max(QUOTA_MIN.bytes()),
@@ -295,7 +312,8 @@ impl Settings {
         let retention = self.get("auto-compaction-retention").unwrap_or("0");
         let mode = self.get("auto-compaction-mode").unwrap_or("periodic");
         let compaction = values::compaction(mode, retention).ok_or_else(|| {
-            format!("its --auto-compaction-retention is {retention}; set it to a number, or a duration such as 30m")
+            CommandError::usage(format!("its --auto-compaction-retention is {retention}"))
+                .hint(Hint::text("set it to a number, or a duration such as 30m"))
         })?;
         table.add_flag("auto-compaction-mode", compaction);
         for flag in SERVER_FLAGS {

@@ -1,5 +1,6 @@
 //! Words the issues of a derived configuration in terms of etcd's flags: the operator has no provision.toml yet.
 
+use crate::command::{CommandError, Hint};
 use crate::config::{ConfigIssue, SERVER_FLAGS};
 
 /// Settings that several flags determine, or that have no row in [`SERVER_FLAGS`].
@@ -9,14 +10,12 @@ const OTHER_SETTINGS: [(&str, &str); 2] = [
 ];
 
 /// `text` is the derived configuration.
-pub(super) fn explain(text: &str, issues: &[ConfigIssue]) -> String {
+pub(super) fn explain(text: &str, issues: &[ConfigIssue]) -> CommandError {
     let mut lines = vec!["provision cannot manage a member with these settings:".to_owned()];
     lines.extend(issues.iter().map(|issue| format!("  {}", in_flags(text, issue))));
-    lines.push(
-        "Change them in etcd's flags, variables or file, restart etcd, and run this again. To change a directory, stop etcd and move its content first"
-            .to_owned(),
-    );
-    lines.join("\n")
+    let advice = "change them in etcd's flags, variables or file, restart etcd, and run this again. To change a \
+                  directory, stop etcd and move its content first";
+    CommandError::usage(lines.join("\n")).hint(Hint::text(advice))
 }
 
 fn in_flags(text: &str, issue: &ConfigIssue) -> String {

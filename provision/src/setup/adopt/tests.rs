@@ -10,6 +10,7 @@ use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use super::{Settings, effective_settings};
 use crate::client::PeerMember;
 use crate::client::test_server::rendered_env;
+use crate::command::CommandError;
 use crate::config::{self, ByteSize, Compaction, Spec};
 use crate::host::{EtcdProcess, server_tool_built};
 
@@ -46,15 +47,15 @@ fn members(case: &Path) -> Vec<PeerMember> {
     (1..).zip(lines(case, "members")).map(member).collect()
 }
 
-fn settings(process: &EtcdProcess) -> Result<Settings, String> {
+fn settings(process: &EtcdProcess) -> Result<Settings, CommandError> {
     let effective = server_tool_built()
         .settings(process, Duration::from_secs(30))
-        .map_err(|error| error.to_string())?;
+        .map_err(CommandError::caused_by)?;
     Ok(Settings::new(effective, &process.folder))
 }
 
 /// The configuration for a single-member etcd with these arguments.
-fn config_for(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String, String> {
+fn config_for(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String, CommandError> {
     let owned = |text: &str| text.to_owned();
     let process = EtcdProcess {
         arguments: arguments.iter().map(|text| owned(text)).collect(),
@@ -154,7 +155,7 @@ fn settings_without_equivalent_are_rejected() {
         (&["--config-file=/missing.yml"], "/missing.yml"),
     ] {
         let error = config_for(arguments, &[]).expect_err(why);
-        assert!(error.contains(why), "{error}");
+        assert!(error.to_string().contains(why), "{error}");
     }
     // Chef's cookbook writes the flags in this notation.
     config_for(&["-auto-tls=false", "-peer-auto-tls=false"], &[]).expect("the settings are off");

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Settings, TomlBuilder, list, path_text, text};
 use crate::client::{PeerMember, TlsFiles};
+use crate::command::{CommandError, Hint};
 use crate::config::{API_SERVER_CLIENT, CLIENT_HTTP_URLS, LeafRole};
 use crate::pki::{LeafCertificate, TrustedCas};
 use crate::{clock, paths};
@@ -46,23 +47,32 @@ impl Settings {
     ///
     /// # Errors
     /// When other programs cannot use this etcd's certificates.
-    pub(crate) fn logins(&self) -> Result<Vec<TlsFiles>, String> {
+    pub(crate) fn logins(&self) -> Result<Vec<TlsFiles>, CommandError> {
         for (prefix, is_used) in [("", self.has_client_tls()), ("peer-", self.has_peer_tls())] {
             if is_used && self.pair(prefix).is_none() && self.is_on(&format!("{prefix}auto-tls")) {
-                return Err(format!(
-                    "with --{prefix}auto-tls it generates certificates that no other program can verify; give it --{prefix}cert-file, --{prefix}key-file and --{prefix}trusted-ca-file instead"
-                ));
+                return Err(CommandError::usage(format!(
+                    "with --{prefix}auto-tls it generates certificates that no other program can verify"
+                ))
+                .hint(Hint::text(format!(
+                    "give it --{prefix}cert-file, --{prefix}key-file and --{prefix}trusted-ca-file instead"
+                ))));
             }
         }
         let is_used = self.has_client_tls() || self.has_peer_tls() || self.has_https(&["advertise-client-urls"]);
         let Some(first) = self.pair("").or_else(|| self.pair("peer-")).filter(|_| is_used) else {
             return Ok(Vec::new());
         };
-        let ca_file = self.ca_file().ok_or(
-            "it has neither --trusted-ca-file nor --peer-trusted-ca-file, so provision cannot verify its certificate; set --peer-trusted-ca-file to the CA of that certificate, which changes nothing for clients",
-        )?;
+        let Some(ca_file) = self.ca_file() else {
+            let cause = "it has neither --trusted-ca-file nor --peer-trusted-ca-file, so provision cannot verify its \
+                         certificate";
+            let advice = "set --peer-trusted-ca-file to the CA of that certificate, which changes nothing for clients";
+            return Err(CommandError::usage(cause).hint(Hint::text(advice)));
+        };
         if self.has_client_tls() && self.is_on("client-cert-auth") && self.get("trusted-ca-file").is_none() {
-            return Err("with --client-cert-auth it trusts all CAs of the system; set --trusted-ca-file to the CA of its clients".to_owned());
+            return Err(
+                CommandError::usage("with --client-cert-auth it trusts all CAs of the system")
+                    .hint(Hint::text("set --trusted-ca-file to the CA of its clients")),
+            );
         }
         let dir = first.0.parent().unwrap_or(Path::new("/"));
         // The operator's certificate, and the one that kubeadm creates for health checks.
@@ -140,7 +150,7 @@ impl Settings {
         }
         let (certificate, ca_file) = (self.path("peer-cert-file")?, self.ca_file()?);
         let verify = || {
-            let read = |path: &Path| std::fs::read_to_string(path).map_err(|error| error.to_string());
+            let read = |path: &Path| std::fs::read_to_string(path);
             let trust = TrustedCas::read(&read(&ca_file)?)?;
             LeafCertificate::read(&read(&certificate)?)?.verify(LeafRole::Peer, &trust, clock::unix_seconds())
         };
@@ -154,7 +164,7 @@ impl Settings {
     }
 
     /// Adds the TLS settings, with the same certificate requirements that etcd had.
-    pub(super) fn add_tls(&self, members: &[PeerMember], table: &mut TomlBuilder) -> Result<(), String> {
+    pub(super) fn add_tls(&self, members: &[PeerMember], table: &mut TomlBuilder) -> Result<(), CommandError> {
         let mut client_urls = self.client_urls();
         client_urls.extend(self.urls("advertise-client-urls", ""));
         let mut peer_urls = self.urls("listen-peer-urls", "http://localhost:2380");
@@ -163,7 +173,10 @@ impl Settings {
             return Ok(());
         }
         if self.logins()?.is_empty() {
-            return Err("it advertises https:// URLs, but has neither --cert-file nor --peer-cert-file; give it certificate files, or advertise http:// URLs".to_owned());
+            return Err(CommandError::usage(
+                "it advertises https:// URLs, but has neither --cert-file nor --peer-cert-file",
+            )
+            .hint(Hint::text("give it certificate files, or advertise http:// URLs")));
         }
         table.add("tls", "mode", text("files"));
         // Follow etcd's rules: if a trusted CA is set, every client must present a certificate, but the certificate's

@@ -58,8 +58,8 @@ pub(crate) fn run(
 /// Queries the host, the member and the time service.
 fn observe(global: &GlobalArguments, spec: &Spec) -> ObservedState {
     ObservedState {
-        drift: drift(global).map_err(|error| error.to_string()),
-        alarms: alarms(spec).map_err(|error| error.to_string()),
+        drift: drift(global),
+        alarms: alarms(spec).map_err(CommandError::from),
         conditions: MemberClient::connect(&MemberAddress::local(spec))
             .and_then(|mut it| it.conditions())
             .unwrap_or_default(),

@@ -13,7 +13,7 @@ use super::status_conditions::{self, Severity};
 use crate::client::contact::other_peer_urls;
 use crate::client::{self, MemberAddress, MemberClient, MemberStatus, reach_member};
 use crate::cluster::fragmentation;
-use crate::command::{CommandError, Hint, shell_command};
+use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{ByteSize, ClusterRecord, HttpUrl, Spec, TimeSpan};
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
@@ -234,7 +234,7 @@ fn show(output: &Output, good: bool, phase: &str, detail: &str, facts: serde_jso
 fn show_archive(spec: &Spec, output: &Output) -> bool {
     let rows = super::status_archive::rows(spec);
     for (name, row) in &rows {
-        let (Ok(text) | Err(text)) = row;
+        let text = &row.clone().unwrap_or_else(|error| error.to_string());
         show(output, row.is_ok(), name, text, json!({}));
     }
     rows.iter().all(|(_, row)| row.is_ok())
@@ -501,7 +501,7 @@ fn show_backups(spec: &Spec, output: &Output) {
     };
     let backups = match backup::list(spec.backup.dir.as_path()) {
         Ok(backups) => backups,
-        Err(error) => return report(false, &error.to_string(), json!({})),
+        Err(error) => return report(false, &error.with_advice(), json!({})),
     };
     let facts = json!({ "count": backups.len() });
     let Some(newest) = backups.last() else {
@@ -534,6 +534,6 @@ fn show_defrag(output: &Output) {
             show(output, true, "defrag", &text, json!({ "last": last }));
         }
         Ok(None) => show(output, true, "defrag", "not needed so far", json!({})),
-        Err(error) => show(output, false, "defrag", &error.to_string(), json!({})),
+        Err(error) => show(output, false, "defrag", &error.with_advice(), json!({})),
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::{self, BackupError};
 use crate::client::{MemberAddress, MemberClient};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::host::maintenance;
 use crate::output::Output;
@@ -21,7 +22,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 const AGE_MAX: Duration = Duration::from_secs(180);
 
 /// A row's name and its text; the text is `Ok` if the row is healthy, and `Err` otherwise.
-pub(crate) type StatusRow = (&'static str, Result<String, String>);
+pub(crate) type StatusRow = (&'static str, Result<String, CommandError>);
 
 /// The rows for the configured features.
 pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
@@ -32,20 +33,22 @@ pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
         move || {
             let _ = sender.send(bucket(&spec));
             if spec.backup.archive.enabled {
-                let _ = sender.send(archive(&spec).unwrap_or_else(|error| Err(error.to_string())));
+                let _ = sender.send(archive(&spec));
             }
         }
     });
     let next = |timeout: Duration| {
         let late = format!("no response from backup.remote within {} s", timeout.as_secs());
-        results.recv_timeout(timeout).unwrap_or(Err(late))
+        results
+            .recv_timeout(timeout)
+            .unwrap_or_else(|_| Err(CommandError::failed(late)))
     };
     let bucket = next(TIMEOUT);
     let archive = spec.backup.archive.enabled.then(|| match bucket {
         Ok(_) => next(LISTING_TIMEOUT),
-        Err(_) => {
-            Err("changes cannot be archived, and the archive cannot be read, until the bucket works again".to_owned())
-        }
+        Err(_) => Err(CommandError::failed(
+            "changes cannot be archived, and the archive cannot be read, until the bucket works again",
+        )),
     });
     spec.backup
         .remote
@@ -61,21 +64,23 @@ fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
     BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), bar)
 }
 
-fn bucket(spec: &Spec) -> Result<String, String> {
+fn bucket(spec: &Spec) -> Result<String, CommandError> {
     if spec.backup.remote.is_none() {
         return Ok(String::new());
     }
-    let repository = repository(spec).map_err(|error| error.to_string())?;
-    repository.ids().map_err(|error| error.to_string())?;
+    let repository = repository(spec)?;
+    repository.ids()?;
     let remote = repository.remote.as_ref().map(backup::RemoteBackups::display_url);
     Ok(format!("{} responds", remote.unwrap_or_default()))
 }
 
-fn archive(spec: &Spec) -> Result<Result<String, String>, BackupError> {
-    const ADVICE: &str = "see: journalctl -u holdfast-archive";
+fn archive(spec: &Spec) -> Result<String, CommandError> {
+    let stalled = |cause: String| {
+        CommandError::failed(cause).hint(Hint::run("see", shell_command!["journalctl", "-u", "holdfast-archive"]))
+    };
     let state = maintenance::archive_state(Path::new(paths::ARCHIVE_STATE))?;
     if let Some(problem) = state.and_then(|state| state.problem) {
-        return Ok(Err(format!("{problem}; {ADVICE}")));
+        return Err(stalled(problem));
     }
     let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT);
     let position = member.and_then(|mut member| member.position()).ok();
@@ -84,16 +89,16 @@ fn archive(spec: &Spec) -> Result<Result<String, String>, BackupError> {
     let lineage = repository(spec)?.lineage(&host)?;
     let current = lineage.incarnations.last().filter(|it| it.replaced_at.is_none());
     let Some(span) = current.and_then(|current| current.spans().pop()) else {
-        return Ok(Err(format!(
-            "no point in time of this member's incarnation of the cluster can be restored; {ADVICE}"
-        )));
+        return Err(stalled(
+            "no point in time of this member's incarnation of the cluster can be restored".to_owned(),
+        ));
     };
     let (from, until) = (timespec::format_utc(*span.start()), timespec::format_utc(*span.end()));
     let now = position.map_or_else(clock::unix_seconds, |position| position.now);
     let age_max = AGE_MAX + spec.backup.archive.interval.as_duration();
-    Ok(if now.saturating_sub(*span.end()) > age_max.as_secs() {
-        Err(format!("nothing after {until} can be restored; {ADVICE}"))
+    if now.saturating_sub(*span.end()) > age_max.as_secs() {
+        Err(stalled(format!("nothing after {until} can be restored")))
     } else {
         Ok(format!("any second from {from} to {until} can be restored"))
-    })
+    }
 }

@@ -7,13 +7,12 @@ use std::time::Duration;
 use provision_base::text::{align_columns, pluralize};
 use serde::Deserialize;
 
-use crate::command::CommandError;
+use crate::command::{CommandError, shell_command};
 use crate::config::ByteSize;
 use crate::deploy::Condition;
 use crate::deploy::commands::all_hosts::{self, ClusterStatus, exit_of, worst};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepEvent, StepStatus};
-use provision_base::text::shell_word;
 
 /// How long a host may take to report. Its slowest query, the listing of the archive, gives up after a minute.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(120);
@@ -116,12 +115,15 @@ fn render(status: &ClusterStatus, exit: Exit, file: &Path) -> String {
         failures.push(format!(
             "ALARM NOSPACE: the cluster serves reads and deletions, but rejects other writes.\n\
              To see what takes the space, run: holdfast du. Then delete keys, or raise storage.quota.\n\
-             To discard the history that undo needs and free its space, run: provision defrag --recover-space --cluster {}",
-            shell_word(&file.to_string_lossy())
+             To discard the history that undo needs and free its space, run: {}",
+            shell_command!["provision", "defrag", "--recover-space", "--cluster", file.display()]
         ));
     }
     if versions.len() > 1 {
-        failures.push("The members run different versions. To finish an upgrade, run: provision deploy".to_owned());
+        failures.push(format!(
+            "The members run different versions. To finish an upgrade, run: {}",
+            shell_command!["provision", "deploy", file.display()]
+        ));
     }
     let verdict = match exit {
         Exit::Done if warnings.is_empty() && failures.is_empty() => "Healthy",

@@ -2,6 +2,7 @@
 
 use proto::holdfastpb::{BudgetUsage, ConditionsResponse, FillingPrefix};
 
+use crate::command::shell_command;
 use crate::config::{ByteSize, TimeSpan};
 use crate::host::render::REPAIR_UNIT;
 use crate::host::{server_damage, unit_failure};
@@ -95,8 +96,8 @@ fn filling(filling: &FillingPrefix) -> Row {
         (_, true) => (format!("the history of {prefix}"), "puts there"),
         (_, false) => (prefix.clone(), "new keys and larger values there"),
     };
-    let usage = format!("holdfast du {prefix}");
-    let (usage, bytes) = (usage.trim_end(), size(filling.bytes));
+    let usage = shell_command!["holdfast", "du"].args((!prefix.is_empty()).then_some(&prefix));
+    let bytes = size(filling.bytes);
     let (severity, text) = if filling.is_refused {
         let cause = if prefix.is_empty() {
             format!("the store is in its last reserve ({bytes} in use)")

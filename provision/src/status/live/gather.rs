@@ -1,8 +1,10 @@
 //! Gathers the state of members, units, backups and certificates.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::{BackupOverview, CertificateOverview, ClusterOverview, ClusterQuery, Overview, UnitOverview};
+use crate::command::Failure;
 use crate::config::{AbsolutePath, LeafRole, Spec};
 use crate::host::{Host, HostError, unit_failure};
 use crate::status::metrics::first_to_expire;
@@ -54,7 +56,7 @@ fn backup(spec: &Spec) -> BackupOverview {
             },
             None => BackupOverview::None,
         },
-        Err(error) => BackupOverview::Unreadable(error.to_string()),
+        Err(error) => BackupOverview::Unreadable(error.with_advice()),
     }
 }
 
@@ -75,7 +77,9 @@ fn certificates(spec: &Spec) -> Vec<CertificateOverview> {
         .into_iter()
         .map(|(role, path)| CertificateOverview {
             role,
-            expires_at: first_to_expire(path.as_path()).map(|validity| validity.not_after),
+            expires_at: first_to_expire(path.as_path())
+                .map(|validity| validity.not_after)
+                .map_err(Arc::new),
         })
         .collect()
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::MemberOverview;
+use super::NoResponse;
 use crate::client::{
     Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, ProbeResult, ReachError, parallel_map,
     peer_address, probe_peer, reach_member,
@@ -26,7 +27,7 @@ pub(crate) struct ClusterQuery<'a> {
 pub(crate) struct ClusterOverview {
     pub(crate) members: Vec<MemberOverview>,
     /// The raised alarms, or why they are unknown.
-    pub(crate) alarms: Result<Vec<Alarm>, String>,
+    pub(crate) alarms: Result<Vec<Alarm>, NoResponse>,
 }
 
 impl ClusterQuery<'_> {
@@ -47,7 +48,7 @@ impl ClusterQuery<'_> {
         ClusterOverview { members, alarms }
     }
 
-    fn members_from_local(self) -> Result<Vec<PeerMember>, String> {
+    fn members_from_local(self) -> Result<Vec<PeerMember>, NoResponse> {
         let own = MemberClient::connect_for_probe(&MemberAddress::local(self.spec), self.timeout);
         own.and_then(|mut own| own.members()).map_err(|it| short_error(&it))
     }
@@ -66,7 +67,7 @@ impl ClusterQuery<'_> {
                 ProbeResult::Ready(_) => "its server has not been started yet".to_owned(),
                 ProbeResult::Unreachable(why) | ProbeResult::Unrecognized(why) => why,
             };
-            unresponsive.push(unreachable_member(peer, why));
+            unresponsive.push(unreachable_member(peer, NoResponse::Unusable(why)));
         }
         Err(unresponsive)
     }
@@ -80,7 +81,7 @@ impl ClusterQuery<'_> {
             response: match reach_member(self.spec, member, self.timeout) {
                 Ok(reached) => Ok((reached.status, reached.latency)),
                 Err(ReachError::Member(error)) => Err(short_error(&error)),
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(NoResponse::Unusable(error.to_string())),
             },
         });
         found.sort_by(|left, right| left.name.cmp(&right.name));
@@ -90,7 +91,7 @@ impl ClusterQuery<'_> {
 
 /// Extracts the cluster's alarms from the responses. Every member that responds reports the alarms of the whole
 /// cluster.
-fn alarms(members: &[MemberOverview]) -> Result<Vec<Alarm>, String> {
+fn alarms(members: &[MemberOverview]) -> Result<Vec<Alarm>, NoResponse> {
     let statuses: Vec<&MemberStatus> = members
         .iter()
         .flat_map(|member| &member.response)
@@ -98,24 +99,21 @@ fn alarms(members: &[MemberOverview]) -> Result<Vec<Alarm>, String> {
         .collect();
     if statuses.is_empty() {
         let mut unresponsive = members.iter().filter_map(|it| it.response.as_ref().err());
-        return Err(unresponsive.next().cloned().unwrap_or_default());
+        return Err(unresponsive.next().cloned().unwrap_or(NoResponse::NoMember));
     }
     let raised: BTreeSet<Alarm> = statuses.iter().flat_map(|status| status.alarms()).collect();
     Ok(raised.into_iter().collect())
 }
 
-fn unreachable_member(name: String, why: String) -> MemberOverview {
+fn unreachable_member(name: String, why: NoResponse) -> MemberOverview {
     let response = Err(why);
     MemberOverview { name, response }
 }
 
-/// Formats an error without the member's address, because the address is already shown next to the error.
-fn short_error(error: &MemberError) -> String {
+fn short_error(error: &MemberError) -> NoResponse {
     match error {
-        MemberError::Unreachable { cause, .. } => cause.clone(),
-        MemberError::TimedOut { timeout, .. } => {
-            format!("no response within {:.1} s", timeout.as_secs_f64())
-        }
-        other => other.to_string(),
+        MemberError::Unreachable { cause, .. } => NoResponse::Unreachable { cause: cause.clone() },
+        MemberError::TimedOut { timeout, .. } => NoResponse::TimedOut(*timeout),
+        other => NoResponse::Unusable(other.to_string()),
     }
 }

@@ -8,19 +8,21 @@ pub(crate) use gather::gather;
 pub(crate) use members::{ClusterOverview, ClusterQuery};
 pub(crate) use show::{leader_name, render_json, render_line, render_table, responding_summary};
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::{Alarm, MemberStatus};
 use crate::config::ByteSize;
+use crate::pki::CertificateError;
 
 /// The state at one moment.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Overview {
     pub(crate) unix_seconds: u64,
     /// The members, ordered by name.
     pub(crate) members: Vec<MemberOverview>,
     /// The raised alarms, or why they are unknown.
-    pub(crate) alarms: Result<Vec<Alarm>, String>,
+    pub(crate) alarms: Result<Vec<Alarm>, NoResponse>,
     pub(crate) units: Vec<UnitOverview>,
     pub(crate) backup: BackupOverview,
     pub(crate) certificates: Vec<CertificateOverview>,
@@ -33,7 +35,7 @@ pub(crate) struct Overview {
 pub(crate) struct MemberOverview {
     pub(crate) name: String,
     /// The status and the latency, or why there was no response.
-    pub(crate) response: Result<(MemberStatus, Duration), String>,
+    pub(crate) response: Result<(MemberStatus, Duration), NoResponse>,
 }
 
 /// One unit of this host.
@@ -58,11 +60,11 @@ pub(crate) enum BackupOverview {
 }
 
 /// A file with certificates.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct CertificateOverview {
     pub(crate) role: String,
     /// The expiry time in Unix seconds, or why it is unknown.
-    pub(crate) expires_at: Result<i64, String>,
+    pub(crate) expires_at: Result<i64, Arc<CertificateError>>,
 }
 
 impl Overview {
@@ -85,4 +87,17 @@ impl UnitOverview {
     pub(crate) fn is_healthy(&self) -> bool {
         self.is_active == self.should_be_active && self.failure.is_none()
     }
+}
+
+/// Why a member has not reported its status. The text omits the address, which is shown beside it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NoResponse {
+    #[error("{cause}")]
+    Unreachable { cause: String },
+    #[error("no response within {:.1} s", .0.as_secs_f64())]
+    TimedOut(Duration),
+    #[error("{0}")]
+    Unusable(String),
+    #[error("no member is known")]
+    NoMember,
 }

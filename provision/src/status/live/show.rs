@@ -89,7 +89,7 @@ pub(crate) fn render_table(overview: &Overview, paint: &dyn Fn(&str, &str) -> St
     for certificate in &overview.certificates {
         let (severity, text) = match &certificate.expires_at {
             Ok(expires_at) => certificate_expiry(*expires_at, overview.unix_seconds),
-            Err(why) => (Severity::Bad, why.clone()),
+            Err(why) => (Severity::Bad, why.to_string()),
         };
         let text = format!("{}: {text}", certificate.role);
         lines.extend(labelled("certificate", &text, severity, &paint));
@@ -241,7 +241,7 @@ pub(crate) fn render_json(overview: &Overview) -> Value {
             "revision": status.revision,
             "errors": status.errors,
         }),
-        Err(why) => json!({ "name": member.name, "error": why }),
+        Err(why) => json!({ "name": member.name, "error": why.to_string() }),
     };
     let unit = |unit: &UnitOverview| {
         json!({
@@ -254,7 +254,7 @@ pub(crate) fn render_json(overview: &Overview) -> Value {
     };
     let certificate = |certificate: &CertificateOverview| match &certificate.expires_at {
         Ok(expires_at) => json!({ "role": certificate.role, "ends": expires_at }),
-        Err(why) => json!({ "role": certificate.role, "error": why }),
+        Err(why) => json!({ "role": certificate.role, "error": why.to_string() }),
     };
     json!({
         "time": overview.unix_seconds,
@@ -397,6 +397,7 @@ fn millis(latency: Duration) -> String {
 mod tests {
     use super::*;
     use crate::config::ByteSize;
+    use crate::status::live::NoResponse;
 
     fn status(member_id: u64, applied_index: u64) -> MemberStatus {
         MemberStatus {
@@ -486,7 +487,8 @@ certificate     server: 90 days left";
             let text = plain(&overview);
             assert!(text.contains(words), "{words} is not in {text}");
         };
-        let gone = |overview: &mut Overview| overview.members[0].response = Err("refused".to_owned());
+        let gone =
+            |overview: &mut Overview| overview.members[0].response = Err(NoResponse::Unusable("refused".to_owned()));
         check(&gone, "n1              does not answer: refused");
         check(&gone, "leader none   1 of 2");
         let n2_follows = |leader_id| {
@@ -509,7 +511,10 @@ certificate     server: 90 days left";
             &|overview| overview.units[0].failure = Some("failed (exit code 3)".to_owned()),
             "\n                failed (exit code 3)\n",
         );
-        check(&|overview| overview.alarms = Err("gone".to_owned()), "unknown");
+        check(
+            &|overview| overview.alarms = Err(NoResponse::Unusable("gone".to_owned())),
+            "unknown",
+        );
         // The members disagree about which of them is the leader.
         check(&n2_follows(Some(2)), "leader n1");
     }
@@ -533,11 +538,11 @@ certificate     server: 90 days left";
         );
         overview.members.push(MemberOverview {
             name: "n3".to_owned(),
-            response: Err(words.clone()),
+            response: Err(NoResponse::Unusable(words.clone())),
         });
         overview.alarms = Ok(vec![Alarm::NoSpace, Alarm::Corrupt]);
         overview.backup = BackupOverview::Unreadable(words.clone());
-        overview.certificates[0].expires_at = Err(words.clone());
+        overview.certificates[0].expires_at = Err(std::sync::Arc::new(std::io::Error::other(words.clone()).into()));
         overview.units.push(UnitOverview {
             name: "holdfast-backup-drill.timer".to_owned(),
             is_active: true,

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use x509_parser::pem::Pem;
 
+use crate::pki::CertificateError;
+
 /// The size limit for a certificate file. A bundle of all public CAs is about 250 KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
@@ -23,20 +25,18 @@ pub(crate) struct Validity {
 ///
 /// # Errors
 /// When the file contains no certificate, or a damaged certificate.
-pub(crate) fn first_to_expire(path: &Path) -> Result<Validity, String> {
+pub(crate) fn first_to_expire(path: &Path) -> Result<Validity, CertificateError> {
     let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
-        .map_err(|error| error.to_string())?;
+    File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))?;
     let mut first: Option<Validity> = None;
     for block in Pem::iter_from_buffer(&bytes) {
-        let block = block.map_err(|error| format!("not PEM: {error}"))?;
+        let block = block.map_err(|error| CertificateError::NotPem { error: error.into() })?;
         if block.label != "CERTIFICATE" {
             continue;
         }
         let certificate = block
             .parse_x509()
-            .map_err(|error| format!("a damaged certificate: {error}"))?;
+            .map_err(|error| CertificateError::Damaged { error: error.into() })?;
         let validity = certificate.validity();
         let found = Validity {
             not_before: validity.not_before.timestamp(),
@@ -47,7 +47,7 @@ pub(crate) fn first_to_expire(path: &Path) -> Result<Validity, String> {
             first = Some(found);
         }
     }
-    first.ok_or_else(|| "it contains no certificate".to_owned())
+    first.ok_or(CertificateError::NoCertificate)
 }
 
 #[cfg(test)]
@@ -72,14 +72,14 @@ mod tests {
             not_after: 1_830_297_600,
             is_authority: false,
         };
-        assert_eq!(first_to_expire(&path), Ok(expected));
+        assert_eq!(first_to_expire(&path).expect("certificates"), expected);
     }
 
     #[test]
     fn invalid_certificate_files_give_clear_errors() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("x.pem");
-        let missing = first_to_expire(&path).expect_err("missing");
+        let missing = first_to_expire(&path).expect_err("missing").to_string();
         assert!(missing.contains("No such file"), "{missing}");
         for (text, words) in [
             ("", "it contains no certificate"),
@@ -94,7 +94,7 @@ mod tests {
             ("-----BEGIN CERTIFICATE-----\nAAAA", "not PEM"),
         ] {
             std::fs::write(&path, text).expect("file");
-            let error = first_to_expire(&path).expect_err("no certificate");
+            let error = first_to_expire(&path).expect_err("no certificate").to_string();
             assert!(error.contains(words), "{text:?}: {error}");
         }
     }

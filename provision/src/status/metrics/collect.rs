@@ -8,6 +8,7 @@ use super::certificates::first_to_expire;
 use super::exposition::MetricsPage;
 use crate::checks::{self, ClockSync};
 use crate::client::Alarm;
+use crate::command::CommandError;
 use crate::config::Spec;
 use crate::host::maintenance;
 use crate::host::maintenance::RunHistory;
@@ -30,8 +31,8 @@ pub(crate) struct MetricSources<'a> {
 /// a query failed.
 #[derive(Debug)]
 pub(crate) struct ObservedState {
-    pub(crate) drift: Result<Drift, String>,
-    pub(crate) alarms: Result<Vec<Alarm>, String>,
+    pub(crate) drift: Result<Drift, CommandError>,
+    pub(crate) alarms: Result<Vec<Alarm>, CommandError>,
     /// Empty if the member does not respond, which `alarms` reports.
     pub(crate) conditions: ConditionsResponse,
     /// Whether damage has stopped the server.
@@ -94,7 +95,10 @@ pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> 
     for (part, read) in parts {
         let labels = [("collector", part)];
         page.set_labelled("holdfast_metrics_collected", &labels, flag(read.is_ok()));
-        errors.extend(read.err().map(|why| CollectorError { part, why }));
+        errors.extend(read.err().map(|error| CollectorError {
+            part,
+            why: error.to_string(),
+        }));
     }
     page.set_integer("holdfast_metrics_written_seconds", sources.now);
     CollectedMetrics {
@@ -131,7 +135,7 @@ fn certificates(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Vec<Coll
     errors
 }
 
-fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
     if !sources.spec.backup.enabled {
         return Ok(());
     }
@@ -141,7 +145,7 @@ fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), St
         deferred: "holdfast_backup_deferred_runs",
     };
     runs(sources, paths::BACKUP_RUNS, &names, page)?;
-    let backups = backup::list(sources.spec.backup.dir.as_path()).map_err(|error| error.to_string())?;
+    let backups = backup::list(sources.spec.backup.dir.as_path())?;
     page.set("holdfast_backups", backups.len() as f64);
     if let Some(newest) = backups.last() {
         page.set_integer("holdfast_backup_last_success_seconds", newest.unix_seconds());
@@ -152,7 +156,7 @@ fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), St
     Ok(())
 }
 
-fn defrag(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+fn defrag(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
     if !sources.spec.defrag.enabled {
         return Ok(());
     }
@@ -165,8 +169,7 @@ fn defrag(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Str
     if let Some(success) = runs.and_then(|runs| runs.last_success) {
         page.set_integer("holdfast_defrag_last_success_seconds", success);
     }
-    let last = maintenance::last_defrag(&relocate(sources.maintenance, paths::DEFRAG_HISTORY))
-        .map_err(|error| error.to_string())?;
+    let last = maintenance::last_defrag(&relocate(sources.maintenance, paths::DEFRAG_HISTORY))?;
     if let Some(last) = last {
         let freed = last.size_before.saturating_sub(last.size_after);
         let seconds = last.took_ms as f64 / 1000.0;
@@ -188,8 +191,8 @@ fn runs(
     path: &str,
     names: &RunMetricNames,
     page: &mut MetricsPage,
-) -> Result<Option<RunHistory>, String> {
-    let runs = maintenance::last_runs(&relocate(sources.maintenance, path)).map_err(|error| error.to_string())?;
+) -> Result<Option<RunHistory>, CommandError> {
+    let runs = maintenance::last_runs(&relocate(sources.maintenance, path))?;
     if let Some(runs) = runs {
         page.set_integer(names.last_run, runs.last_run);
         page.set(names.deferred, f64::from(runs.deferred));
@@ -200,7 +203,7 @@ fn runs(
     Ok(runs)
 }
 
-fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
     if !sources.spec.backup.archive.enabled {
         return Ok(());
     }
@@ -209,13 +212,12 @@ fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), St
     let found = state.as_ref().ok().cloned().flatten().unwrap_or_default();
     page.set_integer("holdfast_archive_behind_seconds", found.behind_seconds);
     page.set_integer("holdfast_archive_last_run_seconds", found.unix_seconds);
-    state.map_err(|error| error.to_string())?;
+    state?;
     Ok(())
 }
 
-fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
-    let last =
-        backup::last_drill(&relocate(sources.maintenance, paths::DRILL_VERDICT)).map_err(|error| error.to_string())?;
+fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
+    let last = backup::last_drill(&relocate(sources.maintenance, paths::DRILL_VERDICT))?;
     let found = match &last {
         None => "unknown",
         Some(drill) if drill.passed => "passed",
@@ -231,15 +233,15 @@ fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Stri
     Ok(())
 }
 
-fn config(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
+fn config(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), CommandError> {
     let drift = observed.drift.clone()?;
     page.set("holdfast_config_drifted_files", drift.files as f64);
     page.set("holdfast_config_pending_steps", drift.pending as f64);
     Ok(())
 }
 
-fn checks(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
-    let report = checks::newest_report(sources.preflight).map_err(|error| error.to_string())?;
+fn checks(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
+    let report = checks::newest_report(sources.preflight)?;
     if let Some(report) = report {
         page.set_integer("holdfast_check_last_run_seconds", report.unix_seconds);
         for finding in &report.findings {
@@ -250,8 +252,8 @@ fn checks(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Str
     Ok(())
 }
 
-fn alarms(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
-    let raised = observed.alarms.as_ref().map_err(String::clone)?;
+fn alarms(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), CommandError> {
+    let raised = observed.alarms.as_ref().map_err(CommandError::clone)?;
     for (alarm, name) in [(Alarm::NoSpace, "NOSPACE"), (Alarm::Corrupt, "CORRUPT")] {
         let is_raised = raised.contains(&alarm);
         page.set_labelled("holdfast_alarm_active", &[("alarm", name)], flag(is_raised));
@@ -292,27 +294,27 @@ fn prefixes(conditions: &ConditionsResponse, page: &mut MetricsPage) {
     }
 }
 
-fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
     let data_dir = sources.spec.data_dir.as_path();
     let database = data_dir.join("member/snap/db");
     if let Ok(metadata) = std::fs::metadata(database) {
         page.set_integer("holdfast_database_bytes", metadata.len());
     }
     let found = nix::sys::statvfs::statvfs(&checks::existing_ancestor(data_dir))
-        .map_err(|error| format!("{}: {error}", data_dir.display()))?;
+        .map_err(|error| CommandError::failed(format!("{}: {error}", data_dir.display())))?;
     let available = found.blocks_available().saturating_mul(found.fragment_size());
     page.set_integer("holdfast_data_available_bytes", available);
     Ok(())
 }
 
-fn clock(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
+fn clock(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), CommandError> {
     if let Some(offset) = observed.clock_offset {
         page.set("holdfast_clock_offset_seconds", offset);
     }
     let synchronised = match observed.clock {
         ClockSync::Synchronised => true,
         ClockSync::NotSynchronised => false,
-        ClockSync::Unknown => return Err("no time service responds".to_owned()),
+        ClockSync::Unknown => return Err(CommandError::failed("no time service responds")),
     };
     page.set("holdfast_clock_synchronised", flag(synchronised));
     Ok(())
@@ -569,8 +571,8 @@ pub(super) mod tests {
             std::fs::write(dir.join(damaged), "{").expect("damage");
         }
         std::fs::remove_dir_all(dir.join("backups")).expect("removed");
-        fixture.observed.drift = Err("state.json is damaged".to_owned());
-        fixture.observed.alarms = Err("no member responds".to_owned());
+        fixture.observed.drift = Err(CommandError::failed("state.json is damaged"));
+        fixture.observed.alarms = Err(CommandError::failed("no member responds"));
         fixture.observed.clock = ClockSync::Unknown;
         let collected = fixture.collect();
         let parts: Vec<&str> = collected.errors.iter().map(|error| error.part).collect();

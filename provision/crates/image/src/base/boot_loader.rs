@@ -53,6 +53,17 @@ const MODULES: [&str; 17] = [
 const EMBEDDED_CONFIGURATION: &str =
     "search --no-floppy --label root --set=root\nconfigfile ($root)/boot/grub/grub.cfg\n";
 
+/// One of GRUB's images does not fit its place on the disk.
+#[derive(Debug, thiserror::Error)]
+enum LoaderSizeError {
+    #[error("is too short to be a boot sector")]
+    BootSectorTooShort,
+    #[error("GRUB's core image has {bytes} bytes, but the BIOS boot partition has only {available}")]
+    CoreTooLarge { bytes: usize, available: u64 },
+    #[error("GRUB's core image is shorter than a sector")]
+    CoreTooShort,
+}
+
 /// The two stages of the BIOS boot loader.
 pub(super) struct BiosLoader {
     pub(super) boot_code: [u8; BOOT_CODE_BYTES],
@@ -66,7 +77,7 @@ pub(super) fn build_bios_loader(work: &Path, partition: SectorRange) -> Result<B
     make_image(&core_image, work)?;
     let boot = fs::read(boot_image).map_err(file_error("read", boot_image))?;
     let core = fs::read(&core_image).map_err(file_error("read", &core_image))?;
-    patch(&boot, core, partition).map_err(|message| ImageError::invalid(boot_image, message))
+    patch(&boot, core, partition).map_err(|error| ImageError::invalid(boot_image, error.to_string()))
 }
 
 /// An mmdebstrap hook that extracts the signed EFI binaries into the tree `$1`. The packages are not installed, because
@@ -150,20 +161,19 @@ fn make_image(output: &Path, work: &Path) -> Result<(), ImageError> {
     Ok(())
 }
 
-fn patch(boot: &[u8], mut core: Vec<u8>, partition: SectorRange) -> Result<BiosLoader, String> {
+fn patch(boot: &[u8], mut core: Vec<u8>, partition: SectorRange) -> Result<BiosLoader, LoaderSizeError> {
     let mut boot_code: [u8; BOOT_CODE_BYTES] = boot
         .get(..BOOT_CODE_BYTES)
         .and_then(|code| code.try_into().ok())
-        .ok_or("is too short to be a boot sector")?;
+        .ok_or(LoaderSizeError::BootSectorTooShort)?;
     if core.len() as u64 > partition.bytes() {
-        return Err(format!(
-            "GRUB's core image has {} bytes, but the BIOS boot partition has only {}",
-            core.len(),
-            partition.bytes()
-        ));
+        return Err(LoaderSizeError::CoreTooLarge {
+            bytes: core.len(),
+            available: partition.bytes(),
+        });
     }
     if core.len() < SECTOR_BYTES as usize {
-        return Err("GRUB's core image is shorter than a sector".to_owned());
+        return Err(LoaderSizeError::CoreTooShort);
     }
     boot_code[CORE_SECTOR_FIELD..CORE_SECTOR_FIELD + 8].copy_from_slice(&partition.start.to_le_bytes());
     boot_code[DRIVE_CHECK_FIELD..DRIVE_CHECK_FIELD + 2].copy_from_slice(&[0x90, 0x90]);

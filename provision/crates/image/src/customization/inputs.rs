@@ -15,6 +15,41 @@ const DIRECTORY_DEPTH_MAX: usize = 32;
 /// Linux reads this much of a script's first line.
 const INTERPRETER_LINE_BYTES_MAX: u64 = 256;
 
+/// Why a package, a file or the script of an image description cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InputError {
+    #[error("cannot read {path}: {error}")]
+    Unreadable { path: PathBuf, error: std::io::Error },
+    #[error("the directory {path} has no files")]
+    EmptyDirectory { path: PathBuf },
+    #[error("{path} is in a loop of symbolic links")]
+    LinkLoop { path: PathBuf },
+    #[error("the name of {path} is not UTF-8")]
+    NotUtf8 { path: PathBuf },
+    #[error("both {first} and {second} have the destination {path}")]
+    SameDestination {
+        first: PathBuf,
+        second: PathBuf,
+        path: String,
+    },
+    #[error("{error}; the name of a file must end with .deb")]
+    PackageName { error: String },
+    #[error("package {text:?} has an invalid version")]
+    PackageVersion { text: String },
+    #[error("{path} has Windows line endings; convert them")]
+    LineEndings { path: PathBuf },
+    #[error("the first bytes of {path} must name its interpreter, as in #!/bin/sh -e")]
+    NoInterpreter { path: PathBuf },
+    #[error("{path} is not a regular file")]
+    NotRegular { path: PathBuf },
+    #[error("destination {text:?} must be an absolute path without '..'")]
+    Destination { text: String },
+    #[error("mode {text:?} is not an octal mode such as \"0640\"")]
+    Mode { text: String },
+    #[error("{0}: {1}")]
+    InKey(&'static str, Box<InputError>),
+}
+
 /// One `[[files]]` table.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -49,7 +84,7 @@ impl Customization {
         packages: &[String],
         files: &[RawFile],
         script: Option<&Path>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, InputError> {
         let mut customization = Self::default();
         for package in packages {
             if Path::new(package)
@@ -57,7 +92,7 @@ impl Customization {
                 .is_some_and(|extension| extension == "deb")
             {
                 let path = dir.join(package);
-                read_start(&path).map_err(|error| format!("packages: {error}"))?;
+                read_start(&path).map_err(|error| InputError::InKey("packages", Box::new(error)))?;
                 customization.package_files.push(path);
             } else {
                 check_package(package)?;
@@ -67,11 +102,11 @@ impl Customization {
         for file in files {
             customization
                 .add(dir, file)
-                .map_err(|error| format!("files: {error}"))?;
+                .map_err(|error| InputError::InKey("files", Box::new(error)))?;
         }
         if let Some(script) = script {
             let path = dir.join(script);
-            check_script(&path).map_err(|error| format!("script: {error}"))?;
+            check_script(&path).map_err(|error| InputError::InKey("script", Box::new(error)))?;
             customization.scripts.push(path);
         }
         Ok(customization)
@@ -98,7 +133,7 @@ impl Customization {
         self.scripts.extend(child.scripts);
     }
 
-    fn add(&mut self, dir: &Path, raw: &RawFile) -> Result<(), String> {
+    fn add(&mut self, dir: &Path, raw: &RawFile) -> Result<(), InputError> {
         let source = dir.join(&raw.source);
         let mut destination = parse_destination(&raw.destination)?;
         if raw.destination.ends_with('/') && !source.is_dir() {
@@ -108,18 +143,29 @@ impl Customization {
         let files_before = self.files.len();
         self.add_tree(&source, &destination, mode, 0)?;
         if self.files.len() == files_before {
-            return Err(format!("the directory {} has no files", source.display()));
+            return Err(InputError::EmptyDirectory { path: source });
         }
         Ok(())
     }
 
     /// Adds a file, or the files below a directory. Symbolic links are followed.
-    fn add_tree(&mut self, source: &Path, destination: &Path, mode: Option<u32>, depth: usize) -> Result<(), String> {
-        let unreadable = |error| format!("cannot read {}: {error}", source.display());
+    fn add_tree(
+        &mut self,
+        source: &Path,
+        destination: &Path,
+        mode: Option<u32>,
+        depth: usize,
+    ) -> Result<(), InputError> {
+        let unreadable = |error| InputError::Unreadable {
+            path: source.to_owned(),
+            error,
+        };
         let metadata = fs::metadata(source).map_err(unreadable)?;
         if metadata.is_dir() {
             if depth == DIRECTORY_DEPTH_MAX {
-                return Err(format!("{} is in a loop of symbolic links", source.display()));
+                return Err(InputError::LinkLoop {
+                    path: source.to_owned(),
+                });
             }
             for entry in fs::read_dir(source).map_err(unreadable)? {
                 let name = entry.map_err(unreadable)?.file_name();
@@ -133,48 +179,50 @@ impl Customization {
             source: source.to_owned(),
             mode: mode.unwrap_or(if is_program { 0o755 } else { 0o644 }),
         };
-        let path = (destination.to_str()).ok_or_else(|| format!("the name of {} is not UTF-8", source.display()))?;
+        let path = (destination.to_str()).ok_or_else(|| InputError::NotUtf8 {
+            path: source.to_owned(),
+        })?;
         match self.files.insert(path.to_owned(), file) {
             None => Ok(()),
-            Some(other) => Err(format!(
-                "both {} and {} have the destination {path}",
-                other.source.display(),
-                source.display()
-            )),
+            Some(other) => Err(InputError::SameDestination {
+                first: other.source,
+                second: source.to_owned(),
+                path: path.to_owned(),
+            }),
         }
     }
 }
 
-fn check_package(text: &str) -> Result<(), String> {
+fn check_package(text: &str) -> Result<(), InputError> {
     let (name, version) = text.split_once('=').unwrap_or((text, "0"));
-    check_name("package", name).map_err(|error| format!("{error}; the name of a file must end with .deb"))?;
+    check_name("package", name).map_err(|error| InputError::PackageName { error })?;
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || ".+-:~".contains(letter);
     if version.is_empty() || !version.chars().all(is_allowed) {
-        return Err(format!("package {text:?} has an invalid version"));
+        return Err(InputError::PackageVersion { text: text.to_owned() });
     }
     Ok(())
 }
 
-fn check_script(path: &Path) -> Result<(), String> {
+fn check_script(path: &Path) -> Result<(), InputError> {
     let start = read_start(path)?;
     let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
     if first_line.ends_with(b"\r") {
-        return Err(format!("{} has Windows line endings; convert them", path.display()));
+        return Err(InputError::LineEndings { path: path.to_owned() });
     }
     if !first_line.starts_with(b"#!") {
-        let path = path.display();
-        return Err(format!(
-            "the first bytes of {path} must name its interpreter, as in #!/bin/sh -e"
-        ));
+        return Err(InputError::NoInterpreter { path: path.to_owned() });
     }
     Ok(())
 }
 
 /// The first bytes of a regular file.
-fn read_start(path: &Path) -> Result<Vec<u8>, String> {
-    let unreadable = |error| format!("cannot read {}: {error}", path.display());
+fn read_start(path: &Path) -> Result<Vec<u8>, InputError> {
+    let unreadable = |error| InputError::Unreadable {
+        path: path.to_owned(),
+        error,
+    };
     if !fs::metadata(path).map_err(unreadable)?.is_file() {
-        return Err(format!("{} is not a regular file", path.display()));
+        return Err(InputError::NotRegular { path: path.to_owned() });
     }
     let mut start = Vec::new();
     let mut file = fs::File::open(path)
@@ -184,17 +232,17 @@ fn read_start(path: &Path) -> Result<Vec<u8>, String> {
     Ok(start)
 }
 
-fn parse_destination(text: &str) -> Result<PathBuf, String> {
+fn parse_destination(text: &str) -> Result<PathBuf, InputError> {
     let path = Path::new(text);
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
-        return Err(format!("destination {text:?} must be an absolute path without '..'"));
+        return Err(InputError::Destination { text: text.to_owned() });
     }
     Ok(path.components().collect())
 }
 
-fn parse_mode(text: &str) -> Result<u32, String> {
+fn parse_mode(text: &str) -> Result<u32, InputError> {
     let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
-    mode.ok_or_else(|| format!("mode {text:?} is not an octal mode such as \"0640\""))
+    mode.ok_or_else(|| InputError::Mode { text: text.to_owned() })
 }
 
 #[cfg(test)]

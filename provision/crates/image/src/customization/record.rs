@@ -3,7 +3,9 @@
 use std::io;
 use std::path::Path;
 
+use provision_base::hint::Hint;
 use provision_base::progress::Step;
+use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
@@ -133,10 +135,12 @@ pub(crate) fn verify(description: &ImageDescription, disk: &Path, work: &Path) -
         let image = OfflineImage::open(disk, work)?;
         let invalid = |message: &str| Err(ImageError::invalid(&description.dir, message));
         let Some(stored) = CustomizationRecord::stored_in(&image)? else {
-            return invalid(
-                "the Packer template has not installed its packages, files and script; \
-                 replace the template with the one that `provision image export` writes",
+            let cause = "the Packer template has not installed its packages, files and script";
+            let hint = Hint::run(
+                "replace the template with the one that this writes",
+                shell_command!["provision", "image", "export", "DIR"],
             );
+            return Err(ImageError::invalid(&description.dir, cause).hint(hint));
         };
         if stored != CustomizationRecord::of_inputs(&description.customization)? {
             return invalid("it has changed during the build; build the image again");

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use provision_base::hint::Hint;
 use provision_base::package::PackageRequest;
 use provision_base::subprocess::Subprocess;
 use serde_json::{Value, json};
@@ -151,7 +152,7 @@ fn fill_root(root: &Path, server: &Program<'_>, request: &PackageRequest) -> Res
 
 fn public_cas() -> Result<Vec<u8>, ImageError> {
     let dir = Path::new(PUBLIC_CAS);
-    let missing = |_| ImageError::missing("directory", dir, "install Debian's ca-certificates");
+    let missing = |_| ImageError::missing("directory", dir, Hint::text("install Debian's ca-certificates"));
     let entries = fs::read_dir(dir).map_err(missing)?;
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.sort();

@@ -13,7 +13,7 @@ use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupMeta};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::StoragePrefix;
 use crate::output::StepStatus;
 
@@ -165,8 +165,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         if Some(found) == self.position.incarnation {
             return Ok(());
         }
-        let text = "the member belongs to a new incarnation of the cluster".to_owned();
-        Err(BackupError::Refused(text))
+        Err(BackupError::NewIncarnation)
     }
 
     /// Archives entries from another member, up to the applied index of this host's member. Returns whether any other
@@ -194,7 +193,14 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             };
             match fill() {
                 Ok(true) => return Ok(true),
-                Ok(false) | Err(BackupError::Member(_) | BackupError::Refused(_)) => {}
+                Ok(false)
+                | Err(
+                    BackupError::Member(_)
+                    | BackupError::NoTimestamps
+                    | BackupError::NewIncarnation
+                    | BackupError::SegmentChecksum(_)
+                    | BackupError::SegmentRemoved(_),
+                ) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -423,7 +429,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             self.obsolete.clear();
             if !std::mem::replace(&mut self.archiver.has_reported_pruning, true) {
                 self.archiver
-                    .warn(&format!("old segments stay in the archive: {error}"));
+                    .warn(&format!("old segments stay in the archive: {}", error.with_advice()));
             }
         }
     }

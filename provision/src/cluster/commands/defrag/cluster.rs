@@ -18,7 +18,7 @@ use crate::cluster::rolling::turn::no_space_message;
 use crate::cluster::rolling::{
     self, DefragResult, DefragRun, DefragStep, GateStep, LiveCluster, RollingError, find_blockers,
 };
-use crate::command::CommandError;
+use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
 use crate::host::maintenance;
@@ -116,7 +116,7 @@ impl<'a> ClusterDefrag<'a> {
         };
         let status = match &observed.status {
             Ok(status) => status,
-            Err(why) => return DefragDecision::Unhealthy { why: why.clone() },
+            Err(why) => return DefragDecision::Unhealthy { why: why.to_string() },
         };
         // The free space on the disk is known only for this host's own member.
         let free_space = if member == view.local_id {
@@ -263,8 +263,10 @@ impl<'a> ClusterDefrag<'a> {
         if done.member == own
             && let Err(error) = maintenance::record_defrag(&history_path(&self.arguments.state_dir), last)
         {
-            self.output
-                .progress(&format!("This run could not be recorded on this host: {error}"));
+            self.output.progress(&format!(
+                "This run could not be recorded on this host: {}",
+                error.with_advice()
+            ));
         }
     }
 

@@ -14,7 +14,7 @@ use crate::client::{
 use crate::clock;
 use crate::cluster::rolling::turn::show_steps_and_blockers;
 use crate::cluster::rolling::{self, GateStep, find_blockers};
-use crate::command::CommandError;
+use crate::command::{CommandError, shell_command};
 use crate::config::{ByteSize, Compaction};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
@@ -185,9 +185,10 @@ fn still_full_advice(view: &ClusterView, quota: &dyn Fn(&MemberStatus) -> ByteSi
     }
     format!(
         "the NOSPACE alarm stays, because the data takes more than {HEADROOM_THRESHOLD_PERCENT} % of the quota: {}. \
-         Delete keys, or raise storage.quota, and run this again. To raise the quota, change the cluster's file and run \
-         provision deploy; without such a file, run provision apply --now on each host",
-        usages.join("; ")
+         Delete keys, or raise storage.quota, and run this again. To raise the quota, change the cluster's file and \
+         run {}; without such a file, run provision apply --now on each host",
+        usages.join("; "),
+        shell_command!["provision", "deploy", "FILE"]
     )
 }
 

@@ -11,11 +11,11 @@ use serde_json::json;
 use super::common::{AdoptArguments, major_minor, server_tool, to_rolling_error};
 use super::kubeadm::{self, ConfigUpdate};
 use super::rollback::AdoptionRecord;
-use crate::backup::{BackupError, commands as backup};
+use crate::backup::commands as backup;
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, peer_address, reach_member, runs_holdfast};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
-use crate::command::CommandError;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
+use crate::command::{CommandError, Hint};
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -39,8 +39,12 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     let is_unfinished = unfinished.is_some();
     let Some(mut rollback) = unfinished.map_or_else(AdoptionRecord::completed, |it| Ok(Some(it)))? else {
         return Err(CommandError::usage(format!(
-            "no etcd was taken over on this host ({} is missing). To run one on the data of holdfast, see \"holdfast level\", stop holdfast.service, then start etcd with the same settings on the same data directory",
+            "no etcd was taken over on this host ({} is missing)",
             paths::ADOPTED_FILE
+        ))
+        .hint(Hint::text(
+            "to run one on the data of holdfast, see \"holdfast level\", stop holdfast.service, then start etcd with \
+             the same settings on the same data directory",
         )));
     };
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
@@ -98,7 +102,7 @@ fn check_surroundings(etcd: &Supervisor) -> Result<Dependents, CommandError> {
         )
     });
     match problem.or_else(|| dependents.problem()) {
-        Some(why) => Err(BackupError::Refused(format!("this host cannot return to etcd: {why}")).into()),
+        Some(why) => Err(CommandError::refused(format!("this host cannot return to etcd: {why}"))),
         None => Ok(dependents),
     }
 }
@@ -183,7 +187,7 @@ fn restore_kubeadm_record(spec: &Spec, output: &Output) {
             return output.log(StepStatus::Pending, PHASE, &text, json!({}));
         }
         Ok(None) => kubeadm::restore(),
-        Err(why) => ConfigUpdate::Failed(why),
+        Err(error) => ConfigUpdate::Failed(error.to_string()),
     };
     let (status, text) = match recorded {
         ConfigUpdate::Changed => (
@@ -203,10 +207,10 @@ fn restore_kubeadm_record(spec: &Spec, output: &Output) {
 }
 
 /// The name of a member that runs holdfast; `None` only if all members respond as etcd.
-fn holdfast_member(spec: &Spec) -> Result<Option<String>, String> {
+fn holdfast_member(spec: &Spec) -> Result<Option<String>, CommandError> {
     let members = MemberClient::connect(&MemberAddress::local(spec)).and_then(|mut client| client.members());
     let mut unreachable = None;
-    for member in members.map_err(|error| error.to_string())? {
+    for member in members? {
         // The peer URL serves HTTP also if the client URLs do not.
         let peer = member.peer_urls.first().and_then(|url| url.parse().ok());
         let at_client_url = || runs_holdfast(&reach_member(spec, &member, MEMBER_TIMEOUT).ok()?.address);
@@ -216,7 +220,7 @@ fn holdfast_member(spec: &Spec) -> Result<Option<String>, String> {
         match runs {
             Some(true) => return Ok(Some(member.name)),
             Some(false) => {}
-            None => unreachable = Some(format!("member {} does not respond", member.name)),
+            None => unreachable = Some(CommandError::failed(format!("member {} does not respond", member.name))),
         }
     }
     unreachable.map_or(Ok(None), Err)
@@ -286,11 +290,11 @@ mod tests {
         let etcd = Product::reference();
         let mut members = block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &[])).members;
         let spec = spec_of(&members[0]);
-        assert_eq!(holdfast_member(&spec), Ok(Some("n3".to_owned())));
+        assert_eq!(holdfast_member(&spec).expect("all respond").as_deref(), Some("n3"));
         drop(members.pop());
         wait_until_healthy(&mut members[0], &spec);
-        let unknown = Err("member n3 does not respond".to_owned());
-        assert_eq!(holdfast_member(&spec), unknown);
+        let unknown = holdfast_member(&spec).expect_err("n3 is gone");
+        assert_eq!(unknown.to_string(), "member n3 does not respond");
     }
 
     #[test]

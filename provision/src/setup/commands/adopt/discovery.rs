@@ -2,9 +2,8 @@
 
 use super::common::{major_minor, server_tool};
 use super::login::{self, JSON_CLIENT_WARNING, Login};
-use crate::backup::BackupError;
 use crate::client::{MemberAddress, MemberClient, health};
-use crate::command::CommandError;
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CLIENT_HTTP_URLS, Spec};
 use crate::setup::adopt::{
     Dependents, Derived, FileToCopy, RunningEtcd, Settings, effective_settings, tmpfiles_problem,
@@ -28,12 +27,10 @@ pub(super) struct DiscoveredEtcd {
     pub(super) warnings: Vec<String>,
 }
 
-fn refusal(why: &str) -> String {
-    format!("this etcd cannot be taken over: {why}")
-}
+const REFUSAL: &str = "this etcd cannot be taken over";
 
 pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
-    let refused = |why: String| CommandError::usage(refusal(&why));
+    let refused = |error: CommandError| error.with_kind(ErrorKind::Usage).context(REFUSAL);
     let etcd = only_etcd()?;
     let dependents = check_surroundings(&etcd)?;
     let server = server_tool();
@@ -47,13 +44,15 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
         .map_err(refused)?;
 
     if let Some(why) = server_check::rejection(&spec, server.program())? {
-        return Err(refused(format!("holdfast would not start with its settings: {why}")));
+        return Err(refused(CommandError::usage(format!(
+            "holdfast would not start with its settings: {why}"
+        ))));
     }
     if let Some(why) = settings.peer_problem().filter(|_| login.members.len() > 1) {
-        return Err(refused(why));
+        return Err(refused(CommandError::usage(why)));
     }
     if let Some(why) = tmpfiles_problem(&spec)? {
-        return Err(BackupError::Refused(refusal(&why)).into());
+        return Err(CommandError::refused(why).context(REFUSAL));
     }
     let endpoint = MemberAddress::with_files(&spec, spec.local_client(), login.tls.as_ref());
     check_reachable(&spec, &endpoint, login.status.member_id).map_err(refused)?;
@@ -86,14 +85,13 @@ fn only_etcd() -> Result<RunningEtcd, CommandError> {
     let mut all = RunningEtcd::all()?;
     match (all.pop(), all.len()) {
         (Some(etcd), 0) => Ok(etcd),
-        (None, _) => Err(CommandError::usage(
-            "no etcd runs on this host; start it first, as its flags and members are read from the running process"
-                .to_owned(),
-        )),
-        (Some(_), more) => Err(CommandError::usage(format!(
-            "{} etcd processes run on this host; stop all but the one to take over",
-            more + 1
+        (None, _) => Err(CommandError::usage("no etcd runs on this host").hint(Hint::text(
+            "start it first, as its flags and members are read from the running process",
         ))),
+        (Some(_), more) => Err(
+            CommandError::usage(format!("{} etcd processes run on this host", more + 1))
+                .hint(Hint::text("stop all but the one to take over")),
+        ),
     }
 }
 
@@ -101,19 +99,22 @@ fn only_etcd() -> Result<RunningEtcd, CommandError> {
 pub(super) fn check_surroundings(etcd: &RunningEtcd) -> Result<Dependents, CommandError> {
     let dependents = Dependents::of(&etcd.supervisor)?;
     match etcd.unit_problem()?.or_else(|| dependents.problem()) {
-        Some(why) => Err(BackupError::Refused(refusal(&why)).into()),
+        Some(why) => Err(CommandError::refused(why).context(REFUSAL)),
         None => Ok(dependents),
     }
 }
 
 /// Makes the requests to etcd with which provision will check holdfast, at the same addresses and with the same
 /// certificates.
-fn check_reachable(spec: &Spec, endpoint: &MemberAddress, member: u64) -> Result<(), String> {
+fn check_reachable(spec: &Spec, endpoint: &MemberAddress, member: u64) -> Result<(), CommandError> {
     let failed = |address: &MemberAddress, why: String, flag: &str| {
-        format!(
-            "provision could not check the new member at {address} with {}: {why}. Put a URL first in --{flag} that this host can reach and, with TLS, that --cert-file is valid for",
+        CommandError::usage(format!(
+            "provision could not check the new member at {address} with {}: {why}",
             login::describe(address.tls.as_ref())
-        )
+        ))
+        .hint(Hint::text(format!(
+            "put a URL first in --{flag} that this host can reach and, with TLS, that --cert-file is valid for"
+        )))
     };
     let is_advertised = endpoint.url != spec.listen.client[0].for_local_connect();
     let flag = if is_advertised {

@@ -7,6 +7,7 @@ use provision_base::subprocess::{Subprocess, SubprocessError};
 use serde_json::{Value, json};
 
 use crate::clock;
+use crate::command::CommandError;
 
 const ADMIN_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,7 +42,7 @@ pub(crate) fn set_external_etcd(endpoints: &[String]) -> ConfigUpdate {
         patch(&changed)?;
         Ok(ConfigUpdate::Changed)
     };
-    change().unwrap_or_else(ConfigUpdate::Failed)
+    change().unwrap_or_else(|error: CommandError| ConfigUpdate::Failed(error.to_string()))
 }
 
 /// Restores the saved `etcd` section. The rest of the configuration stays, as upgrades may have changed it.
@@ -54,14 +55,16 @@ pub(crate) fn restore() -> ConfigUpdate {
         }
         let saved = get(SAVED_CONFIG_MAP)?;
         if saved.is_empty() {
-            return Err("it has an external etcd, and no earlier section was saved".to_owned());
+            return Err(CommandError::failed(
+                "it has an external etcd, and no earlier section was saved",
+            ));
         }
         patch(&(rest + &saved_section(&saved, &current)?))?;
         // A failure to delete the saved `ConfigMap` is ignored, because the next adoption replaces it.
         let _ = delete(SAVED_CONFIG_MAP);
         Ok(ConfigUpdate::Changed)
     };
-    change().unwrap_or_else(ConfigUpdate::Failed)
+    change().unwrap_or_else(|error: CommandError| ConfigUpdate::Failed(error.to_string()))
 }
 
 fn run(arguments: &[&str]) -> Result<String, SubprocessError> {
@@ -73,30 +76,32 @@ fn run(arguments: &[&str]) -> Result<String, SubprocessError> {
     Ok(child.args(arguments).run()?.stdout_text())
 }
 
-fn kubectl(arguments: &[&str]) -> Result<String, String> {
-    run(arguments).map_err(|error| error.to_string())
+fn kubectl(arguments: &[&str]) -> Result<String, CommandError> {
+    run(arguments).map_err(CommandError::from)
 }
 
 /// The `ClusterConfiguration` in a `ConfigMap`, or an empty string if the `ConfigMap` does not exist.
-fn get(name: &str) -> Result<String, String> {
+fn get(name: &str) -> Result<String, CommandError> {
     let path = "jsonpath={.data.ClusterConfiguration}";
     let arguments = ["get", "configmap", name, "--ignore-not-found", "-o", path];
     let found = clock::wait_for(RECONNECT_TIMEOUT, || match run(&arguments) {
         Err(SubprocessError::Failed { .. }) if std::path::Path::new(ADMIN_KUBECONFIG).exists() => None,
-        result => Some(result.map_err(|error| error.to_string())),
+        result => Some(result.map_err(CommandError::from)),
     })
     .unwrap_or_else(|| kubectl(&arguments))?;
     if found.is_empty() && name == CONFIG_MAP {
-        return Err(format!("the ConfigMap {CONFIG_MAP} has no ClusterConfiguration"));
+        return Err(CommandError::failed(format!(
+            "the ConfigMap {CONFIG_MAP} has no ClusterConfiguration"
+        )));
     }
     Ok(found)
 }
 
-fn delete(name: &str) -> Result<(), String> {
+fn delete(name: &str) -> Result<(), CommandError> {
     kubectl(&["delete", "configmap", name, "--ignore-not-found"]).map(drop)
 }
 
-fn patch(configuration: &str) -> Result<(), String> {
+fn patch(configuration: &str) -> Result<(), CommandError> {
     let patch = json!({ "data": { "ClusterConfiguration": configuration } }).to_string();
     kubectl(&["patch", "configmap", CONFIG_MAP, "--type=merge", "--patch", &patch]).map(drop)
 }
@@ -135,12 +140,12 @@ fn is_external(section: &str) -> bool {
     parse(section).is_ok_and(|parsed| parsed["etcd"]["external"].is_object())
 }
 
-fn parse(yaml: &str) -> Result<Value, String> {
-    serde_saphyr::from_str(yaml).map_err(|error| format!("it is not valid YAML: {error}"))
+fn parse(yaml: &str) -> Result<Value, CommandError> {
+    serde_saphyr::from_str(yaml).map_err(|error| CommandError::failed(format!("it is not valid YAML: {error}")))
 }
 
 /// The `etcd` section of the `saved` configuration, in the API version of the `current` one.
-fn saved_section(saved: &str, current: &str) -> Result<String, String> {
+fn saved_section(saved: &str, current: &str) -> Result<String, CommandError> {
     let version = |record: &Value| record["apiVersion"].as_str().unwrap_or_default().to_owned();
     let mut old = parse(saved)?;
     let (from, to) = (version(&old), version(&parse(current)?));
@@ -148,7 +153,9 @@ fn saved_section(saved: &str, current: &str) -> Result<String, String> {
         return Ok(split(saved).1);
     }
     if (from.as_str(), to.as_str()) != ("kubeadm.k8s.io/v1beta3", "kubeadm.k8s.io/v1beta4") {
-        return Err(format!("it has API version {to}, but the saved section has {from}"));
+        return Err(CommandError::failed(format!(
+            "it has API version {to}, but the saved section has {from}"
+        )));
     }
     // The API versions differ in only one way in this section: the map of arguments became a list.
     if let Some(arguments) = old.pointer_mut("/etcd/local/extraArgs") {
@@ -185,7 +192,7 @@ mod tests {
         };
         let saved = record("v1beta3", section);
         let restored = |version: &str| saved_section(&saved, &record(version, "etcd:\n  external: {}\n"));
-        assert_eq!(restored("v1beta3").as_deref(), Ok(section));
+        assert_eq!(restored("v1beta3").expect("the same version"), section);
         let converted = parse(&restored("v1beta4").expect("converted")).expect("YAML");
         let expected = json!({
             "dataDir": "/srv/etcd",

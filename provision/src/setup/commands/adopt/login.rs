@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, TlsFiles};
-use crate::command::{ErrorKind, Failure};
+use crate::command::{CommandError, ErrorKind, Failure, Hint};
 use crate::config::HttpUrl;
-use crate::exit_code::Exit;
 use crate::paths;
 use crate::pki::LeafCertificate;
 
@@ -28,26 +27,10 @@ pub(super) struct Login {
     pub(super) members: Vec<PeerMember>,
 }
 
-/// The attempts to log in, and what to change.
-#[derive(Debug, thiserror::Error)]
-#[error("provision cannot log in to this etcd. It has tried:\n{}\n{advice}", .attempts.join("\n"))]
-pub(super) struct LoginError {
-    attempts: Vec<String>,
-    advice: String,
-    /// The exit code for the last attempt.
-    exit: Exit,
-}
-
-impl Failure for LoginError {
-    fn kind(&self) -> ErrorKind {
-        ErrorKind::of_exit(self.exit)
-    }
-}
-
 /// Tries each of `logins`, which is empty without TLS, at each of `urls`.
-pub(super) fn log_in(urls: &[HttpUrl], logins: &[TlsFiles]) -> Result<Login, LoginError> {
+pub(super) fn log_in(urls: &[HttpUrl], logins: &[TlsFiles]) -> Result<Login, CommandError> {
     let mut attempts = Vec::new();
-    let (mut needs_user, mut exit) = (false, Exit::Failed);
+    let (mut needs_user, mut kind) = (false, ErrorKind::Failed);
     for url in urls {
         // Without TLS at this URL, all certificates have the same result.
         let count = if url.is_https() { logins.len().max(1) } else { 1 };
@@ -56,7 +39,7 @@ pub(super) fn log_in(urls: &[HttpUrl], logins: &[TlsFiles]) -> Result<Login, Log
             match attempt(&address, tls) {
                 Ok(login) => return Ok(login),
                 Err(error) => {
-                    exit = error.kind().exit();
+                    kind = error.kind();
                     let error = error.to_string();
                     needs_user |= AUTH_ERRORS.iter().any(|words| error.contains(words));
                     attempts.push(format!("  {}: {error}", describe(address.tls.as_ref())));
@@ -65,11 +48,12 @@ pub(super) fn log_in(urls: &[HttpUrl], logins: &[TlsFiles]) -> Result<Login, Log
         }
     }
     let ca_file = logins.first().filter(|_| urls.iter().any(HttpUrl::is_https));
-    Err(LoginError {
-        attempts,
-        advice: advice(ca_file.map(|files| files.ca_file.as_path()), needs_user),
-        exit,
-    })
+    let advice = advice(ca_file.map(|files| files.ca_file.as_path()), needs_user);
+    let cause = format!(
+        "provision cannot log in to this etcd. It has tried:\n{}",
+        attempts.join("\n")
+    );
+    Err(CommandError::new(kind, cause).hint(Hint::text(advice)))
 }
 
 fn attempt(address: &MemberAddress, tls: Option<&TlsFiles>) -> Result<Login, MemberError> {

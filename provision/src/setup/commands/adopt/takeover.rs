@@ -10,12 +10,12 @@ use super::discovery::{DiscoveredEtcd, check_surroundings, discover};
 use super::kubeadm::{self, ConfigUpdate};
 use super::login;
 use super::rollback::{AdoptionRecord, write_private_file};
-use crate::backup::{BackupError, commands};
+use crate::backup::commands;
 use crate::client::{MemberAddress, MemberClient, MemberStatus, health};
 use crate::clock;
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
-use crate::command::CommandError;
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
+use crate::command::{CommandError, Hint};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
@@ -101,11 +101,8 @@ fn refuse_managed(arguments: &AdoptArguments, supervisor: &Supervisor) -> Result
         return Ok(());
     }
     let lines = managers.iter().map(manager_warning);
-    Err(BackupError::Refused(format!(
-        "{}\nThen run this again with --unmanaged",
-        lines.collect::<Vec<_>>().join("\n")
-    ))
-    .into())
+    Err(CommandError::refused(lines.collect::<Vec<_>>().join("\n"))
+        .hint(Hint::text("then run this again with --unmanaged")))
 }
 
 fn manager_warning(manager: &ConfigManager) -> String {
@@ -278,10 +275,8 @@ fn write_configuration(discovered: &DiscoveredEtcd) -> Result<(), CommandError> 
     match std::fs::read(path) {
         Ok(existing) if existing == discovered.text.as_bytes() => {}
         Ok(_) => {
-            return Err(CommandError::usage(format!(
-                "{} already exists; move it away, then run this again",
-                path.display()
-            )));
+            return Err(CommandError::usage(format!("{} already exists", path.display()))
+                .hint(Hint::text("move it away, then run this again")));
         }
         Err(_) => write_private_file(path, discovered.text.as_bytes())?,
     }
