@@ -186,6 +186,22 @@ fn unsafe_code_is_confined_to_one_file() {
     }
 }
 
+/// A string has no kind and no hints. Parsers may return one, because clap and serde take only its text.
+#[test]
+fn provision_has_few_strings_as_errors() {
+    const STRING_ERRORS_MAX: usize = 50;
+    let has_string_error = |line: &str| {
+        let result = code(line).split_once("Result<");
+        result.is_some_and(|(_, arguments)| arguments.contains(", String>") && !arguments.contains("Map<"))
+    };
+    let found: Vec<String> = rust_lines()
+        .into_iter()
+        .filter(|(path, _, line)| path.starts_with("provision") && has_string_error(line))
+        .map(|(path, number, _)| format!("{}:{number}", path.display()))
+        .collect();
+    assert!((1..=STRING_ERRORS_MAX).contains(&found.len()), "{found:#?}");
+}
+
 #[test]
 fn every_chain_of_container_scenarios_has_a_job() {
     let jobs = read(Path::new("tests/jobs.toml"));

@@ -2,6 +2,8 @@
 
 mod explain;
 mod help;
+#[cfg(test)]
+mod hint_tests;
 mod manual;
 #[cfg(test)]
 mod reference_tests;
