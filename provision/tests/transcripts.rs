@@ -3,9 +3,11 @@
 //!
 //! These commands need neither root nor a running systemd. The output of `deploy` is in `snapshots`.
 
+mod transcript;
+
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
+use std::process::Command;
 
 use prerequisites::require;
 
@@ -53,44 +55,15 @@ impl Transcript {
 
     /// Runs `provision` with the words of `line`.
     fn run(&mut self, line: &str) {
-        let output = Command::new(env!("CARGO_BIN_EXE_provision"))
-            .args(line.split(' '))
-            .current_dir(self.dir.path())
-            .env_remove("COLUMNS")
-            .stdin(Stdio::null())
-            .output()
-            .expect("it runs");
-
-        writeln!(self.text, "$ provision {line}").expect("a string");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
+        command.args(line.split(' ')).current_dir(self.dir.path());
         let dir = self.dir.path().to_str().expect("UTF-8");
-        for (stream, prefix) in [(&output.stdout, ""), (&output.stderr, "! ")] {
-            for line in String::from_utf8_lossy(stream).replace(dir, "DIR").lines() {
-                let line = format!("{prefix}{}", without_duration(line));
-                writeln!(self.text, "{}", line.trim_end()).expect("a string");
-            }
-        }
-        writeln!(self.text, "[{}]\n", output.status).expect("a string");
+        self.text += &transcript::record(line, &mut command, |printed| printed.replace(dir, "DIR"));
     }
 
     #[track_caller]
     fn check(self, name: &str) {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/transcripts/{name}.txt"));
-        let actual = format!("{}\n", self.text.trim_end());
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            std::fs::write(&path, &actual).expect("written");
-        }
-
-        let expected = std::fs::read_to_string(&path).expect("a transcript");
-        let diff = similar::TextDiff::from_lines(&expected, &actual);
-        assert!(expected == actual, "UPDATE_GOLDEN=1 accepts:\n{}", diff.unified_diff());
-    }
-}
-
-/// A slow step ends with its duration, as in `  (0.3 s)`.
-fn without_duration(line: &str) -> &str {
-    match line.rsplit_once("  (") {
-        Some((step, duration)) if duration.ends_with(" s)") => step,
-        _ => line,
+        transcript::check(name, &self.text);
     }
 }
 

@@ -12,3 +12,6 @@ mod member;
 mod recovery_model;
 mod remote;
 mod s3_server;
+#[path = "../transcript/mod.rs"]
+mod transcript;
+mod transcripts;
