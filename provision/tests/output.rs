@@ -111,5 +111,7 @@ fn lines_have_a_priority_only_on_the_stream_that_journal_stream_names() {
     for (journal, start) in [("stderr", "<3>error: "), ("stdout", "error: "), (".", "error: ")] {
         let text = errors(journal);
         assert!(text.starts_with(start), "{journal}: {text}");
+        assert!(text.ends_with("provision init-config\n"), "{text}");
+        assert_eq!(text.lines().count() == 1, journal == "stderr", "{text}");
     }
 }

@@ -22,9 +22,8 @@ pub(crate) struct Machine {
     pub(crate) kernel: Option<(u32, u32)>,
     /// The systemd version; `None` if the host was not booted with systemd.
     pub(crate) systemd: Option<u32>,
-    /// The sysctls `user.max_mnt_namespaces` and `user.max_net_namespaces`.
+    /// The sysctl `user.max_mnt_namespaces`.
     pub(crate) mount_namespaces_max: Option<u64>,
-    pub(crate) network_namespaces_max: Option<u64>,
     /// The frequency governor of each CPU, keyed by its sysfs file; empty if the governor is not configurable.
     pub(crate) governors: BTreeMap<String, String>,
     pub(crate) virtualization: Option<Virtualization>,
@@ -63,7 +62,6 @@ pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
         kernel: read(proc.join("sys/kernel/osrelease")).and_then(|text| kernel(&text)),
         systemd: systemd(),
         mount_namespaces_max: sysctl("user/max_mnt_namespaces"),
-        network_namespaces_max: sysctl("user/max_net_namespaces"),
         governors: governors(sys),
         virtualization: virtualization(),
         memory_limit: read(sys.join("fs/cgroup/memory.max"))

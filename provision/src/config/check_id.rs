@@ -343,7 +343,7 @@ checks! {
         question: "Does the host run systemd, and are systemd and the kernel recent enough?",
         why: "Holdfast relies on systemd for units, sandboxing, timers and accounts.",
         measured: "/run/systemd/system, systemctl --version, the kernel's release and its limits on namespaces.",
-        threshold: "ok: systemd 249, Linux 4.19. Warns below, or if user.max_net_namespaces is 0 and drills are enabled. Fails: the host was not booted with systemd, or user.max_mnt_namespaces is 0.",
+        threshold: "ok: systemd 249, Linux 4.19. Warns below. Fails: the host was not booted with systemd, or user.max_mnt_namespaces is 0.",
         fix: "Use Debian 12 or Ubuntu 22.04, or later. Raise a limit of 0 in /etc/sysctl.d. For an image or a chroot: provision apply --root DIR.",
         source: "the settings that Holdfast's units use",
     }

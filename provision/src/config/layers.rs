@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn flattened_layers_have_the_same_meaning() {
         let golden = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden")).expect("the cases");
-        let above = r#"storage.budgets = { "/a.b c/" = "1MiB", "/it's \"x\"/" = "2MiB" }"#;
+        let above = r#"storage.budgets = { "/a.b=c/" = "1MiB", "/it's\"x\"/" = "2MiB" }"#;
         for case in golden {
             let text = std::fs::read_to_string(case.expect("a case").path().join("config.toml")).expect("a file");
             let layers = [text, above.to_owned()].map(|text| Layer {

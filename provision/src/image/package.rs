@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn package_has_expected_files_and_only_under_usr() {
+    fn package_has_expected_files_and_only_one_outside_usr() {
         let files = files(&crate::cli::definition()).expect("files");
         let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
         for path in [
@@ -140,8 +140,12 @@ mod tests {
         assert!(builder_paths.contains(&"/usr/share/man/man8/provision-image-build.8"));
         let shared = builder_paths.iter().find(|path| paths.contains(path));
         assert_eq!(shared, None, "a file is in both packages");
-        let odd = paths.iter().find(|path| !path.starts_with("/usr/"));
-        assert_eq!(odd, None, "other paths belong to the host");
+        let odd = paths.iter().filter(|path| !path.starts_with("/usr/"));
+        assert_eq!(
+            Vec::from_iter(odd),
+            [&NEEDRESTART_FILE],
+            "other paths belong to the host"
+        );
     }
 
     #[test]

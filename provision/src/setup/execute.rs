@@ -454,11 +454,14 @@ fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
             Undo::ReloadManager => continue,
         };
         if let Err(error) = result {
-            failed.push(format!("{what} ({error})"));
+            failed.push(format!("{what} ({})", error.with_advice()));
         }
     }
     if reload && let Err(error) = host.reload_manager() {
-        failed.push(format!("systemd needs: systemctl daemon-reload ({error})"));
+        failed.push(format!(
+            "systemd needs: systemctl daemon-reload ({})",
+            error.with_advice()
+        ));
     }
     failed
 }

@@ -289,7 +289,14 @@ impl Output {
     pub fn error_with(&self, text: &str, hints: &[Hint], facts: &Value) {
         let prefix = if self.stderr_is_journal { "<3>" } else { "" };
         let label = self.paint("31", "error:");
-        for (index, line) in text.lines().enumerate() {
+        // `provision status` quotes the last line of a failed unit, so the journal gets no separate lines for hints.
+        let whole = with_hints(&text, hints);
+        let (lines, separate_hints) = if self.stderr_is_journal {
+            (whole.lines(), &[][..])
+        } else {
+            (text.lines(), hints)
+        };
+        for (index, line) in lines.enumerate() {
             let label = if index == 0 {
                 format!("{label} ")
             } else {
@@ -297,12 +304,12 @@ impl Output {
             };
             print_stderr(&format!("{prefix}{label}{line}"));
         }
-        for hint in hints {
+        for hint in separate_hints {
             print_stderr(&format!("{prefix}{} {hint}", self.paint("36", "hint:")));
         }
 
         // Scripts and earlier releases read only `error`, so it includes the hints.
-        let mut event = json!({ "error": with_hints(&text, hints), "cause": text, "hints": hints });
+        let mut event = json!({ "error": whole, "cause": text, "hints": hints });
         merge(&mut event, facts);
         self.event(event);
     }

@@ -13,7 +13,7 @@ use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupInfo, RemoteBackups};
-use crate::command::{CommandError, Failure};
+use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
@@ -151,8 +151,11 @@ fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandErr
     let runs = maintenance::last_runs(&test_paths.state_file(paths::BACKUP_RUNS))?;
     match runs.and_then(|runs| runs.result) {
         Some(code) if code != Exit::Done.code() => Err(CommandError::refused(format!(
-            "the last backup failed (exit code {code}), so nothing is removed; first make a new one: provision \
-             backup create"
+            "the last backup failed (exit code {code}), so nothing is removed"
+        ))
+        .hint(Hint::run(
+            "first make a new one",
+            shell_command!["provision", "backup", "create"],
         ))),
         _ => Ok(()),
     }

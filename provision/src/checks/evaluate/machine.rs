@@ -242,7 +242,7 @@ pub(super) fn data(spec: &Spec, measured: &Measurements) -> Finding {
     }
 }
 
-pub(super) fn systemd(spec: &Spec, measured: &Measurements) -> Finding {
+pub(super) fn systemd(measured: &Measurements) -> Finding {
     let id = CheckId::SystemSystemd;
     let threshold = "systemd 249, Linux 4.19";
     let kernel = measured.machine.kernel;
@@ -253,14 +253,10 @@ pub(super) fn systemd(spec: &Spec, measured: &Measurements) -> Finding {
             .advice("run this on a host that was booted with systemd; for an image use apply --root DIR");
     };
 
-    // `ProtectSystem=` needs a mount namespace, and the drill's `PrivateNetwork=` a network namespace.
+    // `ProtectSystem=` needs a mount namespace.
     if measured.machine.mount_namespaces_max == Some(0) {
         return Finding::new(id, Verdict::Fail, "user.max_mnt_namespaces = 0", "more than 0")
             .advice("raise the sysctl user.max_mnt_namespaces; the sandbox of the units needs mount namespaces");
-    }
-    if spec.drill.enabled && measured.machine.network_namespaces_max == Some(0) {
-        return Finding::new(id, Verdict::Warn, "user.max_net_namespaces = 0", "more than 0")
-            .advice("raise the sysctl user.max_net_namespaces; the restore drill runs in a network namespace");
     }
 
     let value = format!("systemd {version}, {kernel_text}");

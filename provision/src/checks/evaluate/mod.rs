@@ -62,7 +62,7 @@ fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding 
         CheckId::TlsExpiry => certificates::expiry(spec, measured),
         CheckId::Quota => machine::quota(spec, measured),
         CheckId::DataState => machine::data(spec, measured),
-        CheckId::SystemSystemd => machine::systemd(spec, measured),
+        CheckId::SystemSystemd => machine::systemd(measured),
         CheckId::SystemVirtual => machine::virtualization(measured),
         CheckId::SystemUpdates => updates::pending(measured),
         CheckId::SystemReboot => updates::reboot(measured),

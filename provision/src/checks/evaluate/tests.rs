@@ -43,7 +43,6 @@ pub(in crate::checks) fn healthy_host() -> Measurements {
             kernel: Some((6, 1)),
             systemd: Some(252),
             mount_namespaces_max: Some(1000),
-            network_namespaces_max: Some(1000),
             governors: BTreeMap::new(),
             virtualization: Some(Virtualization::BareMetal),
             memory_limit: None,
@@ -395,9 +394,6 @@ fn bad_machine_settings_are_reported() {
     });
     check(CheckId::SystemSystemd, Verdict::Fail, |m| {
         m.machine.mount_namespaces_max = Some(0);
-    });
-    check(CheckId::SystemSystemd, Verdict::Warn, |m| {
-        m.machine.network_namespaces_max = Some(0);
     });
     check(CheckId::SystemSystemd, Verdict::Warn, |m| {
         m.machine.systemd = Some(248);
