@@ -23,6 +23,7 @@ mod node;
 mod os_updates;
 mod path;
 mod preflight;
+pub(crate) mod protection;
 mod raw;
 mod remote;
 mod resources;

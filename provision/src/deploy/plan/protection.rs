@@ -2,49 +2,8 @@
 
 use super::{Intent, Plan};
 use crate::command::guard::Consent;
-use crate::config::{Spec, TlsMode};
+use crate::config::protection::{ENCRYPTION, PROTECTIONS, Protection};
 use crate::deploy::observe::{Backups, Host};
-
-struct Protection {
-    key: &'static str,
-    name: &'static str,
-    /// Whether the protection is on; `None` if another one that it depends on is off.
-    is_on: fn(&Spec) -> Option<bool>,
-}
-
-const ENCRYPTION: &str = "backup.remote.encrypt_to";
-const PROTECTIONS: [Protection; 6] = [
-    Protection {
-        key: "backup.enabled",
-        name: "the backups",
-        is_on: |spec| Some(spec.backup.enabled),
-    },
-    Protection {
-        key: "backup.archive",
-        name: "the log archive",
-        is_on: |spec| Some(spec.backup.archive.enabled),
-    },
-    Protection {
-        key: "backup.remote",
-        name: "the copies in the bucket",
-        is_on: |spec| Some(spec.backup.remote.is_some()),
-    },
-    Protection {
-        key: ENCRYPTION,
-        name: "the encryption of backups",
-        is_on: |spec| Some(!spec.backup.remote.as_ref()?.encrypt_to.is_empty()),
-    },
-    Protection {
-        key: "tls.mode",
-        name: "TLS",
-        is_on: |spec| Some(spec.tls.mode != TlsMode::Off),
-    },
-    Protection {
-        key: "tls.client_auth",
-        name: "the check of client certificates",
-        is_on: |spec| (spec.tls.mode != TlsMode::Off).then_some(spec.tls.client_auth),
-    },
-];
 
 pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     for loss in hosts.iter().flat_map(|host| &host.secrets.losses) {
