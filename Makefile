@@ -255,6 +255,10 @@ test-cuts: programs ## Kill provision commands at random system calls, and check
 test-deb: programs ## Install, upgrade, remove and purge the packages in a container with systemd
 	@$(WITH_TIMEOUT) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
+.PHONY: test-reload
+test-reload: programs ## Set up a host with Ansible, and change it with systemctl reload, in a container
+	@$(WITH_TIMEOUT) 30m provision/tests/reload-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+
 .PHONY: test-container
 test-container: programs etcd-release kubeadm ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
 	@$(WITH_TIMEOUT) 30m provision/tests/image-in-podman $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcdctl

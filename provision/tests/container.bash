@@ -386,6 +386,11 @@ inside() {
     on -- "$@"
 }
 
+# put_file PATH LINE...
+put_file() {
+    inside sh -c 'mkdir -p "${0%/*}" && printf "%s\n" "$@" >"$0"' "$@"
+}
+
 # Shuts a container down with a signal to systemd, like a power button.
 power_off() {
     kill -s SIGRTMIN+4 "$(current_leader "$1")" 2>/dev/null || true

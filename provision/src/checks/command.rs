@@ -40,6 +40,9 @@ pub(crate) struct CheckArguments {
     /// Use this run's disk measurements as the new baseline
     #[arg(long)]
     new_baseline: bool,
+    /// Check new settings for a running member: probe no disk, and save no report; used by provision deploy
+    #[arg(long, hide = true, conflicts_with_all = ["fix", "new_baseline"])]
+    settings_only: bool,
 }
 
 /// What `--fix` does.
@@ -80,7 +83,8 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
         others,
         new_baseline: arguments.new_baseline,
         fix,
-        without_disk_probes: false,
+        without_disk_probes: arguments.settings_only,
+        without_report: arguments.settings_only,
     };
     let (findings, fixes) = findings_and_fixes(&spec, &options, output)?;
     let failed = has_failed(&findings);

@@ -18,6 +18,8 @@ pub(crate) struct CheckOptions {
     pub(crate) new_baseline: bool,
     pub(crate) fix: FixMode,
     pub(crate) without_disk_probes: bool,
+    /// Keeps the last report, whose findings about the disk a check of settings would hide.
+    pub(crate) without_report: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,7 +114,7 @@ pub(crate) fn findings_and_fixes(
             fixes.len()
         ));
     }
-    if nix::unistd::geteuid().is_root() {
+    if nix::unistd::geteuid().is_root() && !options.without_report {
         let keep_baseline = if options.new_baseline {
             BaselineChoice::Replace
         } else {

@@ -11,7 +11,9 @@ const NAME_WIDTH: usize = 16;
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Everyday",
-        &["status", "members", "check", "plan", "apply", "explain", "report"],
+        &[
+            "status", "members", "check", "plan", "apply", "reload", "explain", "report",
+        ],
     ),
     (
         "Setup",

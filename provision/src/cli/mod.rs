@@ -37,7 +37,7 @@ use crate::image::first_boot;
 use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
-use crate::setup::commands::{adopt, apply, bootstrap, join, plan, remove, render, repair};
+use crate::setup::commands::{adopt, apply, bootstrap, join, plan, reload, remove, render, repair};
 use crate::status::commands::{console, greet, metrics, report, status};
 
 /// Appended to the help.
@@ -77,8 +77,10 @@ enum Command {
     Render(render::RenderArguments),
     /// Print what apply would do
     Plan(plan::PlanArguments),
-    /// Install files, user, directories and units; restart a running server if necessary
+    /// Install files, user, directories and units; reload or restart a running server if necessary
     Apply(apply::ApplyArguments),
+    /// Apply the configuration without a restart, or fail and change nothing; run by systemctl reload holdfast
+    Reload(reload::ReloadArguments),
     /// Check this host: disk, memory, clock, limits, ports, network to the other members
     Check(WithCluster<check::CheckArguments>),
     /// Turn a fresh host into a running member: check, apply, start, wait, enable timers
@@ -224,6 +226,7 @@ fn execute(
         Command::Render(arguments) => render::run(global, arguments, output),
         Command::Plan(arguments) => plan::run(global, arguments, output),
         Command::Apply(arguments) => apply::run(global, arguments, output),
+        Command::Reload(arguments) => reload::run(global, arguments, output),
         Command::Check(arguments) => check::run(global, &arguments.local, output),
         Command::Bootstrap(arguments) => bootstrap::run(global, arguments, output),
         Command::Join(arguments) => join::run_join(global, arguments, output),

@@ -172,7 +172,9 @@ fn units_read_only_the_applied_configuration() {
     let mut checked = 0;
     for entry in std::fs::read_dir(dir).expect("the templates") {
         let unit = std::fs::read_to_string(entry.expect("an entry").path()).expect("a unit");
-        for (_, line) in unit.lines().filter_map(|line| line.split_once("/usr/bin/provision ")) {
+        // With a reload, the operator asks for the edits to be applied.
+        let lines = unit.lines().filter(|line| !line.starts_with("ExecReload="));
+        for (_, line) in lines.filter_map(|line| line.split_once("/usr/bin/provision ")) {
             // The unit for a reboot passes on the file of the command that has installed it.
             let line = line.trim_start_matches(r#"--config "{{ config }}" "#);
             let row = COMMANDS.iter().find(|row| line.starts_with(row.name)).expect(line);

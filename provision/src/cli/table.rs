@@ -23,6 +23,8 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("render", CallerFiles).reads(Edited).root(),
     row("plan", Nothing).reads(Edited).root(),
     row("apply", Hosts).reads(Edited).root().plan(Pending).locks(IN_TURN),
+    row("reload --resume", Hosts).reads(Applied).locks(&[Host]),
+    row("reload", Hosts).reads(Edited).locks(&[Host]),
     row("bootstrap", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),
     row("check", Hosts).reads(Edited).cluster(Forward(Scope::Each)).plan(Pending).locks(&[Host]),
     row("adopt", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),

@@ -15,6 +15,7 @@ use super::plan::applications::PHASE as CLIENTS;
 use crate::command::Hint;
 use crate::command::guard::{self, Consent, Loss};
 use crate::config::{shared_ca_note, size_warning};
+use crate::deploy::remote::PlanWarning;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
@@ -77,11 +78,13 @@ pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
     });
     context.show_once(StepStatus::Pending, "setting", changes);
 
-    let deletions = hosts.iter().flat_map(|host| {
-        let warnings = host.retention_warnings.iter();
-        warnings.map(|text| (host.name(), text.clone()))
-    });
-    context.show_once(StepStatus::Warning, "retention", deletions);
+    for phase in PlanWarning::PHASES {
+        let lines = hosts.iter().flat_map(|host| {
+            let warnings = host.plan_warnings.iter().filter(|warning| warning.phase == phase);
+            warnings.map(|warning| (host.name(), warning.text.clone()))
+        });
+        context.show_once(StepStatus::Warning, phase, lines);
+    }
 }
 
 pub(crate) fn show_notes(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>) {

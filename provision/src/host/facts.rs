@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::command::{Failure, Hint};
 use crate::config::Stage;
 use crate::host::render::{Access, DesiredState};
+use crate::host::running_settings::RunningSettings;
 use crate::host::state::{State, StateError};
 use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts};
 use crate::paths;
@@ -17,6 +18,7 @@ pub(crate) struct Facts {
     pub(crate) entries: BTreeMap<String, Entry>,
     pub(crate) service_ids: Option<ServiceIds>,
     pub(crate) units: BTreeMap<String, UnitFacts>,
+    pub(crate) running_settings: Option<RunningSettings>,
     /// The state recorded by earlier runs.
     pub(crate) state: State,
     /// The old data directory, if it still holds the member's data and the server is about to start in a different,
@@ -87,6 +89,7 @@ impl Facts {
             entries,
             service_ids: host.service_ids()?,
             units,
+            running_settings: RunningSettings::read(host),
             state,
             abandoned_data_dir,
             abandoned_wal_dir,

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::running_settings::RunningSettings;
 use super::{Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction, UnitFacts};
 use crate::client::MemberAddress;
 use crate::host::render::{Access, Account};
@@ -31,6 +32,23 @@ pub(crate) struct FakeHost {
 }
 
 impl FakeHost {
+    /// Reports the environment file as being in force, like a server that can reload its quota.
+    pub(crate) fn report_settings(&mut self) {
+        let Entry::File { content, attributes } = self.entries[crate::paths::ENVIRONMENT_FILE].clone() else {
+            panic!("the environment file is no file");
+        };
+        let settings = RunningSettings {
+            reloadable: ["ETCD_QUOTA_BACKEND_BYTES".to_owned()].into(),
+            environment: String::from_utf8(content).expect("text"),
+            ..RunningSettings::default()
+        };
+        let content = serde_json::to_vec(&settings).expect("JSON");
+        self.entries.insert(
+            crate::paths::RUNNING_SETTINGS.to_owned(),
+            Entry::File { content, attributes },
+        );
+    }
+
     /// Creates a newly installed Debian system, either as a live host or as a directory tree.
     pub(crate) fn fresh(target: Target) -> FakeHost {
         let attributes = FileAttributes {
@@ -266,6 +284,12 @@ impl Host for FakeHost {
                 self.active.remove(name);
             }
         }
+        Ok(())
+    }
+
+    fn reload_server(&mut self) -> Result<(), HostError> {
+        self.record_call("hangup".to_owned())?;
+        self.report_settings();
         Ok(())
     }
 

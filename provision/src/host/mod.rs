@@ -22,6 +22,7 @@ pub(crate) mod read_only_usr;
 mod real;
 pub(crate) mod render;
 mod replace;
+pub(crate) mod running_settings;
 mod secret;
 pub(crate) mod server_tool;
 pub(crate) mod set_aside;
@@ -199,6 +200,8 @@ pub(crate) trait Host {
     /// Enables, disables, starts, restarts or stops a unit. Starting does not wait for readiness; systemd notices
     /// enabled and disabled units at the next reload.
     fn act_on_unit(&mut self, name: &str, action: UnitAction) -> Result<(), HostError>;
+    /// Makes the running server read its environment file again, and waits until the values are in force.
+    fn reload_server(&mut self) -> Result<(), HostError>;
     /// Applies the kernel settings in a sysctl.d file.
     fn set_kernel_settings(&mut self, sysctl_file: &str) -> Result<(), HostError>;
     /// Waits until the server responds at its client URL.
@@ -251,6 +254,8 @@ pub(crate) enum HostError {
     /// A step has failed in the code of another feature, such as the certificates.
     #[error("{}", .0.cause())]
     Other(CommandError),
+    #[error("the server refuses them: {0}")]
+    ReloadRefused(String),
     /// The server did not start.
     #[error("{0}")]
     NotServing(String),

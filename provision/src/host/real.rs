@@ -275,6 +275,10 @@ impl Host for RealHost {
         systemd::run_unit_action(&self.target, name, action)
     }
 
+    fn reload_server(&mut self) -> Result<(), HostError> {
+        super::running_settings::reload(self)
+    }
+
     fn set_kernel_settings(&mut self, sysctl_file: &str) -> Result<(), HostError> {
         systemd::set_kernel_settings(sysctl_file)
     }

@@ -19,6 +19,12 @@ pub(crate) struct State {
     pub(crate) files: BTreeMap<String, Sha256Hex>,
     /// The hash of everything that the running server was started with.
     pub(crate) server_started_with: Option<Sha256Hex>,
+    /// The hash of its unit alone, which a reload cannot change. Releases before 0.3.0 drop this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) server_unit: Option<Sha256Hex>,
+    /// The units that the last finished run wanted enabled. Releases before 0.3.0 drop this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) enabled_units: Option<Vec<String>>,
     /// A run that started and did not finish. Any of its changes may have been made on the host.
     pub(crate) unfinished: Option<UnfinishedRun>,
     /// This host's cluster membership; absent for a single member.
@@ -75,6 +81,8 @@ impl Default for State {
             schema: STATE_SCHEMA,
             files: BTreeMap::new(),
             server_started_with: None,
+            server_unit: None,
+            enabled_units: None,
             unfinished: None,
             cluster: None,
             has_had_store: None,

@@ -94,7 +94,7 @@ fn parse_unit(output: &str) -> UnitFacts {
     UnitFacts {
         enabled: value("UnitFileState") == "enabled",
         active: matches!(value("ActiveState"), "active" | "activating" | "reloading"),
-        ready: value("ActiveState") == "active",
+        ready: matches!(value("ActiveState"), "active" | "reloading"),
         needs_reload: value("NeedDaemonReload") == "yes",
         is_outdated: value("MainPID").parse().is_ok_and(has_replaced_executable),
     }
@@ -300,6 +300,12 @@ fn message(line: &str) -> String {
     } else {
         words.join(": ")
     }
+}
+
+/// Whether systemd has yet to start or restart one of our timers.
+pub(crate) fn has_timer_jobs() -> Result<bool, HostError> {
+    let jobs = systemctl(&Target::Live).args(["list-jobs", "--no-legend", "--plain", "holdfast-*.timer"]);
+    Ok(jobs.run()?.stdout_text().contains(".timer"))
 }
 
 /// Units that a starting unit waits for.

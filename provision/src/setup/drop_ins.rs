@@ -26,7 +26,7 @@ struct Variable {
 
 /// Prints warnings. They have no values, which may be secrets.
 pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
-    let warn = |text: &str, facts| output.log(StepStatus::Warning, "drop-in", text, facts);
+    let warn = |text: &str, facts| output.log(StepStatus::Warning, super::unit_overrides::DROP_IN_PHASE, text, facts);
     let settings = server_drop_ins(&prepared.facts.target);
     let ours: BTreeMap<_, _> = prepared
         .desired

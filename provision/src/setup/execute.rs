@@ -1,4 +1,4 @@
-//! Executes the steps of a plan in order, and rolls them back if one fails before the server is touched, or if a
+//! Executes the steps of a plan in order, and rolls them back if one fails before the server is started, or if a
 //! working server does not survive its restart.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::host::facts::{FactsError, recorded_state, write_state};
 use crate::host::render::{Access, DesiredState};
 use crate::host::state::{Sha256Hex, State, UnfinishedRun};
 use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
-use crate::setup::plan::{Phase, Plan, Step, WriteReason};
+use crate::setup::plan::{Phase, Plan, ServerInputs, Step, WriteReason};
 use crate::{clock, paths};
 
 /// How long the server may take to serve with its previous settings.
@@ -104,6 +104,7 @@ enum Undo {
     RemoveDir { path: String },
     ActOnUnit { unit: String, action: UnitAction },
     ReloadManager,
+    ReloadServer,
 }
 
 /// Executes the steps of `plan`, which must have no conflicts, and records the written files.
@@ -143,9 +144,8 @@ pub(crate) fn execute(
             return Err(handle_failure(host, desired, plan, &before, undos, failure));
         }
     }
-    let inputs = Some(plan.server_inputs.clone());
-    finish(host, desired, plan, &before, inputs).map_err(|error| {
-        let has_started = plan.steps.iter().any(|step| step.phase() >= Phase::Start);
+    finish(host, desired, plan, &before, Some(&plan.server_inputs)).map_err(|error| {
+        let has_started = plan.steps.iter().any(|step| step.phase() == Phase::Start);
         if !has_started {
             undo_all(host, undos);
             // This error can be ignored: the state file then keeps the record of the unfinished run, which identifies
@@ -223,13 +223,13 @@ fn restore_state(host: &mut dyn Host, before: &State) -> Result<(), HostError> {
     host.remove_empty_dir(paths::PROVISION_DIR)
 }
 
-/// Records in the state file which files the run has written.
+/// Records in the state file which files the run has written, and the inputs that the server is known to have.
 fn finish(
     host: &mut dyn Host,
     desired: &DesiredState,
     plan: &Plan,
     before: &State,
-    server_started_with: Option<Sha256Hex>,
+    in_force: Option<&ServerInputs>,
 ) -> Result<(), FactsError> {
     // A run with the applied configuration leaves the operator's file alone, so its hash stays.
     let mut files = before.files.clone();
@@ -241,14 +241,20 @@ fn finish(
             .map(|file| (file.path.clone(), Sha256Hex::of(file.content.as_bytes()))),
     );
 
-    let after = State {
+    let enabled = desired.units.iter().filter(|unit| unit.enabled);
+    let mut after = State {
         files,
-        server_started_with,
+        enabled_units: Some(enabled.map(|unit| unit.name.to_owned()).collect()),
         unfinished: None,
         // A step may have asked for a store.
         has_had_store: Some(plan.has_had_store || recorded_state(host)?.has_had_store == Some(true)),
         ..before.clone()
     };
+    if let Some(inputs) = in_force {
+        after.server_started_with = Some(inputs.all.clone());
+        after.server_unit = Some(inputs.unit.clone());
+    }
+
     if after != *before || !plan.steps.is_empty() {
         write_state(host, &after)?;
     }
@@ -305,6 +311,10 @@ fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Resu
                 before: host.entry(path)?,
             });
             host.remove_file(path)
+        }
+        Step::ReloadServer => {
+            undos.push(Undo::ReloadServer);
+            host.reload_server()
         }
         Step::ReloadManager => {
             undos.push(Undo::ReloadManager);
@@ -369,7 +379,7 @@ fn handle_failure(
         was_serving,
     } = failure;
     let has_broken_server = was_serving && matches!(cause, HostError::ServerFailed(_));
-    let has_started = plan.steps[..=index].iter().any(|step| step.phase() >= Phase::Start);
+    let has_started = plan.steps[..=index].iter().any(|step| step.phase() == Phase::Start);
     if !has_started || has_broken_server {
         let mut failed = undo_all(host, undos);
         if has_broken_server && !restart_server(host) {
@@ -403,8 +413,7 @@ fn handle_failure(
         }));
     }
     // The server may not have been started with the new inputs, so keep the previously recorded inputs.
-    let inputs = before.server_started_with.clone();
-    let purpose = match finish(host, desired, plan, before, inputs) {
+    let purpose = match finish(host, desired, plan, before, None) {
         Ok(()) => "correct the cause (journalctl -u holdfast); the run resumes here with",
         // The state file still has the record of the unfinished run, so the next run recognises the files that this run
         // wrote.
@@ -433,6 +442,7 @@ fn restart_server(host: &mut dyn Host) -> bool {
 fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
     let mut failed = Vec::new();
     let reload = undos.iter().any(|undo| matches!(undo, Undo::ReloadManager));
+    let reload_server = undos.iter().any(|undo| matches!(undo, Undo::ReloadServer));
     for undo in undos.into_iter().rev() {
         let (what, result) = match undo {
             Undo::RestoreFile { path, before } => {
@@ -451,7 +461,8 @@ fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
                 let result = host.act_on_unit(&unit, action);
                 (format!("{unit} needs: systemctl {}", action.verb()), result)
             }
-            Undo::ReloadManager => continue,
+            // These read the files, so they come last.
+            Undo::ReloadManager | Undo::ReloadServer => continue,
         };
         if let Err(error) = result {
             failed.push(format!("{what} ({})", error.with_advice()));
@@ -462,6 +473,9 @@ fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
             "systemd needs: systemctl daemon-reload ({})",
             error.with_advice()
         ));
+    }
+    if reload_server && let Err(error) = host.reload_server() {
+        failed.push(format!("the server may have the new settings ({error})"));
     }
     failed
 }

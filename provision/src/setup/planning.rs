@@ -16,7 +16,7 @@ use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
-use crate::setup::{drop_ins, final_steps, hidden_files, lowered_quota, retention, sandbox, store};
+use crate::setup::{drop_ins, final_steps, hidden_files, lowered_quota, retention, sandbox, store, unit_overrides};
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
@@ -41,6 +41,7 @@ pub(crate) fn show_pending_upgrade(output: &Output) -> bool {
 /// Prints what the operator should know about the configuration. A plan and its run print the same.
 pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
     drop_ins::show_ineffective(prepared, output);
+    unit_overrides::warn(prepared, output);
     hidden_files::warn(prepared, output);
     if prepared.facts.is_live() {
         retention::warn(&prepared.configuration.spec, output);

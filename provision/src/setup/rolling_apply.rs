@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use crate::checks;
 use crate::client::{ClusterLock, MemberAddress, MemberClient};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::{Cluster, HttpUrl};
+use crate::config::{CheckId, Cluster, HttpUrl};
 use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::prepare::{PreparedTarget, WhenMissing, lock_host, prepare};
@@ -217,5 +218,22 @@ impl ReadyPlan {
             output.progress(&format!("Leadership moved to {name} before the restart"));
         }
         Ok(())
+    }
+}
+
+/// Refuses the plan if another process uses one of the server's ports. The running server would otherwise be stopped,
+/// and the restarted server could not listen.
+pub(crate) fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
+    let spec = &ready.prepared.configuration.spec;
+    let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
+    let matters = ready.plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
+    match checks::taken_port(spec).filter(|_| matters) {
+        Some(taken) => Err(CommandError::usage(format!(
+            "{taken}, so the server could not start again; nothing was changed"
+        ))
+        .hint(Hint::text(
+            "choose another port in [listen], or stop the process that uses this one",
+        ))),
+        None => Ok(()),
     }
 }

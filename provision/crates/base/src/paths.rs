@@ -54,6 +54,10 @@ pub const BACKUP_DIR: &str = "/var/backups/holdfast";
 pub const PROVISION_DIR: &str = "/var/lib/provision";
 /// The hashes of the written files, and the record of an unfinished run.
 pub const STATE_FILE: &str = "/var/lib/provision/state.json";
+/// Exists from the first to the last change of a reload.
+pub const RELOAD_MARKER: &str = "/var/lib/provision/reload.unfinished";
+/// Where the running server reports its settings.
+pub const RUNNING_SETTINGS: &str = "/run/holdfast/settings.json";
 /// Results of `provision check`; the newest are kept.
 pub const PREFLIGHT_DIR: &str = "/var/lib/provision/preflight";
 /// What `check --fix` changed, with the previous values.

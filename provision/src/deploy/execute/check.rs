@@ -15,7 +15,12 @@ const REQUIRED_FOR_NEW_MEMBERS: [CheckId; 2] = [CheckId::NetReach, CheckId::NetF
 pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, DeployError> {
     let findings = host
         .remote
-        .send_with_progress(Request::Check, progress)?
+        .send_with_progress(
+            Request::Check {
+                settings_only: host.checks_only_settings(),
+            },
+            progress,
+        )?
         .success_or(Exit::CheckFailed)?
         .findings()?;
     let is_strict = !host.state.has_data && host.spec().profile == Profile::Prod;

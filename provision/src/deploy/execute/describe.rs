@@ -8,6 +8,7 @@ use crate::deploy::plan::Action;
 pub(crate) fn describe(context: &Context<'_>, action: &Action<'_>, host: &Host) -> (&'static str, String) {
     let version = host.remote.machine().package.map(|it| it.version).unwrap_or_default();
     let restart = match (host.needs_restart, host.state.is_leader() && context.remotes.len() > 1) {
+        (false, _) if host.needs_reload => ", reload the member",
         (false, _) => "",
         (true, false) => ", restart the member",
         (true, true) => ", hand leadership over, restart the member",
@@ -18,6 +19,7 @@ pub(crate) fn describe(context: &Context<'_>, action: &Action<'_>, host: &Host) 
         format!("apply the configuration{restart}")
     };
     let (phase, text) = match action {
+        Action::Check if host.checks_only_settings() => ("check", "check that the new settings suit the host"),
         Action::Check => ("check", "check the host and its network to the others"),
         Action::Install => ("package", &*format!("install version {version}")),
         Action::InstallSecrets => ("backup", "copy the files for the access to the bucket"),

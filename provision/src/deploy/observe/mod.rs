@@ -17,14 +17,14 @@ use std::sync::Arc;
 use self::secret_files::SecretFiles;
 use super::context::Context;
 use super::history::{self, History};
-use super::remote::{Progress, Remote, Request, Script};
+use super::remote::{PlanWarning, Progress, Remote, Request, Script};
 use super::{DeployError, HostEntry};
 use crate::command::Hint;
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::UnitAction;
 use crate::paths::SERVER_UNIT;
-use crate::setup::plan::UnitStepFacts;
+use crate::setup::plan::{Phase, UnitStepFacts};
 use crate::version;
 
 /// A host of the file: its description, its connection, its state, and how that differs from its description.
@@ -46,7 +46,8 @@ pub(crate) struct Host {
     /// What `provision plan` says about the new configuration.
     pub(crate) needs_apply: bool,
     pub(crate) needs_restart: bool,
-    pub(crate) retention_warnings: Vec<String>,
+    pub(crate) needs_reload: bool,
+    pub(crate) plan_warnings: Vec<PlanWarning>,
     /// The files that were edited by hand, and the conflicts that no flag resolves.
     pub(crate) drifted: Vec<String>,
     pub(crate) conflicts: Vec<String>,
@@ -55,6 +56,11 @@ pub(crate) struct Host {
 }
 
 impl Host {
+    /// Whether a check leaves the disk alone: the member runs, and its `provision` has the flag for that.
+    pub(crate) fn checks_only_settings(&self) -> bool {
+        self.state.member.is_some() && self.state.protocol >= 3
+    }
+
     pub(crate) fn name(&self) -> &str {
         self.remote.name()
     }
@@ -174,8 +180,9 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, De
         history: remote.read_record(history::PATH)?.unwrap_or_default(),
         recovery: remote.read_record(RecoveryRecord::PATH)?,
         needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
+        needs_reload: plan.steps()?.iter().any(|step| step.phase == Phase::Reload.name(true)),
         needs_restart: plan.unit_steps()?.iter().any(restarts),
-        retention_warnings: plan.retention_warnings()?,
+        plan_warnings: plan.plan_warnings()?,
         drifted: drifted.into_iter().map(|conflict| conflict.facts.path).collect(),
         conflicts: conflicts.into_iter().map(|conflict| conflict.detail).collect(),
         state,

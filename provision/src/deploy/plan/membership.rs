@@ -246,9 +246,12 @@ impl<'a> Planner<'a, '_> {
         }
         let is_full = members.iter().any(|member| member.is_out_of_space);
 
-        // The disk probes would slow down a quorum if they ran on all members at once.
         let changed = select(serving.iter().copied(), |host| !is_full && !host.changes.is_empty());
-        self.plan.one_by_one(&Action::Check, &changed);
+        let (quick, probing): (Vec<_>, Vec<_>) = changed.into_iter().partition(|host| host.checks_only_settings());
+        self.plan.together(Action::Check, &quick);
+        // Earlier releases probe the disk, which would slow down a quorum if it happened on all members at once.
+        self.plan.one_by_one(&Action::Check, &probing);
+
         let stopped = having(&[Standing::Stopped]);
         let newcomers = having(&[Standing::Joining, Standing::Rebuilt, Standing::New]);
         self.prepare(&[&stopped[..], &newcomers].concat(), &serving, LostCa::Rotate);

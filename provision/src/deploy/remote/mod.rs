@@ -7,7 +7,7 @@ mod request;
 mod script;
 mod ssh;
 
-pub(crate) use outcome::{Outcome, PROTOCOL, exit_for};
+pub(crate) use outcome::{Outcome, PROTOCOL, PlanWarning, exit_for};
 pub(crate) use package::Package;
 use probe::Machine;
 pub(crate) use probe::Presence;

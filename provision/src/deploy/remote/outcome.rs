@@ -10,15 +10,29 @@ use serde_json::Value;
 use super::Reply;
 use crate::backup::BackupMeta;
 use crate::checks::FindingEvent;
-use crate::command::{ErrorKind, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::deploy::DeployError;
 use crate::exit_code::Exit;
 use crate::output::{StepEvent, StepStatus};
 use crate::setup::plan::{ConflictFacts, UnitStepFacts};
+use crate::setup::retention;
+use crate::setup::unit_overrides::{DISABLED_PHASE, DROP_IN_PHASE};
 
 /// The version of the requests and their results, which a host reports with its state. Hosts that report none have
 /// version 1: their errors have no kind.
-pub(crate) const PROTOCOL: u32 = 2;
+/// Version 3 adds `check --settings-only`.
+pub(crate) const PROTOCOL: u32 = 3;
+
+/// A warning in a host's plan, which `deploy` passes on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PlanWarning {
+    pub(crate) phase: &'static str,
+    pub(crate) text: String,
+}
+
+impl PlanWarning {
+    pub(crate) const PHASES: [&str; 3] = [retention::PHASE, DISABLED_PHASE, DROP_IN_PHASE];
+}
 
 /// The output of a `provision --json` command.
 #[derive(Clone, Debug)]
@@ -106,15 +120,20 @@ impl Outcome {
         self.parse_events(|event| event["phase"] == ConflictFacts::PHASE)
     }
 
-    /// The warnings of a plan about backups that a shorter retention would delete.
-    pub(crate) fn retention_warnings(&self) -> Result<Vec<String>, DeployError> {
-        let is_warning = |step: &StepEvent| step.phase == "retention" && step.status == StepStatus::Warning;
-        Ok(self
+    /// The warnings of a plan about backups that it would delete, and about settings that systemd overrides.
+    pub(crate) fn plan_warnings(&self) -> Result<Vec<PlanWarning>, DeployError> {
+        let warnings = self
             .steps()?
             .into_iter()
-            .filter(is_warning)
-            .map(|step| step.detail)
-            .collect())
+            .filter(|step| step.status == StepStatus::Warning);
+        let relayed = |step: StepEvent| {
+            let phase = PlanWarning::PHASES.into_iter().find(|phase| *phase == step.phase)?;
+            Some(PlanWarning {
+                phase,
+                text: step.detail,
+            })
+        };
+        Ok(warnings.filter_map(relayed).collect())
     }
 
     pub(crate) fn unit_steps(&self) -> Result<Vec<UnitStepFacts>, DeployError> {
@@ -228,7 +247,11 @@ mod tests {
             r#"{"detail":"2 backups","phase":"retention","status":"warn"}
             {"detail":"edited","phase":"drift","status":"warn"}"#,
         );
-        assert_eq!(plan.retention_warnings().expect("steps"), ["2 backups"]);
+        let expected = PlanWarning {
+            phase: "retention",
+            text: "2 backups".to_owned(),
+        };
+        assert_eq!(plan.plan_warnings().expect("steps"), [expected]);
     }
 
     #[test]

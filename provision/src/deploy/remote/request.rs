@@ -22,7 +22,9 @@ pub(crate) enum Execution<'a> {
 pub(crate) enum Request<'a> {
     Inspect,
     Plan,
-    Check,
+    Check {
+        settings_only: bool,
+    },
     Adopt {
         wait: TimeSpan,
         pause: Option<TimeSpan>,
@@ -121,7 +123,7 @@ impl<'a> Request<'a> {
         let line = match self {
             Request::Inspect => Line::new("inspect"),
             Request::Plan => Line::new("plan"),
-            Request::Check => Line::new("check"),
+            Request::Check { settings_only } => Line::new("check").switch("--settings-only", settings_only),
             Request::Adopt {
                 wait,
                 pause,

@@ -151,6 +151,8 @@ pub(crate) const REPAIR_TIMER: &str = "holdfast-repair.timer";
 /// The service that shows pending changes in the status of the server's unit, and the path unit that starts it.
 pub(crate) const PENDING_UNIT: &str = "holdfast-pending.service";
 pub(crate) const PENDING_PATH: &str = "holdfast-pending.path";
+/// The service that completes an interrupted reload.
+pub(crate) const RELOAD_UNIT: &str = "holdfast-reload.service";
 /// The host metrics timer.
 pub(crate) const METRICS_TIMER: &str = "holdfast-metrics.timer";
 
@@ -168,18 +170,22 @@ const SHARED_DIR: Access = Access {
 };
 
 impl DesiredState {
-    /// Adds the file from which the units read their settings.
+    /// Adds the file from which the units read their settings. It is written before the files that follow from it, so
+    /// an interrupted reload can be completed from it.
     pub(crate) fn with_applied_config(mut self, settings: &str) -> DesiredState {
         let header = format!(
             "# The settings that provision has applied. Change them in {}, then run: provision apply",
             paths::CONFIG_FILE
         );
-        self.files.push(DesiredFile {
-            path: paths::APPLIED_CONFIG.to_owned(),
-            content: format!("{header}\n{settings}"),
-            access: SERVICE_READABLE,
-            role: FileRole::Exported,
-        });
+        self.files.insert(
+            0,
+            DesiredFile {
+                path: paths::APPLIED_CONFIG.to_owned(),
+                content: format!("{header}\n{settings}"),
+                access: SERVICE_READABLE,
+                role: FileRole::Exported,
+            },
+        );
         self
     }
 
@@ -297,6 +303,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         unit(REPAIR_TIMER, repair::timer()?),
         unit(PENDING_UNIT, pending::service()?),
         unit(PENDING_PATH, pending::path()?),
+        unit(RELOAD_UNIT, pending::reload_service()?),
     ];
     if spec.backup.archive.enabled {
         files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));
@@ -346,7 +353,6 @@ fn units(spec: &Spec) -> Vec<DesiredUnit> {
         unit(CHECK_TIMER, spec.checks.enabled),
         unit(METRICS_TIMER, spec.alerts.textfile_dir.is_some()),
         unit(REPAIR_TIMER, spec.auto_repair),
-        unit(PENDING_PATH, true),
     ];
     if spec.backup.archive.enabled {
         units.push(unit(ARCHIVE_UNIT, true));
@@ -361,6 +367,8 @@ fn units(spec: &Spec) -> Vec<DesiredUnit> {
     if spec.tls.mode == TlsMode::ClusterCa {
         units.push(unit(PKI_UNIT, true));
     }
+    // This one is enabled last, because the plan takes it as the sign that all others have been enabled.
+    units.push(unit(PENDING_PATH, true));
     if spec.cluster == Cluster::Unset {
         units.iter_mut().for_each(|unit| unit.enabled = false);
     }

@@ -292,8 +292,8 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
             .filter(|path| path.extension().is_some_and(|e| e == "service"))
             // Packages may change any part of the host, so their installation has no sandbox.
             .filter(|path| !path.ends_with("holdfast-os-update.service"))
-            // A replacement may write every file that `provision apply` does.
-            .filter(|path| !path.ends_with("holdfast-repair.service"))
+            // A replacement or a reload may write every file that `provision apply` does.
+            .filter(|path| !path.ends_with("holdfast-repair.service") && !path.ends_with("holdfast-reload.service"))
         {
             let finished = Subprocess::new("systemd-analyze")
                 .args(["security", "--offline=true", EXPOSURE_MAX, "--no-pager"])

@@ -4,10 +4,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::bootstrap;
-use crate::checks;
 use crate::client::MemberAddress;
-use crate::command::{CommandError, Hint};
-use crate::config::{CheckId, TimeSpan};
+use crate::command::CommandError;
+use crate::config::TimeSpan;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::WhenMissing;
@@ -58,7 +57,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
     if !ready.plan.conflicts.is_empty() {
         return Ok(planning::show(&ready.plan, output, "provision apply"));
     }
-    refuse_taken_port(&ready)?;
+    rolling_apply::refuse_taken_port(&ready)?;
 
     ready.mount_disk(output)?;
     ready.execute(output)?;
@@ -92,21 +91,4 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         }
     }
     Ok(Exit::Done)
-}
-
-/// Refuses the plan if another process uses one of the server's ports. The running server would otherwise be stopped,
-/// and the restarted server could not listen.
-fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
-    let spec = &ready.prepared.configuration.spec;
-    let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
-    let matters = ready.plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
-    match checks::taken_port(spec).filter(|_| matters) {
-        Some(taken) => Err(CommandError::usage(format!(
-            "{taken}, so the server could not start again; nothing was changed"
-        ))
-        .hint(Hint::text(
-            "choose another port in [listen], or stop the process that uses this one",
-        ))),
-        None => Ok(()),
-    }
 }

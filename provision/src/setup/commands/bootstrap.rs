@@ -72,6 +72,7 @@ pub(crate) fn run(
     if !ready.plan.conflicts.is_empty() {
         return Ok(planning::show(&ready.plan, output, "provision bootstrap"));
     }
+    rolling_apply::refuse_taken_port(&ready)?;
 
     // The checks measure the data disk, so it is mounted first. Only then is it known whether that disk has the store.
     store::check_start(&ready.prepared, recreate)?;
@@ -80,7 +81,10 @@ pub(crate) fn run(
 
     let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
     if changes_host(&ready.plan) {
-        if !arguments.checked && !preflight::passes(&ready.prepared.configuration.spec, output)? {
+        if !arguments.checked
+            && needs_check(&ready.prepared, &ready.plan)
+            && !preflight::passes(&ready.prepared.configuration.spec, output)?
+        {
             return Ok(Exit::CheckFailed);
         }
         if must_bootstrap {
@@ -106,7 +110,12 @@ pub(crate) fn run(
     verify_serving(&mut ready.prepared, &ready.plan, output)
 }
 
-/// Whether the plan has more than the final steps, which need no check of the host.
+/// A change of settings on a serving host is the same as `apply`, and probes no disk.
+fn needs_check(prepared: &PreparedTarget, plan: &Plan) -> bool {
+    changes_host(plan) && !prepared.facts.unit(SERVER_UNIT).ready
+}
+
+/// Whether the plan has more than the final steps.
 fn changes_host(plan: &Plan) -> bool {
     plan.step_count() > plan.final_steps.len()
 }
@@ -138,9 +147,9 @@ fn ensure_certificates(
     prepared.refresh()
 }
 
-/// Shows the host check as the first step of the plan. A host that already matches its configuration is not checked.
+/// Shows the host check as the first step of the plan.
 fn show_check(prepared: &PreparedTarget, plan: &Plan, output: &Output) {
-    if !changes_host(plan) {
+    if !needs_check(prepared, plan) {
         return;
     }
     output.step(&StepLine {

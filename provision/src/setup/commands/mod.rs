@@ -5,6 +5,7 @@ pub(crate) mod apply;
 pub(crate) mod bootstrap;
 pub(crate) mod join;
 pub(crate) mod plan;
+pub(crate) mod reload;
 pub(crate) mod remove;
 pub(crate) mod render;
 pub(crate) mod repair;

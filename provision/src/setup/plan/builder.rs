@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use super::compare::{Conflict, ConflictKind, FileState, access_matches, compare};
 use super::diff::FileDiff;
+use super::disabled_units::disabled_by_operator;
+use super::server_change::{RestartCause, ServerChange, ServerInputs, server_change};
 use super::step::{FinalStep, Phase, Step, WriteReason};
 use crate::client::MemberAddress;
 use crate::host::facts::{Facts, unit_name};
@@ -21,7 +23,7 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(300);
 /// The goal of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
-    /// All files are in place. A running server is restarted if necessary; a stopped one stays stopped.
+    /// All files are in place. A running server is reloaded or restarted if necessary; a stopped one stays stopped.
     Configured,
     /// All files are in place, the server responds, and the timers are active.
     Serving,
@@ -72,8 +74,9 @@ pub(crate) struct Plan {
     pub(crate) conflicts: Vec<Conflict>,
     /// The changes of existing files, by path.
     pub(crate) changes: BTreeMap<String, FileDiff>,
-    /// The hash of all files that the server reads at startup.
-    pub(crate) server_inputs: Sha256Hex,
+    pub(crate) server_inputs: ServerInputs,
+    /// Why the plan restarts the server, if it does.
+    pub(crate) restart_cause: Option<RestartCause>,
     /// Whether the steps complete the work of an earlier run that was interrupted.
     pub(crate) resumes: bool,
     /// The value to record before the first step.
@@ -117,6 +120,7 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
     let mut builder = PlanBuilder {
         facts,
         options,
+        disabled: disabled_by_operator(desired, facts),
         steps: Vec::new(),
         conflicts: Vec::new(),
         changes: BTreeMap::new(),
@@ -129,7 +133,7 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
     builder.certificates();
     let reload = builder.unit_files(desired);
     builder.reload_if(reload == Reload::BeforeStart);
-    builder.start_server(desired);
+    let restart_cause = builder.start_server(desired);
     builder.reload_if(reload == Reload::AfterStart);
     builder.timers(desired);
     builder.verification();
@@ -139,7 +143,8 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
         final_steps: Vec::new(),
         conflicts: builder.conflicts,
         changes: builder.changes,
-        server_inputs: server_inputs(desired),
+        server_inputs: ServerInputs::of(desired),
+        restart_cause,
         has_had_store: options.has_had_store,
         resumes: facts.state.unfinished.is_some(),
     }
@@ -157,6 +162,8 @@ enum Reload {
 struct PlanBuilder<'a> {
     facts: &'a Facts,
     options: &'a PlanOptions,
+    /// The units that the operator has disabled.
+    disabled: Vec<&'static str>,
     steps: Vec<Step>,
     conflicts: Vec<Conflict>,
     changes: BTreeMap<String, FileDiff>,
@@ -333,9 +340,10 @@ impl PlanBuilder<'_> {
         steps
     }
 
-    fn start_server(&mut self, desired: &DesiredState) {
+    /// Starts, reloads or restarts the server. Returns the cause of a restart.
+    fn start_server(&mut self, desired: &DesiredState) -> Option<RestartCause> {
         if !self.facts.is_live() {
-            return;
+            return None;
         }
         if self.options.goal == Goal::Bootstrapped && !self.options.has_store {
             self.steps.push(Step::RequestStore {
@@ -343,15 +351,26 @@ impl PlanBuilder<'_> {
             });
         }
 
-        let active = self.facts.unit(SERVER_UNIT).active;
-        let inputs = server_inputs(desired);
-        let started_with = self.facts.state.server_started_with.as_ref();
-        let stale = self.writes(is_server_input) || started_with.is_some_and(|started_with| *started_with != inputs);
-        let action = match (active, self.options.goal) {
-            (true, _) if stale => UnitAction::Restart,
-            (false, Goal::Serving | Goal::Bootstrapped) => UnitAction::Start,
-            _ => return,
-        };
+        if !self.facts.unit(SERVER_UNIT).active {
+            if self.options.goal != Goal::Configured {
+                self.act_and_wait(UnitAction::Start);
+            }
+            return None;
+        }
+        match server_change(desired, self.facts, self.options.overwrite_drift) {
+            ServerChange::Nothing => None,
+            ServerChange::Reload => {
+                self.steps.push(Step::ReloadServer);
+                None
+            }
+            ServerChange::Restart(cause) => {
+                self.act_and_wait(UnitAction::Restart);
+                Some(cause)
+            }
+        }
+    }
+
+    fn act_and_wait(&mut self, action: UnitAction) {
         self.steps.push(unit_command(Phase::Start, SERVER_UNIT, action));
         self.steps.push(Step::WaitUntilServing {
             client: self.options.client.clone(),
@@ -368,6 +387,7 @@ impl PlanBuilder<'_> {
             let action = match (unit.enabled, present.active) {
                 (true, true) if present.is_outdated => UnitAction::Restart,
                 _ if !unit.is_long_running() => continue,
+                (true, false) if self.disabled.contains(&unit.name) => continue,
                 (true, false) if running && self.facts.is_live() => UnitAction::Start,
                 // The timer's schedule may have changed, and a timer applies a new schedule only when it is restarted.
                 (true, true) if self.writes_unit(unit.name) => UnitAction::Restart,
@@ -380,7 +400,7 @@ impl PlanBuilder<'_> {
 
     fn enablement(&mut self, unit: &DesiredUnit) {
         let action = match (unit.enabled, self.facts.unit(unit.name).enabled) {
-            (true, false) => UnitAction::Enable,
+            (true, false) if !self.disabled.contains(&unit.name) => UnitAction::Enable,
             (false, true) => UnitAction::Disable,
             _ => return,
         };
@@ -454,19 +474,4 @@ fn unit_command(phase: Phase, unit: &str, action: UnitAction) -> Step {
         unit: unit.to_owned(),
         action,
     }
-}
-
-fn is_server_input(role: FileRole) -> bool {
-    matches!(role, FileRole::ServerInput | FileRole::Unit { server: true })
-}
-
-fn server_inputs(desired: &DesiredState) -> Sha256Hex {
-    let mut bytes = Vec::new();
-    for file in desired.files.iter().filter(|file| is_server_input(file.role)) {
-        bytes.extend_from_slice(file.path.as_bytes());
-        bytes.push(0);
-        bytes.extend_from_slice(file.content.as_bytes());
-        bytes.push(0);
-    }
-    Sha256Hex::of(&bytes)
 }

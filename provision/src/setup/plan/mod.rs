@@ -3,6 +3,10 @@
 mod builder;
 mod compare;
 mod diff;
+mod disabled_units;
+#[cfg(test)]
+mod reload_tests;
+mod server_change;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -10,4 +14,6 @@ mod tests;
 pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
 pub(crate) use compare::{Conflict, ConflictFacts, ConflictKind};
 pub(crate) use diff::{FileDiff, redact};
+pub(crate) use disabled_units::disabled_by_operator;
+pub(crate) use server_change::{RestartCause, ServerInputs};
 pub(crate) use step::{FinalStep, Phase, Step, UnitStepFacts, WriteReason};

@@ -24,6 +24,7 @@ pub(crate) enum Phase {
     /// The certificates that the server needs are issued.
     Pki,
     Units,
+    Reload,
     Start,
     Wait,
     Timers,
@@ -66,6 +67,7 @@ pub(crate) enum Step {
         path: String,
     },
     ReloadManager,
+    ReloadServer,
     RequestStore {
         data_dir: String,
     },
@@ -106,6 +108,7 @@ impl Phase {
             Phase::Files => "files",
             Phase::Pki => "pki",
             Phase::Units => "units",
+            Phase::Reload => "reload",
             Phase::Start => "start",
             Phase::Wait => "wait",
             Phase::Timers => "timers",
@@ -132,6 +135,7 @@ impl Step {
             Step::MakeCertificates(_) => Phase::Pki,
             Step::RemoveFile { .. } | Step::ReloadManager => Phase::Units,
             Step::RequestStore { .. } => Phase::Start,
+            Step::ReloadServer => Phase::Reload,
             Step::WaitUntilServing { .. } => Phase::Wait,
         }
     }
@@ -155,6 +159,8 @@ impl Step {
             }
             Step::RemoveFile { path } => json!({"action": "remove-file", "path": path}),
             Step::RequestStore { data_dir } => json!({"action": "create-store", "path": data_dir}),
+            // Without the key `unit`, for which earlier releases of `deploy` know only the actions of systemctl.
+            Step::ReloadServer => json!({"action": "reload-server"}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),
             Step::UnitCommand { unit, action, .. } => {
                 json!(UnitStepFacts {
@@ -245,6 +251,7 @@ impl fmt::Display for Step {
                 formatter,
                 "let the server create a new, empty store if {data_dir} has none"
             ),
+            Step::ReloadServer => formatter.write_str("reload the server's settings, without a restart"),
             Step::ReloadManager => formatter.write_str("reload systemd's units"),
             Step::UnitCommand { unit, action, .. } => write!(formatter, "{} {unit}", action.verb()),
             Step::WaitUntilServing { client, timeout } => {

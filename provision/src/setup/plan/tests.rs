@@ -18,20 +18,20 @@ use crate::{config, pki};
 const DEFAULT_CONFIG: &str = "";
 const CHANGED_CONFIG: &str = "[storage]\nquota = \"4GiB\"\n[defrag]\non_calendar = \"Mon 01:00\"\n";
 
-fn plan_for(host: &FakeHost, config: &str, goal: Goal) -> Plan {
+pub(super) fn plan_for(host: &FakeHost, config: &str, goal: Goal) -> Plan {
     let desired = desired_for(config);
     let facts = Facts::gather(host, &desired).expect("facts");
     plan(&desired, &facts, &PlanOptions::for_test(goal))
 }
 
-fn apply(host: &mut FakeHost, config: &str, goal: Goal) -> Result<Plan, ApplyError> {
+pub(super) fn apply(host: &mut FakeHost, config: &str, goal: Goal) -> Result<Plan, ApplyError> {
     let plan = plan_for(host, config, goal);
     execute(host, &desired_for(config), &plan, &mut |_| {})?;
     Ok(plan)
 }
 
 /// A host that was bootstrapped with `config`.
-fn serving(config: &str) -> FakeHost {
+pub(super) fn serving(config: &str) -> FakeHost {
     let mut host = FakeHost::fresh(Target::Live);
     apply(&mut host, config, Goal::Serving).expect("bootstrap");
     host.calls.clear();

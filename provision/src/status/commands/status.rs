@@ -28,7 +28,7 @@ use crate::host::{Host, HostError, ServerBinary, maintenance, unit_failure};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::plan::{Conflict, Goal};
-use crate::setup::{drop_ins, planning, store};
+use crate::setup::{drop_ins, planning, store, unit_overrides};
 use crate::status::live::{self, ClusterQuery, leader_name, responding_summary};
 use crate::{backup, clock, version};
 
@@ -86,6 +86,7 @@ pub(crate) fn run(
     let is_upgrade_pending = planning::show_pending_upgrade(output);
     let in_sync = show_sync(global, output) && !is_upgrade_pending;
     drop_ins::show_ineffective(&prepared, output);
+    unit_overrides::warn(&prepared, output);
     if let Some(loss) = store::loss(&prepared) {
         show(
             output,

@@ -11,11 +11,13 @@ use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::host::prepare::{WhenMissing, applied_configuration, configuration, prepare};
 use crate::host::render::{DesiredState, FileRole};
 use crate::host::state::{Sha256Hex, State};
 use crate::host::{HostError, RealHost, ServerBinary, systemd};
 use crate::paths::{self, SERVER_UNIT};
+use crate::setup::plan::Goal;
+use crate::setup::{planning, reload};
 
 /// Separates the unit's own description from the notices.
 const SEPARATOR: &str = " - PENDING: ";
@@ -113,10 +115,35 @@ fn notices(global: &GlobalArguments) -> Vec<String> {
     }
     match is_configuration_applied(global) {
         Ok(true) => {}
-        Ok(false) => notices.push("provision.toml has changes that are not applied (provision apply)".to_owned()),
-        Err(_) => notices.push("provision.toml cannot be applied (provision plan says why)".to_owned()),
+        Ok(false) => notices.push(format!(
+            "provision.toml has changes that are not applied ({})",
+            way_to_apply(global)
+        )),
+        Err(error) => {
+            let key = reload::invalid_key(&error).map(|key| format!(" because of {key}"));
+            notices.push(format!(
+                "provision.toml cannot be applied{} (provision plan says why)",
+                key.unwrap_or_default()
+            ));
+        }
     }
     notices
+}
+
+/// The command for the pending changes, with the reason if a reload is not enough.
+fn way_to_apply(global: &GlobalArguments) -> String {
+    let (Ok(Some(applied)), Ok(edited)) = (
+        applied_configuration(global),
+        prepare(&global.edited(), WhenMissing::Refuse),
+    ) else {
+        return "provision apply".to_owned();
+    };
+    let plan = planning::make(&edited, Goal::Configured, false);
+    match reload::refusal(&applied, &edited.configuration, &plan) {
+        Some(refusal) => refusal.to_string(),
+        None if edited.facts.unit(SERVER_UNIT).active => "systemctl reload holdfast".to_owned(),
+        None => "provision apply".to_owned(),
+    }
 }
 
 fn is_configuration_applied(global: &GlobalArguments) -> Result<bool, CommandError> {

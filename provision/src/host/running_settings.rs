@@ -1,0 +1,83 @@
+//! The settings of the running server, and the signal that makes it read its environment file again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+
+use super::{Entry, Host, HostError, file_error, systemd};
+use crate::clock;
+use crate::paths::{ENVIRONMENT_FILE, RUNNING_SETTINGS, SERVER_UNIT};
+
+/// A reload reads one small file, so only a server that hangs needs this long.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The content of [`RUNNING_SETTINGS`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct RunningSettings {
+    pub(crate) pid: u32,
+    /// How often this process has handled SIGHUP, and why it refused the last one.
+    pub(crate) attempts: u64,
+    pub(crate) error: Option<String>,
+    /// The variables that this version of the server can reload.
+    pub(crate) reloadable: BTreeSet<String>,
+    /// The text of the environment file whose values are in force.
+    pub(crate) environment: String,
+}
+
+impl RunningSettings {
+    /// `None` if the server is stopped, or cannot reload because it or its unit is older than 0.3.0.
+    pub(crate) fn read(host: &dyn Host) -> Option<RunningSettings> {
+        match host.entry(RUNNING_SETTINGS).ok()? {
+            Entry::File { content, .. } => serde_json::from_slice(&content).ok(),
+            _ => None,
+        }
+    }
+
+    /// The variables that the environment file `wanted` adds, removes or changes.
+    pub(crate) fn changed_variables(&self, wanted: &str) -> BTreeSet<String> {
+        let (old, new) = (assignments(&self.environment), assignments(wanted));
+        let names = old.keys().chain(new.keys());
+        names
+            .filter(|name| old.get(*name) != new.get(*name))
+            .map(ToString::to_string)
+            .collect()
+    }
+}
+
+/// The values keep their quotes, because they are only compared.
+fn assignments(text: &str) -> BTreeMap<&str, &str> {
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
+    lines.filter_map(|line| line.split_once('=')).collect()
+}
+
+/// Returns once the values of the environment file are in force.
+pub(super) fn reload(host: &dyn Host) -> Result<(), HostError> {
+    let wanted = std::fs::read_to_string(ENVIRONMENT_FILE).map_err(file_error("read", ENVIRONMENT_FILE))?;
+    let before = RunningSettings::read(host).unwrap_or_default();
+
+    // A server that has just stopped reads the file when it starts again.
+    let Some(pid) = systemd::main_pid(SERVER_UNIT)? else {
+        return Ok(());
+    };
+    kill(Pid::from_raw(pid.cast_signed()), Signal::SIGHUP)
+        .map_err(|error| file_error("signal", SERVER_UNIT)(error.into()))?;
+
+    let outcome = clock::wait_for(RELOAD_TIMEOUT, || {
+        let now = RunningSettings::read(host)?;
+        let is_response = (now.pid, now.attempts) != (before.pid, before.attempts);
+        match &now.error {
+            _ if now.changed_variables(&wanted).is_empty() => Some(Ok(())),
+            Some(reason) if is_response => Some(Err(HostError::ReloadRefused(reason.clone()))),
+            _ => None,
+        }
+    });
+    outcome.unwrap_or_else(|| {
+        let seconds = RELOAD_TIMEOUT.as_secs();
+        Err(HostError::NotServing(format!(
+            "the server has not confirmed its new settings within {seconds} s"
+        )))
+    })
+}

@@ -1,0 +1,134 @@
+//! Decides what a reload may do. It never restarts the server, and does nothing that needs the operator's consent,
+//! because `systemctl reload` can neither ask nor show a plan.
+
+use std::collections::BTreeSet;
+
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::config::ConfigError;
+use crate::config::protection::PROTECTIONS;
+use crate::host::UnitAction;
+use crate::host::prepare::Configuration;
+use crate::paths::SERVER_UNIT;
+use crate::setup::plan::{Plan, RestartCause, Step};
+use crate::setup::retention;
+
+/// Why a reload cannot execute `plan`, which leads from `applied` to `wanted`.
+pub(crate) fn refusal(applied: &Configuration, wanted: &Configuration, plan: &Plan) -> Option<CommandError> {
+    let apply = Hint::run("run", shell_command!["provision", "apply"]);
+    let see_plan = Hint::run("see", shell_command!["provision", "plan"]);
+    let pending = |cause: String| CommandError::new(ErrorKind::ChangesPending, cause);
+
+    if let Some(conflict) = plan.conflicts.first() {
+        return Some(pending(conflict.to_string()).hint(see_plan));
+    }
+    if let Some(step) = plan.disk.first() {
+        return Some(
+            pending(format!(
+                "node.data_disk needs a step that a reload does not take: {step}"
+            ))
+            .hint(apply),
+        );
+    }
+    if let Some(cause) = &plan.restart_cause {
+        return Some(pending(describe_restart(cause, applied, wanted)).hint(apply));
+    }
+
+    let (old, new) = (&applied.spec, &wanted.spec);
+    for protection in PROTECTIONS {
+        if (protection.is_on)(old) == Some(true) && (protection.is_on)(new) == Some(false) {
+            let cause = format!(
+                "{} turns off {}, which needs your consent",
+                protection.key, protection.name
+            );
+            return Some(CommandError::refused(cause).hint(apply));
+        }
+    }
+    let key = retention::shortened_setting(&old.backup, &new.backup)?;
+    Some(
+        CommandError::refused(format!("a shorter {key} deletes backups, which needs your consent"))
+            .with_hints([see_plan, apply]),
+    )
+}
+
+fn describe_restart(cause: &RestartCause, applied: &Configuration, wanted: &Configuration) -> String {
+    let (old, new) = (&applied.origins, &wanted.origins);
+    let differs = |key: &&String| old.get(*key).map(|old| &old.value) != new.get(*key).map(|new| &new.value);
+    let edited: BTreeSet<&str> = old
+        .keys()
+        .chain(new.keys())
+        .filter(differs)
+        .map(String::as_str)
+        .collect();
+
+    // Of the settings that can cause this restart, name those that were edited. Others only follow from them.
+    let (candidates, fallback) = match cause {
+        RestartCause::Settings(settings) => (settings.clone(), settings.join(", ")),
+        RestartCause::Unit => (
+            vec!["node", "listen", "resources", "tls", "cluster"],
+            format!("the unit {SERVER_UNIT}"),
+        ),
+        RestartCause::OldServer => {
+            return "the running server is too old to reload its settings, so they need a restart".to_owned();
+        }
+    };
+    let is_cause = |key: &&str| {
+        candidates
+            .iter()
+            .any(|setting| key.starts_with(setting.trim_matches(['[', ']'])))
+    };
+    let keys: Vec<&str> = edited.into_iter().filter(is_cause).collect();
+    let subject = if keys.is_empty() { fallback } else { keys.join(", ") };
+    format!("the change of {subject} needs a restart")
+}
+
+/// Removes the steps that would undo `systemctl stop` or `systemctl disable` without anybody seeing them. A reload starts
+/// and enables only the units that the edit turns on. `were_enabled` are those that the last run wanted.
+pub(crate) fn keep_unit_states(plan: &mut Plan, were_enabled: &[String]) {
+    plan.steps.retain(|step| match step {
+        Step::UnitCommand {
+            unit,
+            action: UnitAction::Enable | UnitAction::Start,
+            ..
+        } => !were_enabled.contains(unit),
+        _ => true,
+    });
+}
+
+/// The key in the first invalid line of a configuration, such as `storage.quota`. Unlike the error, it has no value, which
+/// could be a secret.
+pub(crate) fn invalid_key(error: &CommandError) -> Option<String> {
+    let error = error.downcast_ref::<ConfigError>()?;
+    let text = std::fs::read_to_string(&error.source_name).ok()?;
+    key_in_line(&text, error.issues.first()?.line?)
+}
+
+fn key_in_line(text: &str, number: usize) -> Option<String> {
+    let lines: Vec<&str> = text.lines().take(number).map(str::trim).collect();
+    let (key, _) = lines.last()?.split_once('=')?;
+    let section = lines
+        .iter()
+        .rev()
+        .find_map(|line| line.strip_prefix('[')?.split_once(']'));
+    let key = match section {
+        Some((section, _)) => format!("{section}.{}", key.trim()),
+        None => key.trim().to_owned(),
+    };
+    key.chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
+        .then_some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_of_a_line_has_its_section() {
+        let text = "log.level = 1\n[storage] # sizes\nquota = \"lots\"\n\"a secret = 1\n";
+        let keys = [1, 2, 3, 4].map(|number| key_in_line(text, number));
+        assert_eq!(
+            keys.each_ref().map(Option::as_deref),
+            [Some("log.level"), None, Some("storage.quota"), None]
+        );
+    }
+}
