@@ -1,6 +1,7 @@
 //! The member of this host, for commands that replace its data: its directories, its service, its addresses.
 
-use std::os::unix::fs::{MetadataExt, chown};
+use std::fs::Permissions;
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -97,8 +98,8 @@ impl<'a> LocalMember<'a> {
         }
     }
 
-    /// Mounts the data disk of a host that has never run its server. The disk gets the owner of the mount point.
-    pub(crate) fn attach_disk(&self) -> Result<(), CommandError> {
+    /// Mounts the data disk, and creates the directories that were lost. Restored files get the owner of their directory.
+    pub(crate) fn prepare_dirs(&self) -> Result<(), CommandError> {
         if !self.has_service() {
             return Ok(());
         }
@@ -111,11 +112,15 @@ impl<'a> LocalMember<'a> {
         }
 
         if host::is_data_disk_unmounted(self.spec) {
-            let dir = self.data_dir();
-            let owner = std::fs::metadata(dir).map_err(host::file_error("examine", dir.display()))?;
             host::attach_data_disk(self.spec)?;
-            chown(dir, Some(owner.uid()), Some(owner.gid()))
-                .map_err(host::file_error("change the owner of", dir.display()))?;
+        }
+
+        let account = RealHost::open(None)?.service_ids()?;
+        for dir in std::iter::once(self.data_dir()).chain(self.wal_dir()) {
+            std::fs::create_dir_all(dir)
+                .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o700)))
+                .and_then(|()| chown(dir, account.map(|ids| ids.user), account.map(|ids| ids.group)))
+                .map_err(host::file_error("prepare", dir.display()))?;
         }
         Ok(())
     }

@@ -58,7 +58,7 @@ impl<'a> Invocation<'a> {
         ];
 
         for (flag, is_declared) in flags {
-            if self.arguments.value_source(flag) != Some(ValueSource::CommandLine) {
+            if !self.is_given(flag) {
                 continue;
             }
             if self.cluster_file().is_some() {
@@ -78,12 +78,19 @@ impl<'a> Invocation<'a> {
         Ok(())
     }
 
-    /// A command that a unit runs never reads edits that nobody has applied.
+    /// A command that a unit runs never reads edits that nobody has applied. An operator who names the file means them.
     pub(super) fn config_version(&self) -> ConfigVersion {
-        match self.properties.config {
-            Some(version) if !is_run_by_unit() => version,
-            _ => ConfigVersion::Applied,
+        if is_run_by_unit() {
+            ConfigVersion::Applied
+        } else if self.is_given("config") {
+            ConfigVersion::Edited
+        } else {
+            self.properties.config.unwrap_or(ConfigVersion::Applied)
         }
+    }
+
+    fn is_given(&self, flag: &str) -> bool {
+        self.arguments.value_source(flag) == Some(ValueSource::CommandLine)
     }
 
     /// Prepares the process for the command.

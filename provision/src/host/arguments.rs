@@ -35,6 +35,17 @@ pub(crate) struct GlobalArguments {
 }
 
 impl GlobalArguments {
+    /// The flags with which another command works on the same target and configuration.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let mut flags = Vec::new();
+        if self.config != Path::new(paths::CONFIG_FILE) {
+            flags.push(format!("--config={}", self.config.display()));
+        }
+        flags.extend(self.profile.map(|profile| format!("--profile={profile}")));
+        flags.extend(self.root.iter().map(|root| format!("--root={}", root.display())));
+        flags
+    }
+
     /// The same arguments for the edited configuration, to report what is pending.
     pub(crate) fn edited(&self) -> GlobalArguments {
         GlobalArguments {

@@ -1,5 +1,6 @@
 //! Makes, prints and executes the plan for a prepared target.
 
+use provision_base::hint::ShellCommand;
 use provision_base::text::pluralize;
 use serde_json::json;
 
@@ -60,7 +61,7 @@ pub(crate) fn make_complete(
 }
 
 /// Prints a plan that is not going to be executed; `next` is the command that would do so.
-pub(crate) fn preview(prepared: &PreparedTarget, plan: &Plan, output: &Output, next: &str) -> Exit {
+pub(crate) fn preview(prepared: &PreparedTarget, plan: &Plan, output: &Output, next: &ShellCommand) -> Exit {
     if prepared.facts.is_live()
         && let Err(error) = check_data_disk(&prepared.configuration.spec)
     {
@@ -82,6 +83,14 @@ pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
         || prepared.host.unit(SERVER_UNIT).is_ok_and(|unit| unit.active)
 }
 
+/// Says how to start the server, which `apply` does not do.
+pub(crate) fn explain_stopped_server(prepared: &PreparedTarget, output: &Output) {
+    match store::loss(prepared) {
+        Some(loss) => output.line(&format!("The server is not running: {loss}")),
+        None => output.line("The server is not running, and apply does not start it. To start it: provision bootstrap"),
+    }
+}
+
 /// The plan for a prepared target.
 pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool) -> Plan {
     let client = MemberAddress::local(&prepared.configuration.spec);
@@ -93,7 +102,7 @@ pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
             overwrite_drift,
             client,
             certificates: certificates(prepared),
-            has_store: store::exists(prepared),
+            has_store: store::exists(prepared) || prepared.facts.unit(SERVER_UNIT).ready,
             has_had_store: store::has_existed(prepared),
         },
     );
@@ -118,7 +127,7 @@ fn certificates(prepared: &PreparedTarget) -> Option<MissingCertificates> {
 }
 
 /// Prints a plan; `next` is the command that executes it.
-pub(crate) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
+pub(crate) fn show(plan: &Plan, output: &Output, next: &ShellCommand) -> Exit {
     for step in &plan.disk {
         output.log(StepStatus::Pending, DISK_PHASE, &step.to_string(), step.to_json());
     }

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::backup::commands::expired_backups;
-use crate::config::{Backup, Spec};
+use crate::config::{Backup, Retention, Spec};
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::prepare::applied_configuration;
 use crate::output::{Output, StepStatus};
@@ -31,6 +31,18 @@ pub(crate) fn warn(wanted: &Spec, output: &Output) {
     };
     let (old, new) = (&applied.spec.backup, &wanted.backup);
     let warn = |text: String, facts| output.log(StepStatus::Warning, PHASE, &text, facts);
+
+    // A class that a new `retention` leaves out becomes 0, which no changed line shows.
+    if new.retention != old.retention {
+        let describe = |kept: Retention| {
+            format!(
+                "{} hourly, {} daily and {} weekly",
+                kept.hourly, kept.daily, kept.weekly
+            )
+        };
+        let (from, to) = (describe(old.retention), describe(new.retention));
+        warn(format!("{to} backups will be kept instead of {from}"), json!({}));
+    }
 
     let has_shorter_archive = old.archive.enabled && (!new.archive.enabled || new.archive.keep < old.archive.keep);
     if has_shorter_archive && new.archive.enabled {

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use provision_base::hint::ShellCommand;
+
 use crate::checks;
 use crate::client::{ClusterLock, MemberAddress, MemberClient};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
@@ -29,6 +31,17 @@ pub(crate) struct PlanRequest {
 }
 
 impl PlanRequest {
+    /// The command that executes this request's plan.
+    pub(crate) fn command(self, global: &GlobalArguments) -> ShellCommand {
+        let command = match self.goal {
+            Goal::Configured => shell_command!["provision", "apply"],
+            Goal::Serving | Goal::Bootstrapped => shell_command!["provision", "bootstrap"],
+        };
+        command
+            .args(global.flags())
+            .args(self.overwrite_drift.then_some("--overwrite-drift"))
+    }
+
     pub(crate) fn plan(self, global: &GlobalArguments) -> Result<(PreparedTarget, Plan), CommandError> {
         let prepared = prepare(global, self.when_missing)?;
         let plan = planning::make_complete(&prepared, self.goal, self.overwrite_drift)?;

@@ -3,14 +3,26 @@
 
 use std::path::PathBuf;
 
+use provision_base::hint::ShellCommand;
+
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{Cluster, Stage};
+use crate::config::{Cluster, Spec, Stage};
 use crate::host::prepare::PreparedTarget;
 use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
 use crate::paths;
 
 /// Whether the host has a database or a log. The server itself refuses to start with only one of them.
 pub(crate) fn exists(prepared: &PreparedTarget) -> bool {
+    let Parts { has_database, has_log } = parts(prepared);
+    has_database || has_log
+}
+
+struct Parts {
+    has_database: bool,
+    has_log: bool,
+}
+
+fn parts(prepared: &PreparedTarget) -> Parts {
     let (spec, target) = (&prepared.configuration.spec, &prepared.facts.target);
     let member = target.path(spec.data_dir.as_str()).join("member");
     let wal = spec
@@ -19,7 +31,10 @@ pub(crate) fn exists(prepared: &PreparedTarget) -> bool {
         .map_or_else(|| member.join("wal"), |dir| target.path(dir.as_str()));
 
     let mut wal_entries = std::fs::read_dir(wal).into_iter().flatten().flatten();
-    member.join("snap/db").exists() || wal_entries.any(|entry| entry.path().extension() == Some("wal".as_ref()))
+    Parts {
+        has_database: member.join("snap/db").exists(),
+        has_log: wal_entries.any(|entry| entry.path().extension() == Some("wal".as_ref())),
+    }
 }
 
 /// Whether the host has a store, or may have had one.
@@ -43,9 +58,17 @@ pub(crate) fn loss(prepared: &PreparedTarget) -> Option<CommandError> {
     let spec = &prepared.configuration.spec;
     let is_requested = request_path(prepared).exists();
     let may_be_on_disk = is_data_disk_unmounted(spec) && !disk_steps(spec).is_empty();
-    if exists(prepared) || is_requested || may_be_on_disk {
+    // A drop-in may have given a serving member another directory.
+    if is_requested || may_be_on_disk || prepared.facts.unit(paths::SERVER_UNIT).ready {
         return None;
     }
+    let Parts { has_database, has_log } = parts(prepared);
+    let present = match (has_database, has_log) {
+        (true, true) => return None,
+        (true, false) => format!("{} has no log", spec.wal_path()),
+        (false, true) => format!("{} has no database", spec.data_dir),
+        (false, false) => format!("{} is empty", spec.data_dir),
+    };
 
     // Any other host of a cluster asks the other members whether it has served before.
     let membership = prepared.record().filter(|record| record.stage == Stage::Member);
@@ -57,25 +80,35 @@ pub(crate) fn loss(prepared: &PreparedTarget) -> Option<CommandError> {
     };
 
     let has_others = spec.cluster.listed().len() > 1 || membership.is_some_and(|record| record.members.len() > 1);
-    let way_back = if has_others {
-        shell_command!["provision", "replace", spec.fixed_name().unwrap_or("NAME")]
-    } else if spec.backup.archive.enabled {
+    let recreate = shell_command!["provision", "bootstrap", "--recreate", spec.token];
+    let error = CommandError::refused(format!("this host {past}, but {present}"))
+        .hint(Hint::text("if the data still exists, mount its disk or put it back"));
+    Some(if has_others {
+        let replace = shell_command!["provision", "replace", spec.fixed_name().unwrap_or("NAME")];
+        error
+            .hint(Hint::run("if it is lost, on this host", replace))
+            .hint(Hint::run(
+                "if all members have lost theirs, on one host",
+                restore_command(spec),
+            ))
+            .hint(Hint::run(
+                "to start the whole cluster empty on purpose, on every host",
+                recreate,
+            ))
+    } else {
+        error
+            .hint(Hint::run("if it is lost", restore_command(spec)))
+            .hint(Hint::run("to start empty on purpose", recreate))
+    })
+}
+
+/// The restore that loses the least: without `--at`, it would ignore the log archive.
+pub(crate) fn restore_command(spec: &Spec) -> ShellCommand {
+    if spec.backup.archive.enabled {
         shell_command!["provision", "restore", "--at", "latest"]
     } else {
         shell_command!["provision", "restore"]
-    };
-    let recreate = shell_command!["provision", "bootstrap", "--recreate", spec.token];
-    let purpose = if has_others {
-        "to start the whole cluster empty on purpose, on each host"
-    } else {
-        "to start empty on purpose"
-    };
-    Some(
-        CommandError::refused(format!("this host {past}, but {} is empty", spec.data_dir))
-            .hint(Hint::text("if the data still exists, mount its disk or put it back"))
-            .hint(Hint::run("if it is lost, on this host", way_back))
-            .hint(Hint::run(purpose, recreate)),
-    )
+    }
 }
 
 /// Fails unless `bootstrap` may start this host. `recreate` is the cluster's name, if the operator wants an empty store.
@@ -93,11 +126,9 @@ pub(crate) fn check_start(prepared: &PreparedTarget, recreate: Option<&str>) -> 
                 .iter()
                 .fold(spec.data_dir.to_string(), |data, wal| format!("{data} and {wal}"));
             Err(
-                CommandError::refused("this host has data, which --recreate does not delete")
-                    .hint(Hint::run("to keep it", shell_command!["provision", "bootstrap"]))
-                    .hint(Hint::text(format!(
-                        "to start empty, stop the server, and move the content of {dirs} away"
-                    ))),
+                CommandError::refused("this host has data, which --recreate does not delete").hint(Hint::text(
+                    format!("to start empty, stop the server, and move the content of {dirs} away"),
+                )),
             )
         }
         Some(_) => Ok(()),
@@ -118,6 +149,7 @@ mod tests {
     const STARTED: File = (paths::STATE_FILE, r#"{"schema":1,"files":{},"has_had_store":true}"#);
     const EARLIER_RELEASE: File = (paths::STATE_FILE, r#"{"schema":1,"files":{}}"#);
     const DATABASE: File = ("/var/lib/holdfast/member/snap/db", "");
+    const LOG: File = ("/var/lib/holdfast/member/wal/0-0.wal", "");
     const REQUEST: File = ("/var/lib/holdfast/create-store", "");
     const OTHER_FILE: File = ("/var/lib/holdfast/member/notes", "");
 
@@ -144,7 +176,7 @@ mod tests {
         check(&[], None, Exit::Done);
         check(&[CLUSTER_ENV, APPLIED], None, Exit::Done);
         check(&[CLUSTER_ENV, STARTED, REQUEST], None, Exit::Done);
-        check(&[CLUSTER_ENV, STARTED, DATABASE], None, Exit::Done);
+        check(&[CLUSTER_ENV, STARTED, DATABASE, LOG], None, Exit::Done);
     }
 
     #[test]
@@ -160,6 +192,8 @@ mod tests {
             check(files, Some("another-cluster"), Exit::BadConfiguration);
             check(files, Some("holdfast-cluster"), Exit::Done);
         }
+        check(&[STARTED, DATABASE], None, Exit::RefusedForSafety);
+        check(&[STARTED, LOG], None, Exit::RefusedForSafety);
         check(&[STARTED, DATABASE], Some("holdfast-cluster"), Exit::RefusedForSafety);
     }
 }

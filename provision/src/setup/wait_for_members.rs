@@ -98,6 +98,14 @@ pub(crate) fn resolve_srv_members(prepared: &mut PreparedTarget) -> Result<(), C
     Ok(())
 }
 
+/// Makes the creation of the cluster wait for every member, and not only for a quorum. A cluster that is created again has
+/// its old IDs, so it would accept an absent member that returns with its old data.
+pub(crate) fn expect_all_members(spec: &mut Spec) {
+    if let Cluster::Static { members, expect, .. } = &mut spec.cluster {
+        *expect = members.len();
+    }
+}
+
 /// Waits until enough initial members are ready, then records that this host's member may start.
 ///
 /// # Errors

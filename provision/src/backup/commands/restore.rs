@@ -166,7 +166,7 @@ impl<'a> Restore<'a> {
         self.refuse_if_server_is_running()?;
         let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
         let deadline = Deadline::within(RESTORE_TIMEOUT);
-        self.member.attach_disk()?;
+        self.member.prepare_dirs()?;
         let reachable = without_failing_bucket(spec, arguments, output);
         let recovery = self.open_recovery(&reachable)?;
         let selected = arguments.source.select(spec, &recovery, &self.tool, deadline)?;

@@ -104,7 +104,7 @@ mod tests {
         let held = lock_maintenance_or_fail(dir.path()).expect("nobody else runs");
         let refused = lock_maintenance_or_fail(dir.path()).expect_err("held");
         let file = lock_file(dir.path()).display().to_string();
-        let text = refused.to_string();
+        let text = refused.cause().to_string();
         assert!(text.ends_with(&format!("(lock: {file})")), "{text}");
         drop(held);
         lock_maintenance_or_fail(dir.path()).expect("free again");

@@ -41,6 +41,8 @@ const CLUSTER_CASES: [&str; 12] = [
 /// The highest exposure score allowed for the server's unit. systemd expects the score times ten, so this requires 2.0
 /// or better.
 const EXPOSURE_MAX: &str = "--threshold=20";
+/// The limit for a unit that runs as root, which alone costs 0.4.
+const ROOT_EXPOSURE_MAX: &str = "--threshold=21";
 
 fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
@@ -259,7 +261,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
     let data_disk = if ["tls", "full", "fleet"].contains(&case) { 2 } else { 0 };
     let archive = usize::from(case == "full");
     let os_update = 2 * usize::from(case == "full");
-    let expected = 15 + renewal + data_disk + archive + os_update;
+    let expected = 16 + renewal + data_disk + archive + os_update;
     assert_eq!(paths.len(), expected, "server, services, timers");
     (dir, paths)
 }
@@ -295,8 +297,10 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
             // A replacement or a reload may write every file that `provision apply` does.
             .filter(|path| !path.ends_with("holdfast-repair.service") && !path.ends_with("holdfast-reload.service"))
         {
+            let has_user = std::fs::read_to_string(path).expect("a unit").contains("\nUser=");
+            let threshold = if has_user { EXPOSURE_MAX } else { ROOT_EXPOSURE_MAX };
             let finished = Subprocess::new("systemd-analyze")
-                .args(["security", "--offline=true", EXPOSURE_MAX, "--no-pager"])
+                .args(["security", "--offline=true", threshold, "--no-pager"])
                 .arg(path)
                 .run_unchecked()
                 .expect("systemd-analyze must be installed");
@@ -354,7 +358,10 @@ fn spaces_and_percent_signs_are_quoted() {
         "{environment}"
     );
     let unit = content(&desired, "/etc/systemd/system/holdfast.service");
-    assert!(unit.contains("ReadWritePaths=\"/srv/data 100%%/holdfast\"\n"), "{unit}");
+    assert!(
+        unit.contains("ReadWritePaths=\"-/srv/data 100%%/holdfast\"\n"),
+        "{unit}"
+    );
     assert!(
         unit.contains("ETCD_ADVERTISE_CLIENT_URLS=http://%H:12379,http://127.0.0.1:12378"),
         "{unit}"

@@ -96,7 +96,7 @@ proptest! {
             let unit = content(&desired, "/etc/systemd/system/holdfast.service");
             prop_assert_eq!(unit_words(unit, "RequiresMountsFor"), [value.clone()]);
             if value != paths::DATA_DIR {
-                prop_assert_eq!(unit_words(unit, "ReadWritePaths"), [value.clone()]);
+                prop_assert_eq!(unit_words(unit, "ReadWritePaths"), [format!("-{value}")]);
             }
             let environment = content(&desired, paths::ENVIRONMENT_FILE);
             prop_assert_eq!(variable(environment, "ETCD_DATA_DIR"), value.clone());

@@ -1,6 +1,7 @@
 //! `provision apply`: makes the plan and executes it.
 
 use clap::Args;
+use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::bootstrap;
@@ -55,7 +56,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
     let mut ready = rolling_apply::prepare_plan(global, when, request, output)?;
     planning::show_warnings(&ready.prepared, output);
     if !ready.plan.conflicts.is_empty() {
-        return Ok(planning::show(&ready.plan, output, "provision apply"));
+        return Ok(planning::show(&ready.plan, output, &request.command(global)));
     }
     rolling_apply::refuse_taken_port(&ready)?;
 
@@ -77,12 +78,12 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
             None => "provision status",
             Some(_) => "boot the tree, and run there: provision bootstrap",
         };
-        output.line(&format!("{} steps done. Next: {next}", plan.step_count()));
+        output.line(&format!("{} done. Next: {next}", pluralize(plan.step_count(), "step")));
     }
     if global.root.is_none() {
         let spec = &ready.prepared.configuration.spec;
         if !planning::is_server_running_if_enabled(&ready.prepared) {
-            output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
+            planning::explain_stopped_server(&ready.prepared, output);
         } else if plan.restarts_server() {
             output.line(&bootstrap::client_usage_hint(&MemberAddress::local(spec)));
         }

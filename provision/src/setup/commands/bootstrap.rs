@@ -1,6 +1,7 @@
 //! `provision bootstrap`: turns a fresh host into a running member.
 
 use clap::Args;
+use provision_base::text::pluralize;
 use serde_json::json;
 
 use crate::checks::preflight;
@@ -55,6 +56,9 @@ pub(crate) fn run(
         overwrite_drift: arguments.overwrite_drift,
     };
     let recreate = arguments.recreate.as_deref();
+    let next = request
+        .command(global)
+        .args(recreate.map(|name| format!("--recreate={name}")));
     if arguments.plan {
         let (prepared, plan) = request.plan(global)?;
         show_notes(&prepared, output);
@@ -62,7 +66,7 @@ pub(crate) fn run(
             store::check_start(&prepared, recreate)?;
         }
         show_check(&prepared, &plan, output);
-        return Ok(planning::preview(&prepared, &plan, output, "provision bootstrap"));
+        return Ok(planning::preview(&prepared, &plan, output, &next));
     }
 
     let policy = RestartPolicy::InTurn(arguments.wait.as_duration());
@@ -70,7 +74,7 @@ pub(crate) fn run(
     require_binary(&ready.prepared)?;
     show_notes(&ready.prepared, output);
     if !ready.plan.conflicts.is_empty() {
-        return Ok(planning::show(&ready.plan, output, "provision bootstrap"));
+        return Ok(planning::show(&ready.plan, output, &next));
     }
     rolling_apply::refuse_taken_port(&ready)?;
 
@@ -90,6 +94,9 @@ pub(crate) fn run(
         if must_bootstrap {
             let prepared = &mut ready.prepared;
             wait_for_members::resolve_srv_members(prepared)?;
+            if recreate.is_some() {
+                wait_for_members::expect_all_members(&mut prepared.configuration.spec);
+            }
             ensure_certificates(prepared, arguments.overwrite_drift, output)?;
             wait_for_members::wait_for_others(prepared, arguments.wait.as_duration(), output)?;
             ready.plan_again(output)?;
@@ -240,7 +247,10 @@ fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -
     if plan.is_empty() {
         output.line("Nothing changed: the host matches the configuration, and the server is healthy.");
     } else {
-        output.line(&format!("{} steps done, and the server is healthy.", plan.step_count()));
+        output.line(&format!(
+            "{} done, and the server is healthy.",
+            pluralize(plan.step_count(), "step")
+        ));
     }
     output.line(&format!(
         "  member {:x} of cluster {:x}, etcd {} at {url}, revision {}",

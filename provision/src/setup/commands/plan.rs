@@ -35,9 +35,9 @@ pub(super) fn preview(global: &GlobalArguments, request: PlanRequest, output: &O
         planning::show_pending_upgrade(output);
     }
 
-    let exit = planning::preview(&prepared, &plan, output, "provision apply");
+    let exit = planning::preview(&prepared, &plan, output, &request.command(global));
     if plan.conflicts.is_empty() && !planning::is_server_running_if_enabled(&prepared) {
-        output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
+        planning::explain_stopped_server(&prepared, output);
     }
     Ok(exit)
 }

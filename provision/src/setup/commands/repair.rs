@@ -21,6 +21,7 @@ use crate::setup::membership::check_removal;
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 use crate::setup::repair::{LastRepair, require_agreeing_majority};
+use crate::setup::store::restore_command;
 
 const REMOVED: &str = "this member has been removed from its cluster";
 
@@ -49,9 +50,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let via = match contact(spec, prepared.record(), None) {
         Err(ContactError::NoOtherMember) => {
             let why = "no other member is known to have the data";
-            return Err(
-                CommandError::refused(why).hint(Hint::run("restore a backup", shell_command!["provision", "restore"]))
-            );
+            return Err(CommandError::refused(why).hint(Hint::run("restore a backup", restore_command(spec))));
         }
         contact => contact?.via,
     };

@@ -173,8 +173,9 @@ fn running_cluster_is_never_bootstrapped_again() {
             matches!(refusal, BootstrapRefusal::LostData { member: 7, .. }),
             "{refusal}"
         );
+        let refusal = CommandError::from(refusal);
         assert!(refusal.to_string().contains("provision replace a"), "{refusal}");
-        assert_eq!(CommandError::from(refusal).kind().exit().code(), 8);
+        assert_eq!(refusal.exit().code(), 8);
     }
     let assert_refusal = |b: ProbeResult, is_expected: fn(&BootstrapRefusal) -> bool| {
         let refusal = decide(b, ready("c")).expect_err("a cluster exists");

@@ -349,6 +349,9 @@ impl PlanBuilder<'_> {
             self.steps.push(Step::RequestStore {
                 data_dir: desired.data_dir.clone(),
             });
+            // A unit without a store counts as active while systemd waits to start it again.
+            self.act_and_wait(UnitAction::Start);
+            return None;
         }
 
         if !self.facts.unit(SERVER_UNIT).active {

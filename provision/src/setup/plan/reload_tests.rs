@@ -96,6 +96,8 @@ fn timers_return_after_a_teardown() {
     let mut host = serving("");
     host.enabled.clear();
     host.active.clear();
-    apply(&mut host, "", Goal::Serving).expect("applied");
-    assert!(host.enabled.contains(BACKUP_TIMER) && host.active.contains(BACKUP_TIMER));
+    apply(&mut host, "", Goal::Configured).expect("applied");
+    assert!(host.enabled.contains(BACKUP_TIMER));
+    apply(&mut host, "", Goal::Serving).expect("started");
+    assert!(host.active.contains(BACKUP_TIMER));
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
+use crate::command::Failure;
 use crate::host::facts::Facts;
 use crate::host::fake::FakeHost;
 use crate::host::render::desired::PENDING_PATH;
@@ -481,7 +482,7 @@ fn failed_start_keeps_files_and_explains_how_to_resume() {
         let mut host = FakeHost::fresh(Target::Live);
         host.failing_call = Some(broken.to_owned());
         let error = apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect_err(broken);
-        let text = error.to_string();
+        let text = error.with_advice();
         assert!(matches!(error, ApplyError::PartlyDone(_)), "{text}");
         assert!(
             text.contains("Not done:") && text.contains("provision bootstrap"),

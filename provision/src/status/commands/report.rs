@@ -214,15 +214,10 @@ impl SectionSource {
                 };
             }
             SectionSource::Program(program, arguments) => Subprocess::new(program).args(arguments),
-            SectionSource::Subcommand(command) => {
-                let profile = global.profile.map(|profile| format!("--profile={profile}"));
-                Subprocess::new(own_binary.to_string_lossy().into_owned())
-                    .without_variables("JOURNAL_STREAM")
-                    .args(command)
-                    .arg("--config")
-                    .arg(&global.config)
-                    .args(profile)
-            }
+            SectionSource::Subcommand(command) => Subprocess::new(own_binary.to_string_lossy().into_owned())
+                .without_variables("JOURNAL_STREAM")
+                .args(command)
+                .args(global.flags()),
         };
         match child.timeout(SECTION_TIMEOUT).run_unchecked() {
             Ok(result) => {

@@ -84,7 +84,8 @@ pub(crate) fn run(
     show_version(output);
     show_image(output);
     let is_upgrade_pending = planning::show_pending_upgrade(output);
-    let in_sync = show_sync(global, output) && !is_upgrade_pending;
+    let sync = show_sync(global, output);
+    let in_sync = sync == Exit::Done && !is_upgrade_pending;
     drop_ins::show_ineffective(&prepared, output);
     unit_overrides::warn(&prepared, output);
     if let Some(loss) = store::loss(&prepared) {
@@ -96,14 +97,20 @@ pub(crate) fn run(
             json!({ "hints": loss.hints() }),
         );
     }
+    if store::request_path(&prepared).exists() && !store::exists(&prepared) {
+        show(
+            output,
+            false,
+            "data",
+            "provision bootstrap has not finished; the next start creates an empty store",
+            json!({}),
+        );
+    }
     let units = show_units(&prepared, output)?;
-    Ok(show_services(
-        spec,
-        prepared.record(),
-        Some(in_sync),
-        Some(units),
-        output,
-    ))
+    match show_services(spec, prepared.record(), Some(in_sync), Some(units), output) {
+        Exit::ChangesPending if sync != Exit::Done => Ok(sync),
+        exit => Ok(exit),
+    }
 }
 
 /// Prints the rows that need no systemd, and the result. `in_sync` and `units` are the verdicts of the earlier rows, or
@@ -277,13 +284,14 @@ fn show_image(output: &Output) {
     }
 }
 
-fn show_sync(global: &GlobalArguments, output: &Output) -> bool {
+/// Returns the exit code of `provision plan`.
+fn show_sync(global: &GlobalArguments, output: &Output) -> Exit {
     let edited = match prepare(&global.edited(), WhenMissing::Refuse) {
         Ok(edited) => edited,
         Err(error) => {
             let detail = format!("the edited configuration cannot be applied: {error}");
             show(output, false, "config", &detail, json!({ "invalid": true }));
-            return false;
+            return error.exit();
         }
     };
 
@@ -298,7 +306,11 @@ fn show_sync(global: &GlobalArguments, output: &Output) -> bool {
     };
     let facts = json!({ "pending": plan.step_count(), "conflicts": plan.conflicts.len() });
     show(output, plan.is_empty(), "config", &detail, facts);
-    plan.is_empty()
+    if plan.is_empty() {
+        Exit::Done
+    } else {
+        Exit::ChangesPending
+    }
 }
 
 fn show_units(prepared: &PreparedTarget, output: &Output) -> Result<bool, CommandError> {

@@ -15,7 +15,7 @@ use crate::client::{MemberAddress, MemberClient, MemberStatus, health};
 use crate::clock;
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
-use crate::command::{CommandError, Hint};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
@@ -63,7 +63,7 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let pending = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
     if !pending.conflicts.is_empty() {
-        return Ok(planning::show(&pending, output, "provision adopt"));
+        return Ok(planning::show(&pending, output, &shell_command!["provision", "adopt"]));
     }
     let (spec, endpoint) = (&discovered.spec, &discovered.endpoint);
     let lock = turn::wait_for_turn(spec, endpoint, arguments.wait.as_duration(), PHASE, output)?;
