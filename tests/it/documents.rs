@@ -687,6 +687,10 @@ fn flag_tables() -> String {
                 Some((meaning, default)) => (meaning, code(&default[..default.len() - 1])),
                 None => (rest, String::new()),
             };
+            let meaning = match meaning.split_once("[reloadable]") {
+                Some((meaning, _)) => format!("{} ([reloadable](server.md#reloading-settings))", meaning.trim()),
+                None => meaning.to_owned(),
+            };
             tables += &row(&code(&format!("--{name}")), &default, meaning.trim());
         }
     }

@@ -60,6 +60,7 @@ mod quota_guard;
 mod random_requests;
 mod range_stream;
 mod rejoining;
+mod reload;
 mod replay;
 mod runbook_commands;
 mod scrub;

@@ -18,11 +18,11 @@ const GUARDED: [&str; 3] = [
     "--quota-min-history=1s",
 ];
 /// Fills whole pages, so that a record has the same size before and after its commit.
-const VALUE_BYTES: usize = 65_300;
+pub(crate) const VALUE_BYTES: usize = 65_300;
 const PUTS_MAX: usize = 1000;
 
 /// Whether a put is accepted. Other errors than that for no space, such as those of an election, are retried.
-async fn accepts(client: &Client, key: &str, bytes: usize) -> bool {
+pub(crate) async fn accepts(client: &Client, key: &str, bytes: usize) -> bool {
     retry(async || match client.put(key.to_owned(), vec![b'x'; bytes]).await {
         Err(status) if status.code() == Code::ResourceExhausted => {
             assert_eq!(status.message(), "etcdserver: mvcc: database space exceeded");
@@ -35,7 +35,7 @@ async fn accepts(client: &Client, key: &str, bytes: usize) -> bool {
 
 /// Puts until one is refused. With so small a quota, a client could outrun the scans on a busy machine, so near the
 /// quota it writes no faster than the leader decides.
-async fn fill(member: &Member, key: impl Fn(usize) -> String) {
+pub(crate) async fn fill(member: &Member, key: impl Fn(usize) -> String) {
     let client = member.client();
     for number in 0..PUTS_MAX {
         if !accepts(&client, &key(number), VALUE_BYTES).await {
@@ -50,7 +50,7 @@ async fn fill(member: &Member, key: impl Fn(usize) -> String) {
     panic!("no put was refused");
 }
 
-async fn conditions(client: &Client) -> ConditionsResponse {
+pub(crate) async fn conditions(client: &Client) -> ConditionsResponse {
     client
         .conditions
         .clone()
@@ -60,7 +60,7 @@ async fn conditions(client: &Client) -> ConditionsResponse {
         .into_inner()
 }
 
-async fn refused_prefixes(client: &Client) -> Vec<bytes::Bytes> {
+pub(crate) async fn refused_prefixes(client: &Client) -> Vec<bytes::Bytes> {
     retry(async || {
         let filling = conditions(client).await.filling.into_iter();
         let refused: Vec<_> = filling.filter(|it| it.is_refused).map(|it| it.prefix).collect();

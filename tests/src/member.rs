@@ -137,7 +137,8 @@ impl Member {
         }
     }
 
-    pub(crate) fn add_environment(&mut self, variables: &[(impl ToString, impl ToString)]) {
+    /// Sets variables for the next [`Member::launch`]. The last value of a variable wins.
+    pub fn add_environment(&mut self, variables: &[(impl ToString, impl ToString)]) {
         for (name, value) in variables {
             self.environment.push((name.to_string(), value.to_string()));
         }

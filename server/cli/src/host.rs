@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use holdfast_server::config::{DiscoveryTls, UrlTarget};
+use holdfast_server::config::{DiscoveryTls, UrlTarget, environment_file};
 use holdfast_server::for_tools::DialTarget;
 use member::DataDirPaths;
 
@@ -79,12 +79,7 @@ pub(super) fn require_access(path: &Path) -> Result<(), CommandError> {
 impl HostDefaults {
     /// Parses lines of the form `[export ]NAME="VALUE"`. The error is the number of the first invalid line.
     fn parse(text: &str) -> Result<HostDefaults, usize> {
-        (1..)
-            .zip(text.lines().map(str::trim))
-            .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
-            .map(|(number, line)| parse_variable(line).ok_or(number))
-            .collect::<Result<_, _>>()
-            .map(HostDefaults)
+        environment_file::parse(text).map(HostDefaults)
     }
 
     /// The URL of this host's member.
@@ -115,17 +110,6 @@ impl HostDefaults {
     fn path(&self, name: &str) -> Option<PathBuf> {
         self.0.get(name).map(PathBuf::from)
     }
-}
-
-fn parse_variable(line: &str) -> Option<(String, String)> {
-    let line = line.strip_prefix("export ").unwrap_or(line);
-    let (name, quoted) = line.split_once("=\"")?;
-    let mut letters = quoted.strip_suffix('"')?.chars();
-    let mut value = String::new();
-    while let Some(letter) = letters.next() {
-        value.push(if letter == '\\' { letters.next()? } else { letter });
-    }
-    Some((name.to_owned(), value))
 }
 
 fn is_this_host(host: &str) -> bool {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use holdfast_server::config::{Config, ConfigError, Invocation, set_holdfast_version};
+use holdfast_server::config::{ConfigError, ConfigSource, Invocation, set_holdfast_version};
 use holdfast_server::console::{print, print_error};
 use holdfast_server::serve::{self, Signals};
 
@@ -58,15 +58,15 @@ fn run() -> ExitCode {
         Err(error) => return cannot_start_thread(&error),
     };
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
-    match Config::from_process(&arguments, &environment) {
-        Ok(Invocation::Serve(mut config)) => {
+    match ConfigSource::load(arguments, environment) {
+        Ok((Invocation::Serve(mut config), source)) => {
             config.is_managed = holdfast::is_managed(&config.data_dir);
             // A failure to start this thread is ignored: the member then only keeps free memory for longer.
             let _ = thread::Builder::new().name("purge".to_owned()).spawn(purge_free_memory);
-            serve::run(*config, &signals)
+            serve::run(*config, source, &signals)
         }
-        Ok(Invocation::Help(flags)) => print(&format!("{}\n{flags}\n", holdfast::usage())),
-        Ok(Invocation::Print(text)) => print(&format!("{text}\n")),
+        Ok((Invocation::Help(flags), _)) => print(&format!("{}\n{flags}\n", holdfast::usage())),
+        Ok((Invocation::Print(text), _)) => print(&format!("{text}\n")),
         Err(refusal) => {
             print_error(&format!("holdfast: {refusal}"));
             ExitCode::from(ConfigError::EXIT_CODE)

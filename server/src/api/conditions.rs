@@ -24,7 +24,8 @@ impl conditions_server::Conditions for ConditionsService {
         member.caller(&request)?.require_root(&state)?;
         let (used, second) = (used_bytes(&state.view), member.transport.cluster_time().as_secs());
         let report = |quota| rule::report(quota, &state.quota_record, used, second);
-        let budgets = member.space.budgets.iter().map(|(budget, bytes)| BudgetUsage {
+        let budgets = member.space.budgets();
+        let budgets = budgets.iter().map(|(budget, bytes)| BudgetUsage {
             prefix: budget.prefix.clone().into(),
             bytes,
             budget: budget.bytes,
@@ -49,7 +50,7 @@ impl conditions_server::Conditions for ConditionsService {
             header: member.header(state.view.revision()),
             damage: member.scrub.damage.load().as_deref().cloned().unwrap_or_default(),
             scrubbed: member.metrics.scrub.last_success.get(),
-            filling: member.space.quota.map(report).unwrap_or_default(),
+            filling: member.space.guarded_quota().map(report).unwrap_or_default(),
             budgets: budgets.collect(),
             certificates: certificates.collect(),
             clients: clients.collect(),

@@ -153,7 +153,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
             db_size_in_use: to_i64(state.size_in_use),
             is_learner: self.member.is_learner(),
             storage_version: version.to_owned(),
-            db_size_quota: self.member.limits.quota.map_or(NO_QUOTA, to_i64),
+            db_size_quota: self.member.space.quota().map_or(NO_QUOTA, to_i64),
             downgrade_info: Some(DowngradeInfo {
                 enabled: state.downgrade.enabled,
                 target_version: state.downgrade.target_version.clone(),

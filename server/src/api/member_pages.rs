@@ -114,6 +114,10 @@ impl StatusProvider for MemberPages {
         is_allowed.then(|| self.prefix_sizes.metrics(&self.member))
     }
 
+    fn settings(&self) -> Vec<(&'static str, String)> {
+        self.member.settings.borrow().labels()
+    }
+
     fn connected_peers(&self) -> Vec<u64> {
         let (state, transport) = (self.member.state(), self.member.transport());
         state

@@ -20,6 +20,18 @@ pub(super) struct FlagSpec {
     /// The default value as shown in the help text.
     pub(super) default: &'static str,
     pub(super) help: &'static str,
+    pub(super) on_reload: OnReload,
+}
+
+/// What a reload does if a flag has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnReload {
+    /// The running server takes the new value. The flag needs a field in `ReloadableSettings`.
+    Apply,
+    /// Nothing, because only a member without data uses the flag.
+    Ignore,
+    /// The reload fails.
+    Refuse,
 }
 
 /// The types of value that the configuration file accepts.

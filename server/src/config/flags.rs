@@ -3,7 +3,7 @@
 //!
 //! Each flag is a constant, so the compiler warns about dead code if a flag is never read.
 
-use super::flag::{Boolean, Count, Flag, FlagSpec, Integer, Interval, List, Number, Switch, Text, Time};
+use super::flag::{Boolean, Count, Flag, FlagSpec, Integer, Interval, List, Number, OnReload, Switch, Text, Time};
 
 /// Upper bound for `--max-learners`. Each learner puts as much load on the leader as a voter does.
 const LEARNERS_MAX: u64 = 1_000;
@@ -18,11 +18,14 @@ const TOKEN_SECONDS_MAX: u64 = 100 * 366 * 24 * 3600;
 const SPACE_RETURN_PAGES_MAX: u64 = 1 << 18;
 
 /// Defines a constant for each flag, through which its value is read, and a table of all flags for lookup by name. A
-/// line is `CONSTANT: Type(min, max) = "name" "PLACEHOLDER" "default", "help"`, below the title of its section.
+/// line is `CONSTANT: Type(min, max) = "name" "PLACEHOLDER" "default", "help"`, below the title of its section. It
+/// may end in `, on_reload: Variant`, with a variant of [`OnReload`]; the default is `Refuse`.
 macro_rules! flags {
+    (@on_reload) => { OnReload::Refuse };
+    (@on_reload $variant:ident) => { OnReload::$variant };
     ($($topic:literal {
         $($id:ident: $type:ident $(($min:expr, $max:expr))? = $name:literal $placeholder:literal $default:literal,
-            $help:literal;)*
+            $help:literal $(, on_reload: $on_reload:ident)?;)*
     })*) => {
         $($(pub(super) const $id: Flag<$type> = Flag {
             name: $name,
@@ -37,6 +40,7 @@ macro_rules! flags {
             kind: $type::KIND,
             default: $default,
             help: $help,
+            on_reload: flags!(@on_reload $($on_reload)?),
         },)*)*];
     };
 }
@@ -66,41 +70,41 @@ flags! {
         INITIAL_ADVERTISE_PEER_URLS: List = "initial-advertise-peer-urls" "URL,…" "http://localhost:2380",
             "peer URLs to advertise to the other members of a new cluster";
         INITIAL_CLUSTER: List = "initial-cluster" "NAME=URL,…" "<name>=<initial-advertise-peer-urls>",
-            "all members of the cluster, including this one";
+            "all members of the cluster, including this one", on_reload: Ignore;
         INITIAL_CLUSTER_STATE: Text = "initial-cluster-state" "new|existing" "new",
-            "create a new cluster or join an existing one; ignored once the member has data";
+            "create a new cluster or join an existing one; ignored once the member has data", on_reload: Ignore;
         INITIAL_CLUSTER_TOKEN: Text = "initial-cluster-token" "TEXT" "etcd-cluster",
-            "distinguishes clusters created with the same URLs";
+            "distinguishes clusters created with the same URLs", on_reload: Ignore;
         DISCOVERY_SRV: Text = "discovery-srv" "DOMAIN" "",
-            "DNS domain whose SRV records list all members, instead of --initial-cluster";
+            "DNS domain whose SRV records list all members, instead of --initial-cluster", on_reload: Ignore;
         DISCOVERY_SRV_NAME: Text = "discovery-srv-name" "TEXT" "",
-            "suffix of the SRV record names: _etcd-server-TEXT._tcp";
+            "suffix of the SRV record names: _etcd-server-TEXT._tcp", on_reload: Ignore;
         DISCOVERY_TOKEN: Text = "discovery-token" "TOKEN" "",
-            "token under which the members of a new cluster register in an existing etcd";
+            "token under which the members of a new cluster register in an existing etcd", on_reload: Ignore;
         DISCOVERY_ENDPOINTS: List = "discovery-endpoints" "URL,…" "",
-            "client endpoints of that etcd, the discovery service";
+            "client endpoints of that etcd, the discovery service", on_reload: Ignore;
         DISCOVERY_DIAL_TIMEOUT: Time = "discovery-dial-timeout" "TIME" "2s",
-            "timeout for connecting to the discovery service";
+            "timeout for connecting to the discovery service", on_reload: Ignore;
         DISCOVERY_REQUEST_TIMEOUT: Time = "discovery-request-timeout" "TIME" "5s",
-            "timeout for requests to the discovery service";
+            "timeout for requests to the discovery service", on_reload: Ignore;
         DISCOVERY_KEEPALIVE_TIME: Time = "discovery-keepalive-time" "TIME" "2s",
-            "send a keepalive ping when the connection has been idle this long";
+            "send a keepalive ping when the connection has been idle this long", on_reload: Ignore;
         DISCOVERY_KEEPALIVE_TIMEOUT: Time = "discovery-keepalive-timeout" "TIME" "6s",
-            "close the connection when a ping is unanswered for this long";
+            "close the connection when a ping is unanswered for this long", on_reload: Ignore;
         DISCOVERY_INSECURE_TRANSPORT: Boolean = "discovery-insecure-transport" "BOOL" "true",
-            "connect without TLS unless the endpoint is an https URL";
+            "connect without TLS unless the endpoint is an https URL", on_reload: Ignore;
         DISCOVERY_INSECURE_SKIP_TLS_VERIFY: Boolean = "discovery-insecure-skip-tls-verify" "BOOL" "false",
-            "do not verify the discovery service's certificate; for tests only";
+            "do not verify the discovery service's certificate; for tests only", on_reload: Ignore;
         DISCOVERY_CERT: Text = "discovery-cert" "FILE" "",
-            "client certificate for the discovery service, in PEM";
+            "client certificate for the discovery service, in PEM", on_reload: Ignore;
         DISCOVERY_KEY: Text = "discovery-key" "FILE" "",
-            "key of --discovery-cert, in PEM";
+            "key of --discovery-cert, in PEM", on_reload: Ignore;
         DISCOVERY_CACERT: Text = "discovery-cacert" "FILE" "",
-            "CA certificates that verify the discovery service, in PEM";
+            "CA certificates that verify the discovery service, in PEM", on_reload: Ignore;
         DISCOVERY_USER: Text = "discovery-user" "NAME[:PASSWORD]" "",
-            "user to register as";
+            "user to register as", on_reload: Ignore;
         DISCOVERY_PASSWORD: Text = "discovery-password" "PASSWORD" "",
-            "password of --discovery-user";
+            "password of --discovery-user", on_reload: Ignore;
         STRICT_RECONFIG_CHECK: Boolean = "strict-reconfig-check" "BOOL" "true",
             "reject membership changes that would lose the quorum";
         MAX_LEARNERS: Number(0, LEARNERS_MAX) = "max-learners" "N" "1",
@@ -110,15 +114,15 @@ flags! {
     }
     "Limits" {
         QUOTA_BACKEND_BYTES: Integer = "quota-backend-bytes" "BYTES" "0",
-            "database size at which writes are rejected; 0 is 2 GiB, negative is no limit";
+            "database size at which writes are rejected; 0 is 2 GiB, negative is no limit", on_reload: Apply;
         NOSPACE_AUTO_DISARM: Boolean = "nospace-auto-disarm" "BOOL" "false",
-            "disarm the NOSPACE alarm once the database is below its quota again";
+            "disarm the NOSPACE alarm once the database is below its quota again", on_reload: Apply;
         QUOTA_GUARD: Boolean = "quota-guard" "BOOL" "false",
-            "near the quota, compact early and refuse only the prefix that fills the store";
+            "near the quota, compact early and refuse only the prefix that fills the store", on_reload: Apply;
         QUOTA_MIN_HISTORY: Interval = "quota-min-history" "TIME" "5m",
-            "history that an early compaction keeps";
+            "history that an early compaction keeps", on_reload: Apply;
         PREFIX_BUDGETS: List = "prefix-budgets" "PREFIX=BYTES,…" "",
-            "maximum size of the current keys and values under each prefix";
+            "maximum size of the current keys and values under each prefix", on_reload: Apply;
         MAX_REQUEST_BYTES: Number(1, REQUEST_BYTES_MAX) = "max-request-bytes" "BYTES" "1572864",
             "maximum size of a client request";
         ANSWER_MEMORY_BYTES: Number(0, RESPONSE_MEMORY_BYTES_MAX) = "answer-memory-bytes" "BYTES" "0",
@@ -130,9 +134,9 @@ flags! {
     }
     "Compaction of old revisions" {
         AUTO_COMPACTION_MODE: Text = "auto-compaction-mode" "periodic|revision" "periodic",
-            "whether the retention is a time or a number of revisions";
+            "whether the retention is a time or a number of revisions", on_reload: Apply;
         AUTO_COMPACTION_RETENTION: Text = "auto-compaction-retention" "HOURS|TIME|N" "0",
-            "history to keep: hours, a time such as 30m, or revisions; 0 disables";
+            "history to keep: hours, a time such as 30m, or revisions; 0 disables", on_reload: Apply;
         COMPACTION_BATCH_LIMIT: Count = "compaction-batch-limit" "N" "500",
             "revisions scanned in one batch of a compaction";
         COMPACTION_SLEEP_INTERVAL: Interval = "compaction-sleep-interval" "TIME" "2ms",
@@ -240,7 +244,7 @@ flags! {
         COMPACT_HASH_CHECK_TIME: Time = "compact-hash-check-time" "TIME" "1m",
             "interval at which it compares compaction hashes; needs the gate CompactHashCheck";
         LOG_LEVEL: Text = "log-level" "LEVEL" "info",
-            "debug, info, warn, error, dpanic, panic or fatal";
+            "debug, info, warn, error, dpanic, panic or fatal", on_reload: Apply;
         LOG_FORMAT: Text = "log-format" "json|text" "json",
             "one JSON object per line, or human-readable text (alias: console)";
         WARNING_APPLY_DURATION: Time = "warning-apply-duration" "TIME" "100ms",

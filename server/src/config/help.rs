@@ -1,6 +1,6 @@
 use std::fmt::Write;
 
-use super::flag::FlagSpec;
+use super::flag::{FlagSpec, OnReload};
 use super::flags::FLAGS;
 use super::version::{ETCD_VERSION, holdfast_version};
 
@@ -11,7 +11,8 @@ const EXPLANATION_COLUMN: usize = 42;
 pub(super) fn help() -> String {
     let mut text = String::from(
         "Every flag is also an environment variable: --data-dir is ETCD_DATA_DIR.\n\
-         Setting both is an error. Times are written as 500ms, 30s, 1h30m.\n",
+         Setting both is an error. Times are written as 500ms, 30s, 1h30m.\n\
+         On SIGHUP, the server takes the reloadable flags from its configuration file again.\n",
     );
     for section in FLAGS.chunk_by(|flag, next| flag.topic == next.topic) {
         text.push_str(&format!("\n{}:\n", section[0].topic));
@@ -32,6 +33,9 @@ fn write_flag(text: &mut String, flag: &FlagSpec) -> std::fmt::Result {
         head.clear();
     }
     writeln!(text, "{head:EXPLANATION_COLUMN$}{}", flag.help)?;
+    if flag.on_reload == OnReload::Apply {
+        writeln!(text, "{:EXPLANATION_COLUMN$}[reloadable]", "")?;
+    }
     if !flag.default.is_empty() {
         writeln!(text, "{:EXPLANATION_COLUMN$}[default: {}]", "", flag.default)?;
     }

@@ -38,7 +38,7 @@ pub(super) enum RawInvocation {
 }
 
 /// The effective settings by flag name, and notices about ignored or deprecated settings.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct RawSettings {
     pub(super) by_name: SettingMap,
     /// The feature gates that were set through the flags of older etcd releases.

@@ -180,6 +180,20 @@ fn defaults_match_etcd() {
 /// A flag, a valid value, and the resulting difference from the default settings.
 type Accepted = (&'static str, &'static str, fn(&mut Config));
 
+#[test]
+fn exactly_the_reloadable_flags_change_the_reloadable_settings() {
+    let defaults = Config::from_settings(raw::RawSettings::default()).unwrap();
+    for (name, _, change) in ACCEPTED {
+        let mut changed = defaults.clone();
+        change(&mut changed);
+        if changed != defaults {
+            let is_marked = flags::find(name).is_some_and(|spec| spec.on_reload == flag::OnReload::Apply);
+            let is_reloaded = ReloadableSettings::of(&changed) != ReloadableSettings::of(&defaults);
+            assert_eq!(is_marked, is_reloaded, "--{name}");
+        }
+    }
+}
+
 const ACCEPTED: &[Accepted] = &[
     ("data-dir", "/d", |c| {
         c.data_dir = "/d".into();

@@ -43,6 +43,16 @@ const RETENTION_HOURS_MAX: u64 = i64::MAX as u64 / 3_600_000_000_000;
 /// Maximum number of URLs of one kind; more would only slow down every connection attempt.
 pub(super) const URLS_MAX: usize = 64;
 
+impl Invocation {
+    pub(super) fn from_raw(raw: RawInvocation) -> Result<Invocation, ConfigError> {
+        Ok(match raw {
+            RawInvocation::Help => Invocation::Help(help()),
+            RawInvocation::Print(text) => Invocation::Print(text),
+            RawInvocation::Serve(settings) => Invocation::Serve(Box::new(Config::from_settings(settings)?)),
+        })
+    }
+}
+
 impl Config {
     /// Determines the action that `arguments` (without the program's name) and `environment` request. The only I/O is
     /// reading the configuration file, if one is set.
@@ -62,19 +72,15 @@ impl Config {
         environment: &[(OsString, OsString)],
         read_file: impl Fn(&Path) -> io::Result<String>,
     ) -> Result<Invocation, ConfigError> {
-        match raw::collect(arguments, environment, read_file)? {
-            RawInvocation::Help => Ok(Invocation::Help(help())),
-            RawInvocation::Print(text) => Ok(Invocation::Print(text)),
-            RawInvocation::Serve(mut settings) => {
-                adjust::into_range(&mut settings);
-                let add_unknown_keys = |error| match Notice::unknown_keys(&settings.notes) {
-                    Some(keys) => ConfigError::new(format!("{error}; {keys}")),
-                    None => error,
-                };
-                let config = Config::check(&settings).map_err(add_unknown_keys)?;
-                Ok(Invocation::Serve(Box::new(config)))
-            }
-        }
+        Invocation::from_raw(raw::collect(arguments, environment, read_file)?)
+    }
+
+    pub(super) fn from_settings(mut settings: RawSettings) -> Result<Config, ConfigError> {
+        adjust::into_range(&mut settings);
+        Config::check(&settings).map_err(|error| match Notice::unknown_keys(&settings.notes) {
+            Some(keys) => ConfigError::new(format!("{error}; {keys}")),
+            None => error,
+        })
     }
 
     /// The directory of the write-ahead log.

@@ -24,7 +24,7 @@ pub enum Invocation {
     Serve(Box<Config>),
 }
 
-/// The validated settings of a server.
+/// The validated settings of a server, as of its start. `LocalMember::settings` has the reloadable values in force.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// The member's name, not empty.
@@ -213,6 +213,17 @@ pub enum AutoCompaction {
     Periodic(Duration),
     /// Keeps this number of the newest revisions, and compacts all older revisions.
     Revisions(NonZeroU64),
+}
+
+impl AutoCompaction {
+    /// The values of `--auto-compaction-mode` and `--auto-compaction-retention`.
+    pub(crate) fn flag_values(self) -> (&'static str, String) {
+        match self {
+            AutoCompaction::Off => ("periodic", "0s".to_owned()),
+            AutoCompaction::Periodic(retention) => ("periodic", format!("{retention:?}")),
+            AutoCompaction::Revisions(count) => ("revision", count.to_string()),
+        }
+    }
 }
 
 /// How many files of a kind to keep.

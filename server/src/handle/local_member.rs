@@ -16,11 +16,12 @@ use proto::etcdserverpb::{AlarmRequest, CompactionRequest, InternalRaftRequest, 
 use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId, RequestError};
 use storage::disk::Disk;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio_util::task::TaskTracker;
 use tonic::{Response, Status};
 
 use crate::auth::TokenProvider;
+use crate::config::ReloadableSettings;
 use crate::config::identity::NodeIdentity;
 use crate::handle::caller::Caller;
 use crate::handle::status;
@@ -48,8 +49,6 @@ pub(crate) const MESSAGE_OVERHEAD: usize = 512 << 10;
 /// Limits set by the operator.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MemberLimits {
-    /// Database size in bytes at which writes are refused; `None` for no limit.
-    pub quota: Option<u64>,
     /// Maximum size of one request.
     pub request_bytes: usize,
     /// Maximum operations in one list of a transaction.
@@ -122,6 +121,8 @@ pub(crate) struct LocalMember {
     pub(crate) watches: Arc<WatchHub>,
     pub(crate) tokens: Arc<TokenProvider>,
     pub(crate) limits: MemberLimits,
+    /// The reloadable settings in force. Requests read their limits from `space` instead, which takes no lock.
+    pub(crate) settings: watch::Sender<ReloadableSettings>,
     /// Tracks the keys of waiting `Lock` and `Campaign` calls, until each key is kept or deleted.
     pub(crate) queued_keys: TaskTracker,
     pub(crate) read_pools: ReadPools,
@@ -458,7 +459,7 @@ impl LocalMember {
     pub(crate) fn has_space_for(&self, cost: u64) -> bool {
         let size = || self.views.load().size_against_quota(self.space.tolerated_free_bytes());
         let is_full = |quota| cost > 0 && size() + cost >= quota;
-        !self.limits.quota.is_some_and(is_full)
+        !self.space.quota().is_some_and(is_full)
     }
 
     /// Returns an error and raises the NOSPACE alarm if `cost` more bytes would exceed the database quota.
@@ -473,8 +474,8 @@ impl LocalMember {
         let is_raised = self.views.load().alarms.iter().any(|it| it == alarm);
         if !is_raised {
             tracing::warn!(
-                "quota-size-bytes" = self.limits.quota,
-                "quota-size" = self.limits.quota.map(format_size),
+                "quota-size-bytes" = self.space.quota(),
+                "quota-size" = self.space.quota().map(format_size),
                 size = self.views.load().size,
                 advice = "writes are refused until compaction and defragmentation have freed space \
                           and the alarm is disarmed",

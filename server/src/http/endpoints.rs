@@ -31,6 +31,11 @@ pub(crate) trait StatusProvider: Send + Sync + 'static {
         None
     }
 
+    /// The names and values of the settings that the status page shows.
+    fn settings(&self) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
+
     /// The IDs of the peers from which messages are being received.
     fn connected_peers(&self) -> Vec<u64> {
         Vec::new()

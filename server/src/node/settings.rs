@@ -7,7 +7,7 @@ use member::RetentionOptions;
 use storage::disk::Disk;
 
 use crate::config::identity::NodeIdentity;
-use crate::config::{Config, KeepFiles, Quota};
+use crate::config::{Config, KeepFiles};
 use crate::handle::local_member::MemberLimits;
 use crate::peer;
 use crate::startup::data_dir::data_paths;
@@ -45,10 +45,6 @@ fn dial_timeout(config: &Config) -> Duration {
 
 pub(super) fn limits(config: &Config) -> MemberLimits {
     MemberLimits {
-        quota: match config.quota {
-            Quota::Bytes(bytes) => Some(bytes),
-            Quota::Unlimited => None,
-        },
         request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
         txn_operations: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX),
         bcrypt_cost: config.bcrypt_cost,

@@ -19,8 +19,8 @@ use super::settings::{limits, transport_settings};
 use super::thread_starter::{ApplyThreads, RaftThreads, ThreadStarter, cannot_start_thread};
 use crate::api::peer_handler::PeerHandler;
 use crate::auth::TokenProvider;
-use crate::config::Config;
 use crate::config::identity::NodeIdentity;
+use crate::config::{Config, ReloadableSettings};
 use crate::handle::local_member::{LocalMember, MemberLimits, ScrubState, WalLocation};
 use crate::peer::Transport;
 use crate::revision_log::stamp::Stamper;
@@ -106,10 +106,9 @@ impl<'c> Wiring<'c> {
         let started = u64::try_from(clock::since_unix_epoch().as_millis()).unwrap_or_default();
         let first_request_id = first_request_id(identity.member.0, started);
         let limits = limits(config);
-        let space = Arc::new(SpaceGuard::new(
-            limits.quota.filter(|_| config.quota_guard),
-            &config.prefix_budgets,
-        ));
+        let settings = ReloadableSettings::of(config);
+        let space = Arc::new(SpaceGuard::new(&settings.prefix_budgets));
+        space.set_quota(settings.quota, settings.guarded_quota());
         let requests = Arc::new(RequestTracker::new(
             raft.clone(),
             first_request_id,
@@ -343,6 +342,7 @@ impl<'c> Wiring<'c> {
             metrics: self.metrics,
             revision_log: self.revision_log,
             space: self.space,
+            settings: tokio::sync::watch::Sender::new(ReloadableSettings::of(self.config)),
             watcher_memory: MemoryBudget::new("watchers", memory::watcher_bytes()),
             scrub: ScrubState::new(copy_marker),
             stopping: AtomicBool::new(false),

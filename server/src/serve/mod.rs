@@ -2,6 +2,7 @@
 
 mod guarded_disk;
 mod listeners;
+mod reload;
 mod signals;
 mod tls;
 
@@ -16,8 +17,9 @@ use tokio::sync::oneshot;
 
 use self::guarded_disk::{GuardedDisk, LostFile};
 use self::listeners::{Listeners, listen_and_publish, listen_to_peers};
+use self::reload::Reloader;
 pub use self::signals::Signals;
-use crate::config::{Config, Notice};
+use crate::config::{Config, ConfigSource, Notice};
 use crate::handle::local_member::LocalMember;
 use crate::http::ConnectionBudget;
 use crate::node::Node;
@@ -106,10 +108,10 @@ impl ServeError {
 /// Runs a member until SIGTERM or SIGINT, or until it fails.
 ///
 /// The calling thread opens the log, so its stack must have [`state_machine::TXN_STACK_BYTES`].
-pub fn run(mut config: Config, signals: &Signals) -> ExitCode {
+pub fn run(mut config: Config, source: ConfigSource, signals: &Signals) -> ExitCode {
     let unknown_keys = Notice::unknown_keys(&config.notes);
-    let _log = match logging::start(config.log_level, config.log_format, &config.log_outputs) {
-        Ok(guard) => guard,
+    let (_log, log_filter) = match logging::start(config.log_level, config.log_format, &config.log_outputs) {
+        Ok(started) => started,
         Err(error) => {
             let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
             crate::sys::console::print_error(&format!("holdfast: {error}{hint}"));
@@ -127,7 +129,7 @@ pub fn run(mut config: Config, signals: &Signals) -> ExitCode {
         Some(_) => {}
         None => tracing::debug!("failed to detect default host"),
     }
-    match serve_on_runtimes(config, signals) {
+    match serve_on_runtimes(config, Reloader::new(source, log_filter), signals) {
         Ok(()) => ExitCode::SUCCESS,
         Err(ServeError::Removed(removed)) => {
             tracing::warn!("{removed}");
@@ -161,7 +163,7 @@ struct ClientRuntimes {
     calls: Handle,
 }
 
-fn serve_on_runtimes(config: Config, signals: &Signals) -> Result<(), ServeError> {
+fn serve_on_runtimes(config: Config, reloader: Reloader, signals: &Signals) -> Result<(), ServeError> {
     let control = runtime("control")?;
     let listeners = runtime("listeners")?;
     let calls = runtime("calls")?;
@@ -169,7 +171,7 @@ fn serve_on_runtimes(config: Config, signals: &Signals) -> Result<(), ServeError
         listeners: listeners.handle().clone(),
         calls: calls.handle().clone(),
     };
-    let result = control.block_on(serve_guarded(config, &runtimes, signals));
+    let result = control.block_on(serve_guarded(config, reloader, &runtimes, signals));
     for runtime in [calls, listeners, control] {
         runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
     }
@@ -182,7 +184,12 @@ fn runtime(name: &str) -> Result<Runtime, ServeError> {
 }
 
 /// Serves on a [`GuardedDisk`], and stops if the log or the database is lost.
-async fn serve_guarded(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> Result<(), ServeError> {
+async fn serve_guarded(
+    config: Config,
+    reloader: Reloader,
+    runtimes: &ClientRuntimes,
+    signals: &Signals,
+) -> Result<(), ServeError> {
     let disk = Arc::new(GuardedDisk::new(data_paths(&config).db));
     let (report_loss, loss) = oneshot::channel();
     let stop_deadline = async {
@@ -193,7 +200,7 @@ async fn serve_guarded(config: Config, runtimes: &ClientRuntimes, signals: &Sign
         lost
     };
     let result = tokio::select! {
-        result = Box::pin(serve(config, &disk, loss, runtimes, signals)) => result,
+        result = Box::pin(serve(config, reloader, &disk, loss, runtimes, signals)) => result,
         // Exiting is as safe as a crash.
         lost = stop_deadline => Err(lost.into()),
     };
@@ -207,6 +214,7 @@ async fn serve_guarded(config: Config, runtimes: &ClientRuntimes, signals: &Sign
 
 async fn serve(
     config: Config,
+    mut reloader: Reloader,
     guarded_disk: &Arc<GuardedDisk>,
     loss: oneshot::Receiver<LostFile>,
     runtimes: &ClientRuntimes,
@@ -225,9 +233,7 @@ async fn serve(
     metrics.server.set_member_id(identity.member.0);
     report_features(&config, &metrics);
     defragment_at_start(&config, node.member());
-    let quota = node.member().limits().quota;
-    let quota = quota.map_or(-1, |quota| i64::try_from(quota).unwrap_or(i64::MAX));
-    metrics.server.quota_backend_bytes.set(quota);
+    reloader.report_start(node.member());
     tracing::info!(
         "local-member-id" = %identity.member,
         "cluster-id" = format!("{:x}", identity.cluster.0),
@@ -260,6 +266,7 @@ async fn serve(
                 member.transfer_leadership_on_shutdown().await;
                 Ok(())
             }
+            () = reloader.run(&member, signals) => unreachable!("it never ends"),
         }
     };
 
@@ -341,13 +348,13 @@ async fn run_background_tasks(
     member: &Arc<LocalMember>,
     notify: &ServiceNotify,
 ) -> Result<(), ServeError> {
-    let compaction = auto_compaction::run(config.auto_compaction, member.clone());
-    let alarm_disarm = alarm_disarm::run(config.nospace_auto_disarm, member.clone());
+    let compaction = auto_compaction::run(member.clone());
+    let alarm_disarm = alarm_disarm::run(member.clone());
     let corruption = corruption::run(config.corruption_checks, member.clone());
     tokio::select! {
         () = corruption => unreachable!("corruption checks never end"),
         () = scrub::run(config.corruption_checks, member.clone()) => unreachable!("it never ends"),
-        () = quota_guard::run(config, member) => unreachable!("it never ends"),
+        () = quota_guard::run(member) => unreachable!("it never ends"),
         () = cluster_version::run(member.clone()) => unreachable!("it never ends"),
         () = change_times::run(member.clone()) => unreachable!("it never ends"),
         () = alarm_disarm => unreachable!("it never ends"),

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::signal::{SigSet, Signal, raise};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Handles SIGTERM, SIGINT and SIGHUP.
 pub struct Signals {
     is_graceful: Arc<AtomicBool>,
     received: watch::Receiver<Option<Signal>>,
+    hangup: Arc<Notify>,
 }
 
 fn handled() -> SigSet {
@@ -38,15 +39,15 @@ impl Signals {
     pub fn handle() -> io::Result<Signals> {
         let (sender, received) = watch::channel(None);
         let is_graceful = Arc::new(AtomicBool::new(false));
+        let hangup = Arc::new(Notify::new());
         let signals = Signals {
             is_graceful: is_graceful.clone(),
             received,
+            hangup: hangup.clone(),
         };
         let wait = move || loop {
             match handled().wait().expect("the signals are valid") {
-                // Hooks send this after renewing a certificate or rotating a log. Certificates are reloaded
-                // automatically, and systemd would treat termination by SIGHUP as a clean exit.
-                Signal::SIGHUP => tracing::info!("received SIGHUP; there is nothing to reload"),
+                Signal::SIGHUP => hangup.notify_one(),
                 signal if is_graceful.load(Ordering::Acquire) => {
                     sender.send_modify(|it| *it = Some(signal));
                 }
@@ -57,6 +58,11 @@ impl Signals {
             .name("signals".to_owned())
             .spawn::<_, ()>(wait)?;
         Ok(signals)
+    }
+
+    /// Waits for SIGHUP. Signals that arrive while nobody waits complete the next call, and count as one.
+    pub(super) async fn hangup(&self) {
+        self.hangup.notified().await;
     }
 
     /// From this call on, SIGTERM and SIGINT complete the future with their name instead of ending the process.

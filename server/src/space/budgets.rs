@@ -1,22 +1,23 @@
 //! The size of the current keys and values under each prefix that has a budget.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use mvcc::{MvccError, RevisionEvents, View};
 
 use crate::config::PrefixBudget;
 use crate::telemetry::usage::{ScanOptions, UsageByPrefix};
 
-/// Only `apply_thread` updates the sizes, before it responds to a write.
-pub(crate) struct Budgets(Vec<(PrefixBudget, AtomicU64)>);
+/// Only `apply_thread` updates the sizes, before it responds to a write. While a reload measures a new prefix, its
+/// size is only the change since the measured view, and can be negative.
+pub(crate) struct Budgets(Vec<(PrefixBudget, AtomicI64)>);
 
 impl Budgets {
-    pub(super) fn new(budgets: &[PrefixBudget]) -> Budgets {
+    pub(crate) fn new(budgets: &[PrefixBudget]) -> Budgets {
         Budgets(
             budgets
                 .iter()
-                .map(|budget| (budget.clone(), AtomicU64::new(0)))
+                .map(|budget| (budget.clone(), AtomicI64::new(0)))
                 .collect(),
         )
     }
@@ -25,11 +26,31 @@ impl Budgets {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&PrefixBudget, u64)> {
         self.0
             .iter()
-            .map(|(budget, used)| (budget, used.load(Ordering::Relaxed)))
+            .map(|(budget, used)| (budget, u64::try_from(used.load(Ordering::Relaxed)).unwrap_or(0)))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    fn size_of(&self, prefix: &str) -> Option<i64> {
+        let (_, used) = self.0.iter().find(|(budget, _)| budget.prefix == prefix)?;
+        Some(used.load(Ordering::Relaxed))
+    }
+
+    /// Those of `budgets` whose prefix is not counted here, with sizes of zero.
+    pub(crate) fn missing(&self, budgets: &[PrefixBudget]) -> Budgets {
+        let mut missing = Budgets::new(budgets);
+        missing.0.retain(|(budget, _)| self.size_of(&budget.prefix).is_none());
+        missing
+    }
+
+    /// Adds the sizes that `other` has for the same prefixes.
+    pub(crate) fn plus_sizes_of(mut self, other: &Budgets) -> Budgets {
+        for (budget, used) in &mut self.0 {
+            *used.get_mut() += other.size_of(&budget.prefix).unwrap_or(0);
+        }
+        self
     }
 
     /// Reads the whole store, if there is a budget.
@@ -47,7 +68,10 @@ impl Budgets {
             let under = usage
                 .iter()
                 .filter(|(prefix, _)| prefix.starts_with(budget.prefix.as_bytes()));
-            used.store(under.map(|(_, usage)| usage.bytes).sum(), Ordering::Relaxed);
+            used.store(
+                under.map(|(_, usage)| usage.bytes.cast_signed()).sum(),
+                Ordering::Relaxed,
+            );
         }
         Ok(())
     }
@@ -64,9 +88,9 @@ impl Budgets {
                     continue;
                 }
                 if event.kind == mvcc::EventKind::Put {
-                    bytes += (key.len() + event.pair.value().len()) as u64;
+                    bytes += (key.len() + event.pair.value().len()) as i64;
                 }
-                bytes = bytes.saturating_sub(before.current_record(key)?.map_or(0, |it| it.bytes));
+                bytes -= before.current_record(key)?.map_or(0, |it| it.bytes.cast_signed());
             }
             used.store(bytes, Ordering::Relaxed);
         }

@@ -10,14 +10,16 @@ mod model_tests;
 pub(crate) mod prefix_sizes;
 pub(crate) mod rule;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use arc_swap::{ArcSwap, Guard};
 use mvcc::{MvccError, View};
 use proto::etcdserverpb::PutRequest;
 use proto::holdfastpb::QuotaRecord;
 use tokio::sync::Notify;
 
-use self::budgets::Budgets;
+pub(crate) use self::budgets::Budgets;
 pub(crate) use self::essential_keys::last_kubernetes_compaction;
 use self::rule::Quota;
 use crate::config::PrefixBudget;
@@ -29,15 +31,19 @@ const BUDGET_OVERRUN_PERCENT: u64 = 110;
 
 /// Why a write is refused.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Refusal<'g> {
+pub(crate) enum Refusal {
     Quota,
-    Budget(&'g PrefixBudget),
+    Budget(PrefixBudget),
 }
 
 pub(crate) struct SpaceGuard {
-    /// `None` if the quota guard is off.
-    pub(crate) quota: Option<Quota>,
-    pub(crate) budgets: Budgets,
+    /// 0 for no limit.
+    quota: AtomicU64,
+    /// 0 if the quota guard is off.
+    guarded_quota: AtomicU64,
+    budgets: ArcSwap<Budgets>,
+    /// Saves writes the load of `budgets` if there are none.
+    has_budgets: AtomicBool,
     notify_at: AtomicU64,
     has_grown: Notify,
 }
@@ -48,13 +54,42 @@ pub(crate) fn used_bytes(view: &View) -> u64 {
 }
 
 impl SpaceGuard {
-    pub(crate) fn new(quota: Option<u64>, budgets: &[PrefixBudget]) -> SpaceGuard {
+    /// Creates a guard without a quota.
+    pub(crate) fn new(budgets: &[PrefixBudget]) -> SpaceGuard {
         SpaceGuard {
-            quota: quota.map(Quota),
-            budgets: Budgets::new(budgets),
+            quota: AtomicU64::new(0),
+            guarded_quota: AtomicU64::new(0),
+            budgets: ArcSwap::from_pointee(Budgets::new(budgets)),
+            has_budgets: AtomicBool::new(!budgets.is_empty()),
             notify_at: AtomicU64::new(u64::MAX),
             has_grown: Notify::new(),
         }
+    }
+
+    /// The database size at which NOSPACE is raised; `None` for no limit.
+    pub(crate) fn quota(&self) -> Option<u64> {
+        Some(self.quota.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    /// The quota, if the quota guard is on.
+    pub(crate) fn guarded_quota(&self) -> Option<Quota> {
+        let bytes = self.guarded_quota.load(Ordering::Relaxed);
+        (bytes > 0).then_some(Quota(bytes))
+    }
+
+    pub(crate) fn set_quota(&self, quota: Option<u64>, guarded_quota: Option<u64>) {
+        self.quota.store(quota.unwrap_or(0), Ordering::Relaxed);
+        self.guarded_quota.store(guarded_quota.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(crate) fn budgets(&self) -> Guard<Arc<Budgets>> {
+        self.budgets.load()
+    }
+
+    /// Only `apply_thread` may call this, so that the new budgets miss no write.
+    pub(crate) fn set_budgets(&self, budgets: Budgets) {
+        self.has_budgets.store(!budgets.is_empty(), Ordering::Relaxed);
+        self.budgets.store(Arc::new(budgets));
     }
 
     /// Waits until a write finds `bytes` in use. There is only one waiter.
@@ -73,19 +108,21 @@ impl SpaceGuard {
 
     /// Whether [`SpaceGuard::check`] could refuse anything. Every write calls this.
     pub(crate) fn has_limits(&self, view: &View) -> bool {
-        self.quota.is_some_and(|quota| used_bytes(view) >= quota.low_space()) || !self.budgets.is_empty()
+        self.guarded_quota()
+            .is_some_and(|quota| used_bytes(view) >= quota.low_space())
+            || self.has_budgets.load(Ordering::Relaxed)
     }
 
     /// Whether a file of this size must shrink soon. The alarm counts free pages too.
     pub(crate) fn is_file_near_quota(&self, size: u64) -> bool {
-        self.quota
+        self.guarded_quota()
             .is_some_and(|quota| size >= quota.reserve() - quota.allowance())
     }
 
     /// How much of the file may be free pages without counting against the quota. A compaction copies the pages that it
     /// changes, so the file grows by some percent for a moment. That would raise the alarm before the last reserve.
     pub(crate) fn tolerated_free_bytes(&self) -> u64 {
-        self.quota.map_or(0, |quota| quota.0 / 10)
+        self.guarded_quota().map_or(0, |quota| quota.0 / 10)
     }
 
     /// Decides about puts that may be applied together.
@@ -94,14 +131,14 @@ impl SpaceGuard {
         view: &View,
         record: &QuotaRecord,
         puts: &[&PutRequest],
-    ) -> Result<Option<Refusal<'_>>, MvccError> {
+    ) -> Result<Option<Refusal>, MvccError> {
         let mut effects = Vec::new();
         for put in puts {
             effects.push(PutEffect::of(view, put)?);
         }
         let counts = |put: &&PutEffect<'_>| !essential_keys::is_essential(view, put.key, put.bytes);
         let (all, used) = (|| effects.iter().filter(counts), used_bytes(view));
-        for (budget, in_use) in self.budgets.iter() {
+        for (budget, in_use) in self.budgets().iter() {
             let counted = || all().filter(|put| put.key.starts_with(budget.prefix.as_bytes()) && !put.is_mark);
             let added: u64 = counted().map(|put| put.added).sum();
             let limit = if counted().all(|put| put.is_small) {
@@ -110,11 +147,11 @@ impl SpaceGuard {
                 budget.bytes
             };
             if added > 0 && in_use + added > limit {
-                return Ok(Some(Refusal::Budget(budget)));
+                return Ok(Some(Refusal::Budget(budget.clone())));
             }
         }
         // The record is outdated if the leader has no quota guard.
-        let Some(quota) = self.quota.filter(|quota| used >= quota.low_space()) else {
+        let Some(quota) = self.guarded_quota().filter(|quota| used >= quota.low_space()) else {
             return Ok(None);
         };
         let is_in_reserve = used >= quota.reserve();

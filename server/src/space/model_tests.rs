@@ -78,10 +78,12 @@ struct Cluster {
 
 impl Cluster {
     fn new(size: usize, budgets: &[PrefixBudget]) -> Cluster {
+        let guard = SpaceGuard::new(budgets);
+        guard.set_quota(Some(QUOTA), Some(QUOTA));
         Cluster {
             replicas: (0..size).map(|_| Replica::new()).collect(),
             leader: 0,
-            guard: SpaceGuard::new(Some(QUOTA), budgets),
+            guard,
             index: 0,
             puts: 0,
             revisions: Vec::new(),
@@ -181,7 +183,7 @@ impl Cluster {
 
     /// Does what the leader's task does.
     fn run_guard(&mut self) {
-        let quota = self.guard.quota.unwrap();
+        let quota = self.guard.guarded_quota().unwrap();
         let used = used_bytes(&self.view());
         if used < quota.low_space() && *self.record() == QuotaRecord::default() {
             return;
@@ -220,7 +222,12 @@ impl Cluster {
     }
 
     fn refused(&self) -> Vec<String> {
-        let report = rule::report(self.guard.quota.unwrap(), &self.record(), used_bytes(&self.view()), 0);
+        let report = rule::report(
+            self.guard.guarded_quota().unwrap(),
+            &self.record(),
+            used_bytes(&self.view()),
+            0,
+        );
         let refused = report.iter().filter(|it| it.is_refused);
         refused
             .map(|it| String::from_utf8_lossy(&it.prefix).into_owned())
@@ -399,7 +406,7 @@ fn general_growth_is_blamed_on_nobody_and_refused_only_in_the_last_reserve() {
     let key = |index: u64| format!("/registry/kind-{}/{index}", index % 13);
     cluster.fill(key, 95);
     let report = rule::report(
-        cluster.guard.quota.unwrap(),
+        cluster.guard.guarded_quota().unwrap(),
         &cluster.record(),
         used_bytes(&cluster.view()),
         0,
@@ -424,7 +431,7 @@ fn kubernetes_works_beyond_a_budget() {
     for number in 0..5 {
         assert!(cluster.put(&format!("/registry/pods/{number}"), VALUE_BYTES));
     }
-    cluster.guard.budgets.measure(&cluster.view()).unwrap();
+    cluster.guard.budgets().measure(&cluster.view()).unwrap();
     assert_kubernetes_works(&mut cluster, "/registry/pods/0");
     let accepted = (0..300).filter(|it| cluster.put(&format!("/registry/leases/kube-system/{it}"), 100));
     assert_eq!(accepted.count(), 255);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::config::{AutoCompaction, Config, ETCD_VERSION, InitialClusterState, KeepFiles, Quota, holdfast_version};
+use crate::config::{Config, ETCD_VERSION, InitialClusterState, KeepFiles, Quota, holdfast_version};
 use crate::startup::data_dir::data_paths;
 use crate::sys::memory;
 
@@ -66,11 +66,7 @@ fn settings(config: &Config) -> Value {
     settings["listen-client-urls"] = string_array(&config.listen_client_urls);
     settings["listen-metrics-urls"] = string_array(&config.listen_metrics_urls);
     settings["initial-cluster"] = initial_cluster(config).into();
-    let (mode, retention) = match config.auto_compaction {
-        AutoCompaction::Off => ("periodic", "0s".to_owned()),
-        AutoCompaction::Periodic(retention) => ("periodic", format_duration(retention)),
-        AutoCompaction::Revisions(count) => ("revision", count.to_string()),
-    };
+    let (mode, retention) = config.auto_compaction.flag_values();
     settings["auto-compaction-mode"] = mode.into();
     settings["auto-compaction-retention"] = retention.into();
     settings

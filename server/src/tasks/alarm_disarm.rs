@@ -17,23 +17,23 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const QUOTA_PERCENT: u64 = 90;
 
 /// Runs until the future is dropped. Every member does this, because the leader may run etcd.
-pub(crate) async fn run(disarms_nospace: bool, member: Arc<LocalMember>) {
+pub(crate) async fn run(member: Arc<LocalMember>) {
     let own_nospace = Alarm {
         member: member.identity().member,
         kind: AlarmKind::NoSpace,
     };
-    let quota = member.limits().quota.filter(|_| disarms_nospace);
     loop {
         tokio::time::sleep(INTERVAL).await;
         let (alarms, members, size) = {
             let state = member.state();
             (state.alarms.clone(), state.members.clone(), state.size)
         };
-        let has_space = quota.is_some_and(|quota| size < quota / 100 * QUOTA_PERCENT);
+        let (quota, disarms_nospace) = (member.space.quota(), member.settings.borrow().nospace_auto_disarm);
+        let has_space = quota.is_none_or(|quota| size < quota / 100 * QUOTA_PERCENT);
         for alarm in alarms.iter() {
             if members.is_removed(alarm.member) && disarm(&member, alarm).await {
                 tracing::warn!(member = %alarm.member, alarm = alarm.kind.name(), "cleared the alarm of a removed member");
-            } else if alarm == own_nospace && has_space && disarm(&member, alarm).await {
+            } else if alarm == own_nospace && disarms_nospace && has_space && disarm(&member, alarm).await {
                 member.metrics().space.alarms_cleared.inc();
                 tracing::warn!(
                     size,

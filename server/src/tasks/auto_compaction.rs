@@ -26,18 +26,32 @@ const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 /// How many times per interval the revision is sampled.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
-/// Runs automatic compaction in the given mode until the future is dropped.
-pub(crate) async fn run(mode: AutoCompaction, member: Arc<LocalMember>) {
-    match mode {
-        AutoCompaction::Off => std::future::pending().await,
-        AutoCompaction::Periodic(period) => periodic(period, &member).await,
-        AutoCompaction::Revisions(keep) => by_revisions(keep, &member).await,
+/// Runs automatic compaction in the mode in force until the future is dropped.
+pub(crate) async fn run(member: Arc<LocalMember>) {
+    let mut settings = member.settings.subscribe();
+    let mut history = RevisionSamples::new(Duration::MAX);
+    loop {
+        let mode = settings.borrow().auto_compaction;
+        let compacting = async {
+            match mode {
+                AutoCompaction::Off => std::future::pending().await,
+                AutoCompaction::Periodic(period) => periodic(period, &mut history, &member).await,
+                AutoCompaction::Revisions(keep) => by_revisions(keep, &member).await,
+            }
+        };
+        tokio::select! {
+            // The change comes first, so that no compaction starts with the old retention.
+            biased;
+            _ = settings.wait_for(|new| new.auto_compaction != mode) => {}
+            () = compacting => unreachable!("it never ends"),
+        }
     }
 }
 
-async fn periodic(period: Duration, member: &LocalMember) {
-    let sample_interval = period.min(PERIODIC_INTERVAL_MAX) / SAMPLES_PER_INTERVAL;
-    let mut history = RevisionSamples::new(period);
+async fn periodic(period: Duration, history: &mut RevisionSamples, member: &LocalMember) {
+    // A sample is used only once it is a whole period old, so the samples of another period stay valid.
+    history.period = period;
+    let sample_interval = history.interval() / SAMPLES_PER_INTERVAL;
     loop {
         tokio::time::sleep(sample_interval).await;
         let revision = member.state().view.revision();
@@ -88,7 +102,6 @@ pub(super) async fn compact(revision: Revision, member: &LocalMember) -> bool {
 /// Past revisions, and when each was current.
 struct RevisionSamples {
     period: Duration,
-    interval: Duration,
     samples: VecDeque<(Instant, Revision)>,
     /// The last compaction, and when it succeeded.
     last: Option<(Instant, Revision)>,
@@ -96,13 +109,16 @@ struct RevisionSamples {
 
 impl RevisionSamples {
     fn new(period: Duration) -> RevisionSamples {
-        let interval = period.min(PERIODIC_INTERVAL_MAX);
         RevisionSamples {
             period,
-            interval,
             samples: VecDeque::new(),
             last: None,
         }
+    }
+
+    /// The time between two compactions.
+    fn interval(&self) -> Duration {
+        self.period.min(PERIODIC_INTERVAL_MAX)
     }
 
     /// Records the current revision. Returns the revision of one period ago as the revision to compact at, provided
@@ -114,7 +130,9 @@ impl RevisionSamples {
             self.samples.pop_front();
         }
         let (at, old) = *self.samples.front().filter(|sample| old_enough(sample))?;
-        let due = self.last.is_none_or(|last| now.duration_since(last.0) >= self.interval);
+        let due = self
+            .last
+            .is_none_or(|last| now.duration_since(last.0) >= self.interval());
         let new = self.last.is_none_or(|last| last.1 != old);
         if !due || !new {
             return None;
@@ -148,6 +166,19 @@ mod tests {
         }
         // The first compaction happens after an hour, at the revision of an hour ago; further ones follow hourly.
         assert_eq!(compacted, [(10, 100), (20, 110), (30, 120)]);
+    }
+
+    #[test]
+    fn changed_period_uses_only_samples_that_are_old_enough() {
+        let start = clock::monotonic();
+        for (period, expected) in [(5, Some(Revision(15))), (30, None)] {
+            let mut history = RevisionSamples::new(Duration::from_secs(10));
+            for second in 0..20 {
+                history.sample(start + Duration::from_secs(second), Revision(second.cast_signed()));
+            }
+            history.period = Duration::from_secs(period);
+            assert_eq!(history.sample(start + Duration::from_secs(20), Revision(20)), expected);
+        }
     }
 
     #[test]

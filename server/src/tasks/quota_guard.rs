@@ -12,7 +12,7 @@ use proto::holdfastpb::QuotaRecord;
 use tonic::Status;
 
 use super::auto_compaction;
-use crate::config::{AutoCompaction, Config};
+use crate::config::{AutoCompaction, ReloadableSettings};
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::space::prefix_sizes::PrefixSizes;
@@ -44,14 +44,52 @@ impl Schedule {
 }
 
 /// Runs until the future is dropped.
-pub(crate) async fn run(config: &Config, member: &Arc<LocalMember>) {
-    let Some(quota) = member.space.quota else {
-        return std::future::pending().await;
-    };
-    tokio::join!(lead(config, member, quota), log_changes(member, quota));
+pub(crate) async fn run(member: &Arc<LocalMember>) {
+    tokio::join!(follow_settings(member), log_changes(member));
 }
 
-async fn lead(config: &Config, member: &Arc<LocalMember>, quota: Quota) {
+/// Restarts [`lead`] whenever a reload changes the settings.
+async fn follow_settings(member: &Arc<LocalMember>) {
+    let mut updates = member.settings.subscribe();
+    let mut previous_quota = None;
+    loop {
+        let settings = updates.borrow().clone();
+        let quota = settings.guarded_quota();
+        let is_relaxed = previous_quota.is_some_and(|previous| quota.is_none_or(|quota| quota > previous));
+        let guarding = async {
+            if is_relaxed {
+                clear_record(member).await;
+            }
+            previous_quota = quota;
+            lead(&settings, member).await;
+        };
+        tokio::select! {
+            // The change comes first, so that a scan that began with the old retention compacts nothing.
+            biased;
+            _ = updates.wait_for(|new| *new != settings) => {}
+            () = guarding => unreachable!("it never ends"),
+        }
+    }
+}
+
+/// Ends the refusals, if this member is the leader. They rest on the allowance of a quota that no longer applies, and
+/// the rule alone would keep them until the store is below 70 % of the new one.
+async fn clear_record(member: &LocalMember) {
+    while member.is_leader()
+        && let Err(status) = store(member, Term(member.consensus.term()), QuotaRecord::default()).await
+    {
+        tracing::warn!(
+            error = status.message(),
+            "the quota guard cannot end its refusals; will retry"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn lead(settings: &ReloadableSettings, member: &Arc<LocalMember>) {
+    let Some(quota) = member.space.guarded_quota() else {
+        return std::future::pending().await;
+    };
     let mut schedule: Option<Schedule> = None;
     let mut leaders = member.consensus.watch_leader();
     loop {
@@ -86,7 +124,7 @@ async fn lead(config: &Config, member: &Arc<LocalMember>, quota: Quota) {
                 continue;
             }
             last => {
-                let result = scan_and_act(config, member, quota, term, last.is_none()).await;
+                let result = scan_and_act(settings, member, quota, term, last.is_none()).await;
                 result.map(|next| *last = Some(next))
             }
         };
@@ -98,7 +136,7 @@ async fn lead(config: &Config, member: &Arc<LocalMember>, quota: Quota) {
 }
 
 async fn scan_and_act(
-    config: &Config,
+    settings: &ReloadableSettings,
     member: &Arc<LocalMember>,
     quota: Quota,
     term: Term,
@@ -106,7 +144,7 @@ async fn scan_and_act(
 ) -> Result<Schedule, Status> {
     let state = member.state();
     let before = state.quota_record.clone();
-    let (regular, min_history, scanner) = (config.auto_compaction, config.quota_min_history, member.clone());
+    let (regular, min_history, scanner) = (settings.auto_compaction, settings.quota_min_history, member.clone());
     let started = clock::monotonic();
     let scanned = run_blocking(move || {
         let horizon = horizon(&scanner, &state.view, regular, min_history);
@@ -181,14 +219,15 @@ async fn store(member: &LocalMember, term: Term, record: QuotaRecord) -> Result<
     Ok(())
 }
 
-async fn log_changes(member: &LocalMember, quota: Quota) {
+async fn log_changes(member: &LocalMember) {
     // Each prefix with its cause, and whether it is refused.
     let mut logged: BTreeSet<(Bytes, bool, bool)> = BTreeSet::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (state, second) = (member.state(), member.transport.cluster_time().as_secs());
         let before = std::mem::take(&mut logged);
-        for filling in rule::report(quota, &state.quota_record, used_bytes(&state.view), second) {
+        let report = |quota| rule::report(quota, &state.quota_record, used_bytes(&state.view), second);
+        for filling in member.space.guarded_quota().map(report).unwrap_or_default() {
             let entry = (filling.prefix.clone(), filling.is_history, filling.is_refused);
             if !before.contains(&entry) {
                 let message = match (filling.prefix.is_empty(), filling.is_history, filling.is_refused) {

@@ -17,10 +17,10 @@ use time::OffsetDateTime;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Layer, Registry, reload};
 
 use crate::config::{LogFormat, LogLevel, LogOutput};
 use crate::sys::clock;
@@ -55,29 +55,45 @@ impl Drop for LogGuard {
     }
 }
 
+/// Changes the level of the running log. Each call site caches whether it is enabled, so a disabled line takes no lock.
+pub(crate) struct LogFilter(reload::Handle<Targets, Registry>);
+
+impl LogFilter {
+    pub(crate) fn set_level(&self, level: LogLevel) {
+        self.0
+            .reload(targets(level))
+            .expect("the global subscriber is never dropped");
+    }
+}
+
 /// Starts the log of this process: every line goes to each of `outputs`.
 ///
 /// # Errors
 /// If the log is already running, or a file cannot be opened.
-pub(crate) fn start(level: LogLevel, format: LogFormat, outputs: &[LogOutput]) -> Result<LogGuard, LogError> {
+pub(crate) fn start(
+    level: LogLevel,
+    format: LogFormat,
+    outputs: &[LogOutput],
+) -> Result<(LogGuard, LogFilter), LogError> {
     let mut guard = LogGuard(Vec::new());
     let outputs = outputs.iter().map(|output| {
         let (target, to_journal) = open(output)?;
         let queue = LogQueue::start(target).map_err(LogError::Thread)?;
         guard.0.push(queue.clone());
-        let lines = LineLayer {
+        Ok(LineLayer {
             limit: WarningLimit::default(),
             format,
             to_journal,
             queue,
-        };
-        Ok(lines.with_filter(targets(level)))
+        })
     });
+    let (filter, handle) = reload::Layer::new(targets(level));
     tracing_subscriber::registry()
+        .with(filter)
         .with(outputs.collect::<Result<Vec<_>, _>>()?)
         .try_init()
         .map_err(|_| LogError::AlreadyStarted)?;
-    Ok(guard)
+    Ok((guard, LogFilter(handle)))
 }
 
 type LogWriter = Box<dyn Write + Send>;

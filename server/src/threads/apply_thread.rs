@@ -27,7 +27,7 @@ use crate::auth::TokenProvider;
 use crate::config::DefragPace;
 use crate::peer::Transport;
 use crate::revision_log::RevisionLog;
-use crate::space::SpaceGuard;
+use crate::space::{Budgets, SpaceGuard};
 use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_request;
@@ -78,6 +78,8 @@ pub(crate) struct ApplyThread {
     watches: Arc<WatchHub>,
     tokens: Arc<TokenProvider>,
     space: Arc<SpaceGuard>,
+    /// See [`ApplyInput::PrepareBudgets`].
+    prepared_budgets: Option<Budgets>,
     copy_marker: Arc<CopyMarker>,
     metrics: Arc<Metrics>,
     revision_log: Arc<RevisionLog>,
@@ -184,6 +186,7 @@ impl ApplyThread {
             watches: channels.watches,
             tokens: channels.tokens,
             space: channels.space,
+            prepared_budgets: None,
             copy_marker: channels.copy_marker,
             revision_log: channels.revision_log,
             members: MemberChanges::new(id, channels.transport.clone(), channels.failure),
@@ -206,7 +209,7 @@ impl ApplyThread {
 
     /// Runs the thread's loop until the thread receives [`ApplyInput::Stop`].
     pub(crate) fn run(mut self) -> Result<(), StateMachineError> {
-        self.space.budgets.measure(&self.views.load().view)?;
+        self.space.budgets().measure(&self.views.load().view)?;
         loop {
             let wait = self.next_wait();
             match self.inbox.recv_timeout(wait) {
@@ -278,6 +281,14 @@ impl ApplyThread {
                 ApplyInput::AwaitCompaction(at, waiting) => {
                     self.apply_loop.await_compaction(at, waiting);
                 }
+                ApplyInput::PrepareBudgets(budgets, reply) => {
+                    self.prepared_budgets = Some(Budgets::new(&budgets).plus_sizes_of(&self.space.budgets()));
+                    // The changes of this batch are counted below, so they follow the published view too.
+                    let _ = reply.send(self.views.load().view.clone());
+                }
+                ApplyInput::EnforceBudgets(added, reply) => {
+                    let _ = reply.send(self.enforce_budgets(&added));
+                }
                 ApplyInput::Ping(reply) => pings.push(reply),
                 ApplyInput::Stop => keep_running = false,
             }
@@ -297,7 +308,10 @@ impl ApplyThread {
             self.lessor.apply_changes(leases, self.apply_loop.applied());
             self.tokens.apply_changes(auth);
             self.revision_log.authors.record(authors);
-            self.space.budgets.update(&self.views.load().view, &keys)?;
+            self.space.budgets().update(&self.views.load().view, &keys)?;
+            if let Some(prepared) = &self.prepared_budgets {
+                prepared.update(&self.views.load().view, &keys)?;
+            }
             self.publish();
             self.space.observe(&self.views.load().view);
             self.count_put_bytes(&keys);
@@ -326,6 +340,14 @@ impl ApplyThread {
             self.install(&received)?;
         }
         Ok(keep_running)
+    }
+
+    fn enforce_budgets(&mut self, added: &Budgets) -> bool {
+        let Some(prepared) = self.prepared_budgets.take() else {
+            return false;
+        };
+        self.space.set_budgets(prepared.plus_sizes_of(added));
+        true
     }
 
     fn count_put_bytes(&self, changes: &[RevisionEvents]) {
@@ -463,7 +485,8 @@ impl ApplyThread {
         self.tokens.apply_changes(vec![AuthChange::AllTokensRevoked]);
         self.alarms.update(self.apply_loop.machine().alarms());
         self.publish();
-        self.space.budgets.measure(&self.views.load().view)?;
+        self.space.budgets().measure(&self.views.load().view)?;
+        self.prepared_budgets = None;
         let current_revision = self.apply_loop.machine().view().revision();
         self.revision_log.record_snapshot(mark.index.0, current_revision.0);
         self.watches.skip_to(revision.next(), current_revision);

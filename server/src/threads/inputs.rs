@@ -9,11 +9,13 @@ use consensus::{
     ConfState, ConfigurationChange, DeathEvidence, Entry, Envelope, Index, LogRead, NodeId, Progress, SnapshotReceived,
     Term,
 };
-use mvcc::Revision;
+use mvcc::{Revision, View};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::{Batch, CheckpointId, Committed, DefragPass};
 use tokio::sync::oneshot;
 
+use crate::config::PrefixBudget;
+use crate::space::Budgets;
 use crate::telemetry::trace::{CommittedEntries, Trace};
 
 /// Requests to `raft_thread`.
@@ -89,6 +91,11 @@ pub(crate) enum ApplyInput {
     Defragment(oneshot::Sender<()>),
     /// Reply when the compaction at this revision has finished.
     AwaitCompaction(Revision, oneshot::Sender<Committed>),
+    /// Count changes for these budgets, without enforcing them yet. Reply with the view that the changes follow.
+    PrepareBudgets(Vec<PrefixBudget>, oneshot::Sender<View>),
+    /// Enforce the prepared budgets, given the sizes of their new prefixes in that view. Reply with false if a snapshot
+    /// has replaced the state since, so that they must be prepared again.
+    EnforceBudgets(Budgets, oneshot::Sender<bool>),
     /// Reply once all earlier inputs are applied and published.
     Ping(oneshot::Sender<()>),
     /// Commit what is applied, and stop.

@@ -1,6 +1,6 @@
 //! The status page: three static files for browsers. They read their data from the JSON gateway, with the permissions
-//! of the user who signs in, and never write. `/status/peers` lists the connected members, which `/metrics` exposes
-//! publicly as well.
+//! of the user who signs in, and never write. `/status/peers` lists the connected members, and `/status/settings` the
+//! settings in force. `/metrics` exposes both publicly as well.
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
@@ -28,6 +28,11 @@ pub(super) fn handle(member: &dyn StatusProvider, method: &Method, path: &str) -
             let peers = member.connected_peers();
             let ids: Vec<String> = peers.iter().map(u64::to_string).collect();
             let json = serde_json::json!({ "connected": ids });
+            ("application/json", json.to_string().into())
+        }
+        "/settings" => {
+            let mut json = serde_json::Value::from_iter(member.settings());
+            json["last_reload_successful"] = (member.metrics().config.last_reload_successful.get() == 1).into();
             ("application/json", json.to_string().into())
         }
         _ => return None,

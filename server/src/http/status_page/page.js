@@ -127,7 +127,7 @@ let first = null;
 
 function showSpace(status) {
   const used = Number(status.dbSizeInUse ?? 0);
-  const quota = Number(status.dbSizeQuota ?? 0);
+  const quota = Math.max(0, Number(status.dbSizeQuota ?? 0));
   const now = Date.now() / 1000;
   first ??= { used, now };
   let text = quota ? `${size(used)} of ${size(quota)} in use.` : `${size(used)} in use.`;
@@ -143,16 +143,35 @@ function showSpace(status) {
   at("meter").value = quota ? used / quota : 0;
 }
 
+function showSettings(settings) {
+  const retention = settings.auto_compaction_retention;
+  // The server counts in seconds. Larger units are used only where they are exact.
+  const seconds = Number(retention.replace(/s$/, ""));
+  let kept = `${retention} of history`;
+  if (settings.auto_compaction_mode === "revision") kept = `${retention} revisions`;
+  else if (seconds % 3600 === 0) kept = `${seconds / 3600}h of history`;
+  else if (seconds % 60 === 0) kept = `${seconds / 60}m of history`;
+
+  const sentences = [
+    seconds === 0 ? "Automatic compaction is off." : `Automatic compaction keeps ${kept}.`,
+    `The quota guard is ${settings.quota_guard === "true" ? "on" : "off"}.`,
+    `The log level is ${settings.log_level}.`,
+  ];
+  if (!settings.last_reload_successful) sentences.push("The last reload was refused; the log says why.");
+  at("settings").textContent = sentences.join(" ");
+}
+
 /** The arguments of the last `showMembers`, for details that arrive later. */
 let latest = null;
 
 /** Updates the headline, the members and the space from what this page's own member reports. */
 async function showCluster() {
   const quick = { timeout: STATUS_TIMEOUT_MS };
-  const [own, { members }, { connected }] = await Promise.all([
+  const [own, { members }, { connected }, settings] = await Promise.all([
     call("/v3/maintenance/status", {}, quick),
     call("/v3/cluster/member/list", { linearizable: false }, quick),
     call("/status/peers", null, quick),
+    call("/status/settings", null, quick),
   ]);
   members.sort((left, right) => nameOf(left).localeCompare(nameOf(right), "en", { numeric: true }));
   const others = members.filter((member) => member.ID !== own.header.member_id);
@@ -179,6 +198,7 @@ async function showCluster() {
   showState(problems.join(" ") || "All is well.", problems.length > 0);
   at("updated").textContent = `Last update: ${utc(new Date())} UTC`;
   showSpace(own);
+  showSettings(settings);
   latest = [members, own, down];
   showMembers(...latest);
   for (const member of others) {

@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 use super::calls::GrpcMetrics;
 use super::client_certificates::CertificateCollector;
 use super::compaction::CompactionMetrics;
+use super::config::ConfigMetrics;
 use super::durations::DurationHistogram;
 use super::exposition;
 use super::lease::LeaseMetrics;
@@ -52,6 +53,8 @@ pub(crate) struct Metrics {
     pub space: SpaceMetrics,
     /// Comparisons of the data.
     pub scrub: ScrubMetrics,
+    /// Reloads, and the settings in force.
+    pub config: ConfigMetrics,
     /// Bytes to and from clients.
     pub network: NetworkMetrics,
     /// When the certificates of clients expire.
@@ -85,6 +88,7 @@ impl Metrics {
             disk: DiskMetrics::new(&mut registry),
             space: SpaceMetrics::new(&mut registry),
             scrub: ScrubMetrics::new(&mut registry),
+            config: ConfigMetrics::new(&mut registry),
             network: NetworkMetrics::new(&mut registry),
             client_certificates: Arc::default(),
             peers: PeerMetrics::new(&mut registry),
@@ -679,6 +683,8 @@ pub(super) mod tests {
     /// `provision/src/host/render/alert_tests.rs` parses these rows as text.
     const EXPECTED: &[(&str, &str)] = &[
         ("holdfast_peer_messages_refused_total", "counter"),
+        ("holdfast_config_last_reload_success_timestamp_seconds", "gauge"),
+        ("holdfast_config_last_reload_successful", "gauge"),
         ("holdfast_disk_leader_transfers_total", "counter"),
         ("holdfast_disk_slow", "gauge"),
         ("holdfast_wal_unsynced_bytes", "gauge"),

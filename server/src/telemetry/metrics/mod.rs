@@ -4,6 +4,7 @@ mod calls;
 mod catalog;
 mod client_certificates;
 mod compaction;
+mod config;
 mod durations;
 mod exposition;
 mod lease;

@@ -9,7 +9,7 @@ use consensus::NodeId;
 
 use super::catalog::tests::populate;
 use super::{Metrics, prefix_metrics};
-use crate::config::MetricsDetail;
+use crate::config::{Config, Invocation, MetricsDetail, ReloadableSettings};
 use crate::telemetry::client_certificates::Validity;
 use crate::telemetry::usage::KeyUsage;
 
@@ -60,6 +60,12 @@ fn exposition() -> String {
         peers.record_snapshot_sent(id, success, Duration::ZERO);
         peers.record_snapshot_received(id, success, Duration::ZERO);
     }
+    let Ok(Invocation::Serve(config)) = Config::from_process(&[], &[]) else {
+        panic!("the defaults are valid");
+    };
+    metrics
+        .config
+        .record_reload(&ReloadableSettings::of(&config), Duration::ZERO);
     let validity = Validity {
         not_after: i64::MAX,
         not_before: 0,

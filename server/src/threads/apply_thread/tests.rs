@@ -139,7 +139,7 @@ impl Fixture {
                 watchers::Limits::default(),
                 metrics.clone(),
             )),
-            space: Arc::new(SpaceGuard::new(None, &[])),
+            space: Arc::new(SpaceGuard::new(&[])),
             tokens: tokens.clone(),
             metrics,
             revision_log,
