@@ -11,8 +11,8 @@ use super::{Entry, Host, HostError, file_error, systemd};
 use crate::clock;
 use crate::paths::{ENVIRONMENT_FILE, RUNNING_SETTINGS, SERVER_UNIT};
 
-/// A reload reads one small file, so only a server that hangs needs this long.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// For a budget on a new prefix, the server first scans its store.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The content of [`RUNNING_SETTINGS`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::Reply;
 use crate::backup::BackupMeta;
 use crate::checks::FindingEvent;
-use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::command::{ErrorKind, Hint, shell_command};
 use crate::deploy::DeployError;
 use crate::exit_code::Exit;
 use crate::output::{StepEvent, StepStatus};
