@@ -1,4 +1,4 @@
-//! Another process deletes, moves or replaces the log or the database of a running member.
+//! Another process deletes, moves, replaces or overwrites the log or the database of a running member.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -56,6 +56,40 @@ async fn replaced_file_stops_restarted_member() {
         assert_stops(&mut member, &path, "was replaced");
         fs::rename(&original, &path).expect("put back");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn truncated_log_stops_idle_member() {
+    let mut member = FIXTURE.start(Product::Holdfast).await;
+    let path = member.dir().data().join(FIRST_SEGMENT);
+    fs::write(&path, "").expect("truncated");
+    assert_stops(&mut member, &path, "was truncated or overwritten");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_copy_of_log_stops_idle_member() {
+    let mut member = FIXTURE.start(Product::Holdfast).await;
+    let path = member.dir().data().join(FIRST_SEGMENT);
+    let older = fs::read(&path).expect("a segment");
+    member.client().put("key", "value").await.expect("a put");
+
+    // The pause keeps the check from seeing an incomplete copy.
+    member.signal(Signal::SIGSTOP);
+    fs::write(&path, older).expect("overwritten");
+    member.signal(Signal::SIGCONT);
+    assert_stops(&mut member, &path, "was truncated or overwritten");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn truncated_log_stops_busy_member() {
+    let mut member = FIXTURE.start(Product::Holdfast).await;
+    let path = member.dir().data().join(FIRST_SEGMENT);
+    let writers = Writers::start(&member, "busy", 100);
+    writers.wait_for(50).await;
+
+    fs::write(&path, "").expect("truncated");
+    assert_stops(&mut member, &path, "was truncated or overwritten");
+    writers.join().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

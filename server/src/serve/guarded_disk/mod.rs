@@ -1,4 +1,4 @@
-//! Detects that another process has deleted, moved or replaced the member's log or database.
+//! Detects that another process has deleted, moved, replaced or overwritten the member's log or database.
 //!
 //! Writes to an open file succeed after it has lost its name, so the member would acknowledge writes that its next start
 //! cannot find. [`GuardedDisk`] therefore records the inode of each file that the member opens for writing, and compares
@@ -8,7 +8,10 @@
 //!   number of an open file cannot be reused.
 //! - The member's own renames and removals pass through the disk, which updates its records.
 //! - Each change by path is preceded by a check, and refused after a loss, because the path may now lead into a restored
-//!   backup. Reads, writes and syncs of open files do not pass through this module.
+//!   backup. Reads, writes and syncs of open files are never refused.
+//! - A file that is truncated or overwritten keeps its inode, so the check also reads back [`samples`] of its content.
+
+mod samples;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -20,10 +23,12 @@ use storage::DAMAGE_ADVICE;
 use storage::disk::real::RealDisk;
 use storage::disk::{Disk, File, OpenMode};
 
+use self::samples::{SampledFile, Samples};
+
 /// The time between two checks, and so the longest time for which writes to a lost file are acknowledged.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The database or a log segment is no longer at its path.
+/// The database or a log segment is no longer at its path, or has lost its content.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{} {cause} while the server was running. Put the original back, or complete the restore that has replaced it, and \
@@ -41,6 +46,8 @@ enum Cause {
     Missing,
     #[error("was replaced")]
     Replaced,
+    #[error("was truncated or overwritten")]
+    Overwritten,
     /// A directory that root has restored looks like this to the server's user.
     #[error("was replaced or made inaccessible (permission denied)")]
     Inaccessible,
@@ -67,14 +74,20 @@ struct OpenFile {
     path: PathBuf,
     inode: Inode,
     handle: Weak<dyn File>,
+    samples: Arc<Samples>,
 }
 
 impl OpenFile {
-    /// Why the path does not lead to this file, if it does not.
+    /// Why the path does not lead to this file and its content, if it does not.
     fn mismatch(&self) -> Option<Cause> {
         use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, StaleNetworkFileHandle};
         match Inode::at(&self.path).map_err(|error| error.kind()) {
-            Ok(inode) => (inode != self.inode).then_some(Cause::Replaced),
+            Ok(inode) if inode != self.inode => Some(Cause::Replaced),
+            Ok(_) => {
+                // Closing this handle releases no lock, because the member's locks belong to their own handles.
+                let file = RealDisk.open(&self.path, OpenMode::Read).ok()?;
+                self.samples.differ_from(&*file).then_some(Cause::Overwritten)
+            }
             Err(NotFound | NotADirectory | StaleNetworkFileHandle) => Some(Cause::Missing),
             Err(PermissionDenied) => Some(Cause::Inaccessible),
             // Other errors say nothing about the name. The next write reports a failed disk.
@@ -106,7 +119,7 @@ impl GuardedDisk {
         self.lost.get()
     }
 
-    /// Checks each guarded file with one stat(2), and returns [`GuardedDisk::lost_file`].
+    /// Checks each guarded file with one stat(2) and up to four small reads, and returns [`GuardedDisk::lost_file`].
     pub(super) fn check(&self) -> Option<&LostFile> {
         let files = self.open_files().clone();
         for file in files.into_iter().filter(|file| self.is_guarded(&file.path)) {
@@ -173,12 +186,15 @@ impl Disk for GuardedDisk {
             self.require_own_files()?;
         }
 
-        let file = RealDisk.open(path, mode)?;
+        let mut file = RealDisk.open(path, mode)?;
         if is_writable {
+            let samples = Arc::<Samples>::default();
+            file = Arc::new(SampledFile::new(file, samples.clone()));
             let record = OpenFile {
                 path: path.to_owned(),
                 inode: Inode::at(path)?,
                 handle: Arc::downgrade(&file),
+                samples,
             };
             self.open_files().push(record);
         }
@@ -225,6 +241,7 @@ impl Disk for GuardedDisk {
 #[cfg(test)]
 mod tests {
     use storage::wal::{self, Entry, EntryKind, Index, Term};
+    use storage::{Batch, Store};
 
     use super::*;
 
@@ -232,6 +249,123 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(GuardedDisk::new(dir.path().join("db")));
         (dir, disk)
+    }
+
+    fn create_log(disk: &Arc<GuardedDisk>, dir: &Path) -> wal::Log {
+        let metadata = wal::Metadata {
+            node_id: wal::NodeId(1),
+            cluster_id: wal::ClusterId(1),
+        };
+        let options = wal::Options {
+            segment_size: 4096,
+            zeros_ahead: 4096,
+            fill_mode: wal::ZeroFillMode::Inline,
+        };
+        wal::Log::create(disk.clone(), dir, metadata, &[], options).unwrap()
+    }
+
+    fn append(log: &mut wal::Log, size: usize) {
+        let entry = Entry {
+            index: Index(log.last_index().0 + 1),
+            term: Term(1),
+            kind: EntryKind::Normal,
+            data: vec![1; size].into(),
+        };
+        log.append(&[entry], None).unwrap();
+    }
+
+    fn commit(store: &mut Store, value: u8) {
+        let mut batch = Batch::new();
+        batch.create_bucket("bucket");
+        batch.put("bucket", "key".into(), vec![value].into());
+        store.commit(batch).unwrap();
+    }
+
+    #[test]
+    fn own_writes_cuts_purges_and_rewrites_are_no_loss() {
+        let (dir, disk) = guarded_dir();
+        let mut log = create_log(&disk, dir.path());
+        let mut store = Store::create(disk.clone(), &dir.path().join("db")).unwrap();
+        let work = || {
+            for round in 0..100 {
+                append(&mut log, 1000);
+                log.release_to(log.last_index());
+                for segment in log.purge(1).unwrap() {
+                    segment.free_in_steps(1024, || ()).unwrap();
+                }
+                commit(&mut store, round);
+                if round % 10 == 0 {
+                    store.rewrite().unwrap();
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            let member = scope.spawn(work);
+            while !member.is_finished() {
+                assert_eq!(disk.check(), None);
+            }
+        });
+        assert_eq!(disk.check(), None);
+    }
+
+    #[test]
+    fn later_writes_do_not_hide_an_older_copy() {
+        for name in ["db", "0000000000000000-0000000000000000.wal"] {
+            for (is_checked_between, later_writes) in [(false, 0), (false, 3), (true, 0), (true, 3)] {
+                let (dir, disk) = guarded_dir();
+                let mut log = create_log(&disk, dir.path());
+                let database = disk.open(&dir.path().join("db"), OpenMode::Create).unwrap();
+                database.set_size(16 << 10).unwrap();
+                assert!(database.lock(storage::disk::LockKind::Exclusive).unwrap());
+                let mut write = |value: u8| {
+                    append(&mut log, 100);
+                    database.write_at(&[value; 8192], 0).unwrap();
+                };
+
+                let path = dir.path().join(name);
+                let older = fs::read(&path).unwrap();
+                write(9);
+                if is_checked_between {
+                    assert_eq!(disk.check(), None);
+                }
+                fs::write(&path, older).unwrap();
+                (0..later_writes).for_each(write);
+
+                let cause = Cause::Overwritten;
+                assert_eq!(disk.check(), Some(&LostFile { path, cause }));
+            }
+        }
+    }
+
+    #[test]
+    fn truncation_of_a_segment_without_appends_is_a_loss() {
+        let (dir, disk) = guarded_dir();
+        let mut log = create_log(&disk, dir.path());
+        append(&mut log, 4096);
+        let path = dir.path().join("0000000000000001-0000000000000002.wal");
+        fs::write(&path, "").unwrap();
+        append(&mut log, 100);
+        assert_eq!(disk.check().unwrap().path, path);
+    }
+
+    #[test]
+    fn reading_touching_chmod_and_trying_the_lock_are_no_loss() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let (dir, disk) = guarded_dir();
+        let mut log = create_log(&disk, dir.path());
+        append(&mut log, 100);
+        let _store = Store::create(disk.clone(), &dir.path().join("db")).unwrap();
+        for name in disk.list(dir.path()).unwrap() {
+            let path = dir.path().join(name);
+            fs::read(&path).unwrap();
+            let file = fs::File::options().read(true).write(true).open(path).unwrap();
+            let _ = file.try_lock();
+            file.set_modified(std::time::UNIX_EPOCH).unwrap();
+            assert_eq!(disk.check(), None);
+            file.set_permissions(fs::Permissions::from_mode(0o000)).unwrap();
+            assert_eq!(disk.check(), None);
+        }
     }
 
     #[test]
@@ -265,24 +399,9 @@ mod tests {
     #[test]
     fn only_segments_that_a_restart_needs_are_guarded() {
         let (dir, disk) = guarded_dir();
-        let metadata = wal::Metadata {
-            node_id: wal::NodeId(1),
-            cluster_id: wal::ClusterId(1),
-        };
-        let options = wal::Options {
-            segment_size: 4096,
-            zeros_ahead: 4096,
-            fill_mode: wal::ZeroFillMode::Inline,
-        };
-        let mut log = wal::Log::create(disk.clone(), dir.path(), metadata, &[], options).unwrap();
-        for index in 1..=5 {
-            let filling_a_segment = Entry {
-                index: Index(index),
-                term: Term(1),
-                kind: EntryKind::Normal,
-                data: vec![1; 4096].into(),
-            };
-            log.append(&[filling_a_segment], None).unwrap();
+        let mut log = create_log(&disk, dir.path());
+        for _ in 0..5 {
+            append(&mut log, 4096);
         }
         log.release_to(Index(3));
         let purged = log.purge(5).unwrap();
