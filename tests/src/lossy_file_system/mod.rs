@@ -107,6 +107,10 @@ impl LossyFileSystem {
     pub fn crash_and_remount(&mut self, loss: PowerLoss) -> usize {
         let session = self.session.take().expect("it is mounted");
         unmount(self.path());
+        // The container of another test may have a copy of the mount, which keeps the session open. Removing the mount
+        // point detaches it in all namespaces.
+        std::fs::remove_dir(self.path()).expect("the mount point is empty");
+        std::fs::create_dir(self.path()).expect("it can be made again");
         match session.join() {
             // The kernel may close the connection while the session reads the next request.
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}

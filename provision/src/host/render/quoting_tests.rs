@@ -125,12 +125,14 @@ proptest! {
 
     #[test]
     fn alert_labels_are_rejected_or_stay_quoted(value in strings()) {
-        for (key, usual) in [("environment", "prod"), ("job", "etcd")] {
+        // Unlike the value, this word is nowhere else in the rules.
+        let usual = "placeholder";
+        for key in ["environment", "job"] {
             let Some(desired) = rendered("alerts", key, &value) else { continue };
             let other = rendered("alerts", key, usual).expect("a word");
             let rules = content(&desired, paths::ALERTS_FILE);
             let others = content(&other, paths::ALERTS_FILE);
-            prop_assert_eq!(rules.replace(&format!("\"{value}\""), "*"), others.replace(&format!("\"{usual}\""), "*"));
+            prop_assert_eq!(rules, others.replace(&format!("\"{usual}\""), &format!("\"{value}\"")));
         }
     }
 
