@@ -8,6 +8,7 @@ use provision_base::subprocess::Subprocess;
 
 use crate::host::{HostError, file_error};
 use crate::paths::{FIRST_BOOT_UNIT, SERVER_UNIT};
+use crate::setup::first_boot_state;
 
 /// The image builder creates this file on a tmpfs, so the file vanishes at shutdown. Sysprep removes nothing unless the
 /// file exists.
@@ -72,8 +73,7 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
         Subprocess::new("systemctl")
             .args(["--no-pager", "disable", SERVER_UNIT])
             .run()?;
-        // The baked settings are not those of the host, which its first boot applies.
-        remove(Path::new(crate::paths::APPLIED_CONFIG))?;
+        first_boot_state::mark_baked().map_err(HostError::Other)?;
     }
     // From here on the journal is kept in memory.
     Subprocess::new("journalctl").arg("--relinquish-var").run()?;

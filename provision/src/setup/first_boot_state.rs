@@ -5,8 +5,34 @@ use std::path::Path;
 use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
-use crate::host::{HostError, Ownership, file_error, replace_file};
+use crate::command::CommandError;
+use crate::host::facts::{recorded_state, write_state};
+use crate::host::state::Sha256Hex;
+use crate::host::{HostError, Ownership, RealHost, file_error, remove_if_present, replace_file};
 use crate::paths;
+
+/// The server does not start while this file exists.
+const BAKED_MARKER: &str = "/var/lib/provision/baked";
+
+/// In an image: marks its settings as not being those of a host. The marker is recorded like a file that is no longer
+/// needed, so the first plan on the host removes it, and a rollback brings it back.
+pub(crate) fn mark_baked() -> Result<(), CommandError> {
+    let text = "The server does not start until the first boot has configured this host.\n";
+    write(BAKED_MARKER, text, 0o644)?;
+    remove_if_present(Path::new(paths::APPLIED_CONFIG))?;
+
+    let mut host = RealHost::open(None)?;
+    let mut state = recorded_state(&host)?;
+    state
+        .files
+        .insert(BAKED_MARKER.to_owned(), Sha256Hex::of(text.as_bytes()));
+    Ok(write_state(&mut host, &state)?)
+}
+
+/// Lets the server start with the baked settings, on a host where no plan can be executed.
+pub(crate) fn accept_baked_settings() -> Result<(), HostError> {
+    remove_if_present(Path::new(BAKED_MARKER)).map(drop)
+}
 
 /// Whether this host is from an image, and not a member yet.
 pub(crate) fn is_pending() -> bool {

@@ -53,6 +53,7 @@ pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     querier: &dyn ClusterQuerier,
 ) -> Result<OpenedDataDir, StartError> {
+    managed_host::require_own_settings(config, &**disk)?;
     let paths = data_paths(config);
     let opened = if wal::Log::exists(&**disk, &paths.wal)? {
         reopen(config, &paths, disk)?

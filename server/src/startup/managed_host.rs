@@ -12,9 +12,18 @@ use crate::config::{Config, InitialClusterState};
 /// The file with which `provision bootstrap` asks for a store. It lies in the data directory, so it holds for no other
 /// disk.
 const REQUEST_FILE: &str = "create-store";
-/// A host from an image has this unit, and gets the marker once the unit has made it a member.
-const FIRST_BOOT_UNIT: &str = "/etc/systemd/system/provision-first-boot.service";
-const FIRST_BOOT_DONE: &str = "/var/lib/provision/first-boot.done";
+/// An image has this file until `provision` replaces the baked settings with those of the host.
+const BAKED_MARKER: &str = "/var/lib/provision/baked";
+
+/// Fails on a host whose first boot has not configured it. The baked settings could serve the data of an attached disk
+/// without TLS.
+pub(super) fn require_own_settings(config: &Config, disk: &dyn Disk) -> Result<(), StartError> {
+    if config.is_managed && disk.exists(Path::new(BAKED_MARKER)).unwrap_or(false) {
+        let reason = "the first boot of this host has not finished; see: journalctl -u provision-first-boot";
+        return Err(StartError::Setting(reason.to_owned()));
+    }
+    Ok(())
+}
 
 /// Fails if the server may not create a store in its empty data directory.
 pub(super) fn require_request(config: &Config, disk: &dyn Disk) -> Result<(), StartError> {
@@ -23,7 +32,7 @@ pub(super) fn require_request(config: &Config, disk: &dyn Disk) -> Result<(), St
     }
     let reason = format!(
         "there is no data, and provision has not asked for a new store. {}",
-        advice(config, disk)
+        advice(config)
     );
     Err(StartError::refused(&config.data_dir, reason))
 }
@@ -54,12 +63,7 @@ fn has_other_members(config: &Config) -> bool {
     config.initial_cluster.iter().any(|member| member.name != config.name)
 }
 
-fn advice(config: &Config, disk: &dyn Disk) -> String {
-    let exists = |path: &str| disk.exists(Path::new(path)).ok();
-    if exists(FIRST_BOOT_UNIT) == Some(true) && exists(FIRST_BOOT_DONE) == Some(false) {
-        return "The first boot of this host has not finished; see: journalctl -u provision-first-boot".to_owned();
-    }
-
+fn advice(config: &Config) -> String {
     let way_back = if has_other_members(config) {
         format!("provision replace {}", config.name)
     } else {

@@ -50,7 +50,7 @@ use crate::setup::commands::bootstrap::BootstrapArguments;
 use crate::setup::commands::join::{JoinArguments, MembershipArguments};
 use crate::setup::commands::{bootstrap, join};
 use crate::setup::execute::request_store;
-use crate::setup::first_boot_state::{clear_announcement, mark_done, write};
+use crate::setup::first_boot_state::{accept_baked_settings, clear_announcement, mark_done, write};
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 use crate::setup::store;
@@ -168,6 +168,7 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         planning::execute_plan(&mut prepared, &plan, output)?;
     } else {
         forget_quota()?;
+        accept_baked_settings()?;
         output
             .progress("The image has files that were edited by hand, so its quota stays as it is; see: provision plan");
         prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;

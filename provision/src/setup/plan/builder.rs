@@ -287,7 +287,10 @@ impl PlanBuilder<'_> {
         for unit in &desired.units {
             self.enablement(unit);
         }
-        let removes = self.steps.iter().any(|step| matches!(step, Step::RemoveFile { .. }));
+        let removes = self
+            .steps
+            .iter()
+            .any(|step| matches!(step, Step::RemoveFile { path } if unit_name(path).is_some()));
         let stale = self.facts.units.values().any(|unit| unit.needs_reload);
         let is_enablement = |step: &Step| matches!(step, Step::UnitCommand { action, .. } if action.is_enablement());
         let enables = self.steps.iter().any(is_enablement);

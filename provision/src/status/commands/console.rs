@@ -19,6 +19,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::os_update::kernel_fallback;
 use crate::host::systemd::has_replaced_executable;
 use crate::output::{sanitize, wrap_text};
+use crate::setup::first_boot_state;
 use crate::setup::first_boot_state::write;
 use crate::{checks, paths, pki, version};
 
@@ -37,7 +38,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) fn run(global: &GlobalArguments) -> Result<Exit, CommandError> {
     let mut shown = String::new();
     while !has_replaced_executable(std::process::id()) {
-        let is_first_boot = greet::is_first_boot();
+        let is_first_boot = first_boot_state::is_pending();
         let text = issue_text(&[identity(), state(global, is_first_boot)].concat());
         // Each reload prints the text again on a serial console, so it has nothing that changes with every write.
         if text != shown {

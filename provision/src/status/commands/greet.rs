@@ -17,6 +17,7 @@ use crate::host::prepare::{ConfigUnreadable, WhenMissing, configuration};
 use crate::host::unit_state;
 use crate::output::{Output, sanitize};
 use crate::paths::{self, SERVER_UNIT};
+use crate::setup::first_boot_state;
 
 /// How long a hung member may delay a login, for the connection and again for the request.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -88,13 +89,8 @@ pub(super) fn summary(global: &GlobalArguments) -> Vec<String> {
     [format!("{:<10} {state}", "State")].into_iter().chain(next).collect()
 }
 
-/// Whether this host is from an image, and not a member yet.
-pub(super) fn is_first_boot() -> bool {
-    Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists()
-}
-
 fn find(global: &GlobalArguments) -> Greeting {
-    let is_first_boot = is_first_boot();
+    let is_first_boot = first_boot_state::is_pending();
     match configuration(global, WhenMissing::Refuse) {
         Ok(configuration) if configuration.spec.cluster == Cluster::Unset => unconfigured(is_first_boot),
         Ok(_) if !is_first_boot && !Path::new(paths::UNIT_DIR).join(SERVER_UNIT).exists() => {

@@ -713,3 +713,17 @@ fn managed_host_needs_no_request_only_while_it_joins() {
     let refusal = start(&[EXISTING, "--initial-cluster=other=http://10.0.0.9:2380"]);
     assert_contains(&refusal.to_string(), "has not asked for a new store");
 }
+
+#[test]
+fn image_serves_no_data_before_its_first_boot() {
+    let disk = new_member();
+    for dir in ["/var", "/var/lib", "/var/lib/provision"].map(Path::new) {
+        if !disk.exists(dir).unwrap() {
+            disk.create_dir(dir).unwrap();
+        }
+    }
+    disk.open(Path::new("/var/lib/provision/baked"), OpenMode::Create)
+        .unwrap();
+    let refusal = open_managed(&disk, &[]).err().expect("refused");
+    assert_contains(&refusal.to_string(), "provision-first-boot");
+}
