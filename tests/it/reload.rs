@@ -299,6 +299,7 @@ async fn overridden_variable_stays_overridden() {
     let mut member = prepare(&[(QUOTA, "5000000")]);
     member.add_environment(&[(QUOTA, "7000000")]);
     let member = start(member).await;
+    assert!(!report(&member)["reloadable"].to_string().contains(QUOTA));
     for quota in ["7000000", "6000000"] {
         reload(&member, &[(QUOTA, quota)]).await;
         assert_eq!(member.client().status().await.db_size_quota, 7_000_000);

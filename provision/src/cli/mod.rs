@@ -38,7 +38,7 @@ use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
 use crate::setup::commands::{adopt, apply, bootstrap, join, plan, reload, remove, render, repair};
-use crate::status::commands::{console, greet, metrics, report, status};
+use crate::status::commands::{console, greet, metrics, report, status, status_unit};
 
 /// Appended to the help.
 const EXIT_CODES: &str = "\
@@ -226,7 +226,11 @@ fn execute(
         Command::Render(arguments) => render::run(global, arguments, output),
         Command::Plan(arguments) => plan::run(global, arguments, output),
         Command::Apply(arguments) => apply::run(global, arguments, output),
-        Command::Reload(arguments) => reload::run(global, arguments, output),
+        Command::Reload(arguments) => {
+            let result = reload::run(global, arguments, output);
+            status_unit::refresh();
+            result
+        }
         Command::Check(arguments) => check::run(global, &arguments.local, output),
         Command::Bootstrap(arguments) => bootstrap::run(global, arguments, output),
         Command::Join(arguments) => join::run_join(global, arguments, output),

@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Host, HostError, file_error, systemd};
+use super::{Entry, Host, HostError, file_error, server_drop_ins, systemd};
 use crate::clock;
 use crate::paths::{ENVIRONMENT_FILE, RUNNING_SETTINGS, SERVER_UNIT};
 
@@ -21,7 +21,7 @@ pub(crate) struct RunningSettings {
     /// How often this process has handled SIGHUP, and why it refused the last one.
     pub(crate) attempts: u64,
     pub(crate) error: Option<String>,
-    /// The variables that this version of the server can reload.
+    /// The variables that a reload can change.
     pub(crate) reloadable: BTreeSet<String>,
     /// The text of the environment file whose values are in force.
     pub(crate) environment: String,
@@ -30,10 +30,23 @@ pub(crate) struct RunningSettings {
 impl RunningSettings {
     /// `None` if the server is stopped, or cannot reload because it or its unit is older than 0.3.0.
     pub(crate) fn read(host: &dyn Host) -> Option<RunningSettings> {
-        match host.entry(RUNNING_SETTINGS).ok()? {
-            Entry::File { content, .. } => serde_json::from_slice(&content).ok(),
-            _ => None,
+        let Entry::File { content, .. } = host.entry(RUNNING_SETTINGS).ok()? else {
+            return None;
+        };
+        let mut settings: RunningSettings = serde_json::from_slice(&content).ok()?;
+
+        // The environment file of a drop-in would undo the reload at the next start.
+        for drop_in in server_drop_ins(host.target())
+            .iter()
+            .filter(|drop_in| drop_in.key == "EnvironmentFile")
+        {
+            let text =
+                std::fs::read_to_string(host.target().path(drop_in.value.trim_start_matches('-'))).unwrap_or_default();
+            for name in assignments(&text).keys() {
+                settings.reloadable.remove(name.trim());
+            }
         }
+        Some(settings)
     }
 
     /// The variables that the environment file `wanted` adds, removes or changes.

@@ -453,6 +453,8 @@ fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
                 let result = host.restore_attributes(&path, attributes);
                 (format!("{path} has another owner or mode"), result)
             }
+            // The step failed before it had created the directory.
+            Undo::RemoveDir { path } if matches!(host.entry(&path), Ok(Entry::Missing)) => continue,
             Undo::RemoveDir { path } => {
                 let result = host.remove_empty_dir(&path);
                 (format!("the directory {path}"), result)

@@ -3,17 +3,20 @@
 
 use std::collections::BTreeSet;
 
+use crate::checks::{self, Verdict};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::ConfigError;
 use crate::config::protection::PROTECTIONS;
+use crate::config::{CheckId, ConfigError, ConfigSource, Spec};
 use crate::host::UnitAction;
-use crate::host::prepare::Configuration;
-use crate::paths::SERVER_UNIT;
+use crate::host::prepare::{Configuration, PreparedTarget};
+use crate::host::state::Sha256Hex;
+use crate::paths::{CONFIG_FILE, SERVER_UNIT};
 use crate::setup::plan::{Plan, RestartCause, Step};
 use crate::setup::retention;
 
-/// Why a reload cannot execute `plan`, which leads from `applied` to `wanted`.
-pub(crate) fn refusal(applied: &Configuration, wanted: &Configuration, plan: &Plan) -> Option<CommandError> {
+/// Why a reload cannot execute `plan`, which leads from `applied` to the configuration of `prepared`.
+pub(crate) fn refusal(applied: &Configuration, prepared: &PreparedTarget, plan: &Plan) -> Option<CommandError> {
+    let wanted = &prepared.configuration;
     let apply = Hint::run("run", shell_command!["provision", "apply"]);
     let see_plan = Hint::run("see", shell_command!["provision", "plan"]);
     let pending = |cause: String| CommandError::new(ErrorKind::ChangesPending, cause);
@@ -33,21 +36,49 @@ pub(crate) fn refusal(applied: &Configuration, wanted: &Configuration, plan: &Pl
         return Some(pending(describe_restart(cause, applied, wanted)).hint(apply));
     }
 
-    let (old, new) = (&applied.spec, &wanted.spec);
+    let risk = if is_file_lost(prepared) && applied.spec != wanted.spec {
+        format!("{CONFIG_FILE} is empty or missing, so settings would return to their defaults")
+    } else {
+        risk_of_change(&applied.spec, &wanted.spec)?
+    };
+    Some(CommandError::refused(format!("{risk}, which needs your consent")).with_hints([see_plan, apply]))
+}
+
+/// A full disk or a failed template can leave the file like this.
+fn is_file_lost(prepared: &PreparedTarget) -> bool {
+    let Configuration { text, source, .. } = &prepared.configuration;
+    let has_no_content = text.trim().is_empty() || matches!(source, ConfigSource::Defaults);
+    has_no_content && !prepared.facts.state.wrote(CONFIG_FILE, &Sha256Hex::of(text.as_bytes()))
+}
+
+/// What the change could cost.
+fn risk_of_change(old: &Spec, new: &Spec) -> Option<String> {
     for protection in PROTECTIONS {
         if (protection.is_on)(old) == Some(true) && (protection.is_on)(new) == Some(false) {
-            let cause = format!(
-                "{} turns off {}, which needs your consent",
-                protection.key, protection.name
-            );
-            return Some(CommandError::refused(cause).hint(apply));
+            return Some(format!("{} turns off {}", protection.key, protection.name));
         }
     }
-    let key = retention::shortened_setting(&old.backup, &new.backup)?;
-    Some(
-        CommandError::refused(format!("a shorter {key} deletes backups, which needs your consent"))
-            .with_hints([see_plan, apply]),
-    )
+    if let Some(key) = retention::shortened_setting(&old.backup, &new.backup) {
+        return Some(format!("a shorter {key} deletes backups"));
+    }
+    if old.token != new.token {
+        return Some("cluster.token changes the name by which a restore finds the backups".to_owned());
+    }
+
+    // The quota is what keeps the database within the host's disk and memory.
+    if new.quota.bytes() <= old.quota.bytes() {
+        return None;
+    }
+    let depends_on_quota = [CheckId::Quota, CheckId::DiskFree, CheckId::MemoryTotal];
+    let findings = checks::evaluate(new, &checks::measure_machine(new));
+    let failed = findings
+        .iter()
+        .find(|finding| finding.verdict == Verdict::Fail && depends_on_quota.contains(&finding.id))?;
+    Some(format!(
+        "storage.quota = \"{}\" fails the check {}",
+        new.quota,
+        failed.id.name()
+    ))
 }
 
 fn describe_restart(cause: &RestartCause, applied: &Configuration, wanted: &Configuration) -> String {

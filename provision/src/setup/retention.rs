@@ -44,6 +44,16 @@ pub(crate) fn warn(wanted: &Spec, output: &Output) {
         warn(format!("{to} backups will be kept instead of {from}"), json!({}));
     }
 
+    if new.dir != old.dir {
+        warn(
+            format!(
+                "the backups in {} stay there, and a restore finds them only with --dir",
+                old.dir
+            ),
+            json!({}),
+        );
+    }
+
     let has_shorter_archive = old.archive.enabled && (!new.archive.enabled || new.archive.keep < old.archive.keep);
     if has_shorter_archive && new.archive.enabled {
         let (from, to) = (old.archive.keep, new.archive.keep);

@@ -10,7 +10,7 @@ use crate::host::render::desired::{
 };
 use crate::host::unit_drop_ins;
 use crate::output::{Output, StepStatus};
-use crate::paths::{CONFIG_FILE, SERVER_UNIT};
+use crate::paths::SERVER_UNIT;
 use crate::setup::plan::disabled_by_operator;
 
 /// Each unit with the setting that turns it off.
@@ -52,7 +52,7 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
     // The events have no key `unit`, which `deploy` takes for a step.
     for unit in disabled_by_operator(&prepared.desired, &prepared.facts) {
         let setting = SWITCHES.iter().find(|(name, _)| *name == unit).map(|(_, key)| *key);
-        let record = setting.map(|key| format!("To confirm that, turn off {key} in {CONFIG_FILE}. "));
+        let record = setting.map(|key| format!("To confirm that, turn off {key} in the configuration. "));
         let text = format!(
             "{unit} was disabled with systemctl, and stays so. {}To undo it: systemctl enable --now {unit}",
             record.unwrap_or_default()
@@ -79,7 +79,7 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
         {
             let file = &found.file;
             let text = format!(
-                "{directive} in {file} overrides the configuration; remove it there, and set {setting} in {CONFIG_FILE}"
+                "{directive} in {file} overrides the configuration; remove it there, and set {setting} instead"
             );
             output.log(
                 StepStatus::Warning,

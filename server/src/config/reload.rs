@@ -127,17 +127,15 @@ impl ConfigSource {
 
     /// The variables that a reload takes from the environment file. There are none if a reload cannot use that file.
     pub(crate) fn reloadable_variables(&self) -> Vec<String> {
-        let is_usable = self
-            .environment_file
-            .as_ref()
-            .is_some_and(|file| file.variables.is_ok());
-        if !is_usable || self.config_file().is_some() {
+        let in_file = self.environment_file.as_ref().map(|file| &file.variables);
+        let (Some(Ok(in_file)), None) = (in_file, self.config_file()) else {
             return Vec::new();
-        }
+        };
         FLAGS
             .iter()
             .filter(|flag| flag.on_reload == OnReload::Apply)
             .map(|flag| environment_name(flag.name))
+            .filter(|name| !is_overridden(name, in_file, &self.environment))
             .collect()
     }
 
@@ -265,16 +263,20 @@ impl EnvironmentFile {
 
         let mut environment = process.to_vec();
         for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-            let is_overridden = old
-                .get(name)
-                .is_some_and(|value| !process.contains(&(name.into(), value.into())));
-            if !is_overridden {
+            if !is_overridden(name, old, process) {
                 environment.retain(|(other, _)| other != name.as_str());
                 environment.extend(new.get(name).map(|value| (name.into(), value.into())));
             }
         }
         Ok(environment)
     }
+}
+
+/// Whether the process got another value than the file had at the start, for example from a drop-in.
+fn is_overridden(name: &str, in_file: &HashMap<String, String>, process: &[(OsString, OsString)]) -> bool {
+    in_file
+        .get(name)
+        .is_some_and(|value| !process.contains(&(name.into(), value.into())))
 }
 
 fn parse_variables(path: &Path, text: &str) -> Result<HashMap<String, String>, ConfigError> {

@@ -75,7 +75,7 @@ fn plan(global: &GlobalArguments) -> Result<(PreparedTarget, Plan), CommandError
     })?;
 
     let mut plan = planning::make(&prepared, Goal::Configured, false);
-    if let Some(refusal) = reload::refusal(&applied, &prepared.configuration, &plan) {
+    if let Some(refusal) = reload::refusal(&applied, &prepared, &plan) {
         return Err(refusal);
     }
     reload::keep_unit_states(
@@ -96,6 +96,9 @@ fn execute(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Resul
     clock::wait_for(TIMERS_TIMEOUT, || {
         (!systemd::has_timer_jobs().unwrap_or(false)).then_some(())
     });
+    if let Some(missing) = prepared.configuration.spec.alerts.missing_textfile_dir() {
+        output.progress(&missing);
+    }
     output.result(json!({ "changed": plan.step_count() }));
     output.line(&format!("Reloaded: {} done.", pluralize(plan.step_count(), "step")));
     Ok(Exit::Done)

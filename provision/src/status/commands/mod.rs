@@ -9,4 +9,4 @@ mod status_archive;
 mod status_certificates;
 mod status_cluster;
 mod status_conditions;
-mod status_unit;
+pub(crate) mod status_unit;

@@ -440,7 +440,30 @@ fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
     });
     let healthy = unreachable.is_empty() && leader.is_some();
     show(output, healthy, "cluster", &text, facts);
+    show_unequal_quotas(&members, output);
     healthy
+}
+
+/// A reload changes one host, so it is easy to forget the others.
+fn show_unequal_quotas(members: &[live::MemberOverview], output: &Output) {
+    let quotas: Vec<_> = members
+        .iter()
+        .filter_map(|member| {
+            let (status, _) = member.response.as_ref().ok()?;
+            Some((status.quota?, &member.name))
+        })
+        .collect();
+    if quotas.iter().any(|(quota, _)| *quota != quotas[0].0) {
+        let listed: Vec<String> = quotas
+            .iter()
+            .map(|(quota, name)| format!("{quota} on {name}"))
+            .collect();
+        let text = format!(
+            "storage.quota is {}, and the first member to reach its quota stops the writes of all",
+            listed.join(", ")
+        );
+        show(output, false, "quota", &text, json!({}));
+    }
 }
 
 /// Prints a warning for each member of the cluster whose disk is slow, and returns their names.

@@ -9,7 +9,7 @@ use provision_base::subprocess::Subprocess;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
 use crate::host::prepare::{WhenMissing, applied_configuration, configuration, prepare};
 use crate::host::render::{DesiredState, FileRole};
@@ -37,6 +37,12 @@ pub(super) fn run(global: &GlobalArguments) -> Result<Exit, CommandError> {
         show(&notices(global))
     })?;
     Ok(Exit::Done)
+}
+
+/// Updates the description at once, because the operator looks at it right after a reload.
+pub(crate) fn refresh() {
+    // If this fails, the unit does it a moment later.
+    let _ = show(&notices(&GlobalArguments::for_this_host(ConfigVersion::Applied)));
 }
 
 /// Runs `work` again whenever its `inputs` have changed while it ran.
@@ -139,7 +145,7 @@ fn way_to_apply(global: &GlobalArguments) -> String {
         return "provision apply".to_owned();
     };
     let plan = planning::make(&edited, Goal::Configured, false);
-    match reload::refusal(&applied, &edited.configuration, &plan) {
+    match reload::refusal(&applied, &edited, &plan) {
         Some(refusal) => refusal.to_string(),
         None if edited.facts.unit(SERVER_UNIT).active => "systemctl reload holdfast".to_owned(),
         None => "provision apply".to_owned(),
