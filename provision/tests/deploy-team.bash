@@ -23,6 +23,8 @@ follow_guide() {
 
 colleague_and_job_need_only_the_file() {
     deploy_with_bucket credential:s3
+    # Until its first segment is stored, status reports that the archive cannot restore anything.
+    wait_for "any second from" db-1 provision status
     install -m 0755 "$(dirname "$ETCD")/etcdctl" "$WORK/operator/usr/bin/etcdctl"
     check_out colleague
     follow_guide colleague colleague
@@ -82,9 +84,11 @@ lost_ca_is_replaced_while_the_cluster_serves() {
 advice_for_a_damaged_member_works() {
     local replace="provision deploy cluster.toml --replace db-3" no_repair=/run/systemd/system/holdfast-repair.service.d
     on db-3 sh -c "mkdir $no_repair && printf '[Unit]\nConditionPathExists=!/\n' >$no_repair/off.conf"
+    # All pages but the meta pages, because any few of them may be free.
     on db-3 sh -c 'systemctl daemon-reload; systemctl stop holdfast
-        head -c 16384 /dev/zero | tr "\0" x | dd of=/var/lib/holdfast/member/snap/db bs=4096 seek=2 conv=notrunc status=none
-        ! systemctl start holdfast 2>/dev/null'
+        db=/var/lib/holdfast/member/snap/db
+        head -c $(($(stat -c %s $db) - 8192)) /dev/zero | tr "\0" x | dd of=$db bs=4096 seek=2 conv=notrunc status=none'
+    expect 1 "" db-3 systemctl start holdfast
     operate 6 "$replace" "provision status --cluster cluster.toml"
     operate 8 "$replace" "provision deploy cluster.toml"
     operate 0 "is healthy" "$replace"
