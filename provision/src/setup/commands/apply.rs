@@ -11,7 +11,7 @@ use crate::config::TimeSpan;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::WhenMissing;
-use crate::output::Output;
+use crate::output::{Output, StepStatus};
 use crate::setup::plan::Goal;
 use crate::setup::rolling_apply::{self, PlanRequest, ReadyPlan, RestartPolicy};
 use crate::setup::{final_steps, planning};
@@ -62,16 +62,26 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
 
     ready.mount_disk(output)?;
     ready.execute(output)?;
+
+    let mut in_sync = true;
     let ReadyPlan { prepared, plan, .. } = &mut ready;
     if prepared.facts.is_live()
         && let Some(status) = final_steps::status_with_leader(&prepared.configuration.spec)
     {
         final_steps::execute(prepared, plan, &status, output)?;
+    } else {
+        // They do not count as done. The next plan has them again, if they are still needed.
+        in_sync = plan.final_steps.is_empty();
+        for step in plan.final_steps.drain(..) {
+            let (phase, action) = step.phase_and_action();
+            let text = format!("not done, because the member reports no leader: {step}");
+            output.log(StepStatus::Warning, phase, &text, json!({ "action": action }));
+        }
     }
 
     let plan = &ready.plan;
-    output.result(json!({ "changed": plan.step_count(), "in_sync": true }));
-    if plan.is_empty() {
+    output.result(json!({ "changed": plan.step_count(), "in_sync": in_sync }));
+    if in_sync && plan.is_empty() {
         output.line("In sync: nothing changed.");
     } else {
         let next = match &global.root {
