@@ -64,6 +64,9 @@ pub(crate) struct RemoteBackupInfo {
     #[serde(skip)]
     pub(crate) is_complete: bool,
     pub(crate) meta: Option<BackupMeta>,
+    /// Why `meta.json` cannot be read or parsed. Such a backup is not verified, but it may be intact.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unreadable: Option<String>,
 }
 
 /// Opens the store of a remote.
@@ -226,7 +229,10 @@ impl<'a> RemoteBackups<'a> {
         Ok(dirs.iter().flat_map(|name| name.parse()).collect())
     }
 
-    /// The backups of one cluster or of all clusters, newest last.
+    /// The backups of one cluster or of all clusters, newest last. The list includes backups that cannot be read.
+    ///
+    /// # Errors
+    /// When the bucket cannot be listed.
     pub(crate) fn list(&self, cluster: Option<StoragePrefix>) -> Result<Vec<RemoteBackupInfo>, BackupError> {
         let prefix = &self.remote.prefix;
         let clusters = match cluster {
@@ -253,12 +259,18 @@ impl<'a> RemoteBackups<'a> {
         cluster: StoragePrefix,
         files: &BTreeMap<String, u64>,
     ) -> Result<RemoteBackupInfo, BackupError> {
-        let meta = if files.contains_key(META) {
-            let content = self.store.read_small(&self.key(cluster, &name.to_string(), META))?;
-            serde_json::from_slice::<BackupMeta>(&content).ok()
-        } else {
-            None
+        let key = |file: &str| self.key(cluster, &name.to_string(), file);
+        let (meta, unreadable) = match files.contains_key(META).then(|| self.read_meta(&key(META))) {
+            None => (None, None),
+            Some(Ok(meta)) => (Some(meta), None),
+            // A second listing tells one bad object from a bucket that has stopped responding, and from a backup that
+            // another host has just pruned.
+            Some(Err(reason)) => {
+                let exists = self.store.list(&key(""))?.iter().any(|object| object.key == key(META));
+                (None, exists.then_some(reason))
+            }
         };
+
         let stored = meta.as_ref().and_then(|meta| meta.stored.as_ref());
         let size = stored.and_then(|stored| files.get(&stored.file).copied());
         let verified = stored.is_some_and(|stored| size == Some(stored.size))
@@ -273,7 +285,13 @@ impl<'a> RemoteBackups<'a> {
             verified,
             is_complete: files.contains_key(SUMS),
             meta,
+            unreadable,
         })
+    }
+
+    fn read_meta(&self, key: &str) -> Result<BackupMeta, String> {
+        let content = self.store.read_small(key).map_err(|error| error.to_string())?;
+        serde_json::from_slice(&content).map_err(|error| format!("{key} cannot be parsed: {error}"))
     }
 
     /// Downloads and decrypts a snapshot to the new file `to`, and compares its hashes.
