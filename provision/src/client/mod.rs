@@ -23,6 +23,7 @@ pub(crate) mod test_server;
 #[cfg(test)]
 mod tls_tests;
 pub(crate) mod view;
+mod write_refusal;
 
 pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
 pub(crate) use dns::listed_by_dns;
@@ -38,3 +39,4 @@ pub(crate) use parallel::parallel_map;
 pub(crate) use peers::{BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date};
 pub(crate) use slow_disk::{SlowDisk, slow_disk};
 pub(crate) use view::{ClusterView, MemberHealth, MemberView, no_space_advice};
+pub(crate) use write_refusal::{WriteRefusal, write_refusals};
