@@ -36,7 +36,7 @@ async fn member_with_an_older_directory_exits_with_advice() {
         victim.launch();
         assert_eq!(victim.wait_for_exit(60).code(), Some(3));
     }
-    assert_contains(&victim.log(), "provision replace");
+    assert_contains(&victim.log(), "provision recover");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

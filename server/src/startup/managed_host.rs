@@ -64,14 +64,9 @@ fn has_other_members(config: &Config) -> bool {
 }
 
 fn advice(config: &Config) -> String {
-    let way_back = if has_other_members(config) {
-        format!("provision replace {}", config.name)
-    } else {
-        "provision restore (with a log archive: provision restore --at latest)".to_owned()
-    };
     format!(
-        "If the data still exists, mount its disk or put it back. If it is lost: {way_back}. To start empty on purpose: \
-         provision bootstrap --recreate={}. On a new host: provision bootstrap",
+        "If the data still exists, mount its disk or put it back. If it is lost: provision recover. To start empty on \
+         purpose: provision bootstrap --recreate={}. On a new host: provision bootstrap",
         config.initial_cluster_token
     )
 }

@@ -17,7 +17,7 @@ pub(crate) enum NodeFailure {
     #[error(
         "this member has lost entries that it had acknowledged: {0}. Was the raft log corrupted, truncated, or \
          lost? An empty or older data directory may also lack votes, so it is not safe to use. Either put \
-         its latest data directory back, or run `provision replace`. By hand: `etcdctl member remove`, \
+         its latest data directory back, or run `provision recover`. By hand: `etcdctl member remove`, \
          `etcdctl member add`, empty the data directory, which still has the old member id, and start again with \
          --initial-cluster-state=existing"
     )]

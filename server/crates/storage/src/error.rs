@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// What to do about damaged data. A restore creates a new cluster, so it is wrong while other members are healthy. A
 /// container has no `provision`, so the steps that work there are named too.
-pub const DAMAGE_ADVICE: &str = "replace this member: `provision replace` on a managed host; elsewhere, as in a container, \
+pub const DAMAGE_ADVICE: &str = "replace this member: `provision recover` on a managed host; elsewhere, as in a container, \
     run `etcdctl member remove` and `etcdctl member add` on a healthy member, move this data directory aside, and start \
     with --initial-cluster-state=existing. Restore a backup if no other member has the data";
 

@@ -688,7 +688,7 @@ fn open_managed(disk: &SimulatedDisk, flags: &[&str]) -> Result<OpenedDataDir, S
 fn managed_host_creates_one_store_for_one_request() {
     let disk = SimulatedDisk::new();
     let refusal = open_managed(&disk, &[]).err().expect("refused").to_string();
-    assert_contains(&refusal, "provision replace");
+    assert_contains(&refusal, "provision recover");
     assert_contains(&refusal, "provision bootstrap --recreate=");
     assert!(!disk.exists(&paths().data).unwrap());
 
