@@ -21,6 +21,12 @@ use crate::{CommandError, time_format};
 const COMMIT_OPERATIONS: u64 = 100_000;
 /// The minimum lease TTL in seconds with the default election timeout.
 const LEASE_TTL_MIN: i64 = 2;
+/// The learner limit only affects the member list, which a restore replaces anyway.
+pub(super) const SETTINGS: StateMachineSettings = StateMachineSettings {
+    lease_ttl_min: LEASE_TTL_MIN,
+    persist_lease_checkpoints: false,
+    learners_max: usize::MAX,
+};
 
 /// A backup, and the log archive that follows it.
 #[derive(clap::Args)]
@@ -126,12 +132,29 @@ impl Replay {
         mut on_applied: impl FnMut(AppliedChanges, Option<i64>),
     ) -> Result<(), CommandError> {
         archive.for_each_entry(cut, |entry, time| {
-            self.apply(entry)?;
+            self.apply(&to_entry(entry))?;
             let second = time.map(|time| time.second.cast_signed());
             self.second = second.or(self.second);
             on_applied(self.apply_loop.take_changes(), second);
             Ok(())
         })?;
+        self.commit_rest()
+    }
+
+    /// Applies entries of a member's own log.
+    pub(super) fn apply_all<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) -> Result<(), CommandError> {
+        for entry in entries {
+            self.apply(entry)?;
+            self.apply_loop.take_changes();
+        }
+        self.commit_rest()
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        self.apply_loop.machine().view().revision().0
+    }
+
+    fn commit_rest(&mut self) -> Result<(), CommandError> {
         if self.apply_loop.machine().has_batch() {
             self.commit()?;
         }
@@ -140,18 +163,17 @@ impl Replay {
 
     fn start(disk: &Arc<dyn Disk>, database: &Path) -> Result<Replay, CommandError> {
         let store = Store::open(disk.clone(), database)?;
-        // The learner limit only affects the member list, which a restore replaces anyway.
-        let settings = StateMachineSettings {
-            lease_ttl_min: LEASE_TTL_MIN,
-            persist_lease_checkpoints: false,
-            learners_max: usize::MAX,
-        };
-        let machine = StateMachine::open(store.committed().clone(), settings)?;
+        let machine = StateMachine::open(store.committed().clone(), SETTINGS)?;
+        Ok(Replay::resume(store, machine))
+    }
+
+    /// Continues from a state that was opened with [`SETTINGS`].
+    pub(super) fn resume(store: Store, machine: StateMachine) -> Replay {
         let init = ApplyStartState {
             configuration: to_conf_state(&machine.members()),
             snapshot_index: machine.applied().index,
             machine,
-            settings,
+            settings: SETTINGS,
             has_v2_requests: false,
         };
         let options = ApplyOptions {
@@ -161,26 +183,16 @@ impl Replay {
             compaction_step: usize::MAX,
             compaction_pause: Duration::ZERO,
         };
-        Ok(Replay {
+        Replay {
             apply_loop: ApplyLoop::new(init, options),
             store,
             entries: 0,
             second: None,
-        })
+        }
     }
 
-    fn apply(&mut self, entry: &PastEntry) -> Result<(), CommandError> {
-        let entry = Entry {
-            index: Index(entry.index),
-            term: Term(entry.term),
-            kind: match entry.kind {
-                0 => EntryKind::Normal,
-                1 => EntryKind::ConfChange,
-                _ => EntryKind::ConfChangeV2,
-            },
-            data: entry.data.clone(),
-        };
-        if let ApplyOutcome::Configure(pending) = self.apply_loop.apply(&entry)? {
+    fn apply(&mut self, entry: &Entry) -> Result<(), CommandError> {
+        if let ApplyOutcome::Configure(pending) = self.apply_loop.apply(entry)? {
             let members = to_conf_state(&self.apply_loop.machine().members());
             self.apply_loop.finish_member_change(pending, members);
         }
@@ -195,5 +207,18 @@ impl Replay {
         let commit = self.apply_loop.commit();
         let committed = self.store.commit(commit.batch)?.clone();
         Ok(self.apply_loop.committed(committed)?)
+    }
+}
+
+fn to_entry(entry: &PastEntry) -> Entry {
+    Entry {
+        index: Index(entry.index),
+        term: Term(entry.term),
+        kind: match entry.kind {
+            0 => EntryKind::Normal,
+            1 => EntryKind::ConfChange,
+            _ => EntryKind::ConfChangeV2,
+        },
+        data: entry.data.clone(),
     }
 }

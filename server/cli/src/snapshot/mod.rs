@@ -1,6 +1,7 @@
 //! `holdfast snapshot`: backups in etcd's format, from a member to a file and from a file to a new cluster.
 
 mod archive;
+mod export;
 mod fetch;
 pub(crate) mod file;
 mod history;
@@ -38,6 +39,8 @@ enum SnapshotCommand {
     Restore(restore::Arguments),
     Replay(replay::Arguments),
     History(history::Arguments),
+    #[command(hide = true)]
+    Export(export::Arguments),
 }
 
 pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
@@ -46,6 +49,7 @@ pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
         SnapshotCommand::Status(arguments) => status::run(&arguments)?,
         SnapshotCommand::Restore(arguments) => restore::run(&arguments)?,
         SnapshotCommand::Replay(arguments) => replay::run(&arguments)?,
+        SnapshotCommand::Export(arguments) => export::run(&arguments)?,
         SnapshotCommand::History(arguments) => history::run(&arguments)?,
     })
 }

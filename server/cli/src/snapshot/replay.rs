@@ -49,7 +49,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     } = replay;
     let next = cut.next;
     let revision = apply_loop.machine().view().revision().0;
-    let index = apply_loop.applied().index;
+    let last = apply_loop.applied();
     drop(apply_loop);
     save::write(store.committed(), new)?;
     Ok(match arguments.write_out {
@@ -64,7 +64,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
         TextOrJson::Json => {
             let summary = json!({
                 "revision": revision,
-                "index": index,
+                "index": last.index,
+            "term": last.term,
                 "entries": entries,
                 "last": second,
                 "next": next,

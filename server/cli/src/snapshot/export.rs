@@ -1,0 +1,180 @@
+//! `holdfast snapshot export`: saves all that a member without a quorum has, for `provision recover`.
+//!
+//! The result includes the entries that the member has logged, but does not know to be committed. A leader acknowledges
+//! a write before it tells the followers about the commit, so the last acknowledged writes are among them. The client of
+//! any other such entry got no response, and has to expect either outcome. The member would commit the same entries if
+//! it won an election.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use consensus::Entry;
+use holdfast_server::config::ETCD_VERSION;
+use member::{DamageMarker, DataDirError, DataDirPaths};
+use serde_json::json;
+use state_machine::LogPosition;
+use storage::StorageError;
+use storage::disk::Disk;
+use storage::disk::real::RealDisk;
+
+use super::archive::LogArchive;
+use super::file::{SnapshotWriter, with_suffix};
+use super::log::{Replay, SETTINGS};
+use super::save;
+use crate::CommandError;
+
+/// Save the database of a member with its whole log applied, and print its position as JSON. The member's files are only
+/// read.
+#[derive(clap::Args)]
+pub(super) struct Arguments {
+    /// The member's data directory.
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The directory of the write-ahead log, if it is not in the data directory.
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
+    /// Also apply these segments of the log archive, which must continue the member's committed entries.
+    #[arg(long, value_name = "DIR")]
+    log: Option<PathBuf>,
+    /// The new backup.
+    #[arg(long, value_name = "FILE")]
+    output: PathBuf,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let original = DataDirPaths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
+    let new = SnapshotWriter::create(&arguments.output)?;
+
+    // 1. Open a copy as the server does at its start. A server that waits for a quorum locks the original.
+    DamageMarker::in_dir(&original.data)
+        .require_absent(&*disk)
+        .map_err(unusable)?;
+    let copy = WorkingCopy::create(&original, &arguments.output)?;
+    let opened = member::reopen(&disk, &copy.0, SETTINGS, ETCD_VERSION, |_| ()).map_err(unusable)?;
+    storage::check(opened.store.committed())?;
+    let log = opened.initial();
+    let owner = &opened.log.recovered().metadata;
+    let (own_id, cluster_id) = (owner.node_id.0, owner.cluster_id.0);
+    let mut replay = Replay::resume(opened.store, opened.machine);
+
+    // 2. Apply the committed entries. They determine with which members this one could have a quorum.
+    let applied = replay.apply_loop.applied().index;
+    let is_due = |entry: &&Entry| entry.index.0 > applied && entry.index <= log.hard_state.commit;
+    replay.apply_all(log.entries.iter().filter(is_due))?;
+    let members = replay.apply_loop.machine().members();
+    let (own, others): (Vec<_>, Vec<_>) = members
+        .iter()
+        .filter(|member| !member.learner)
+        .partition(|member| member.id.0 == own_id);
+    let is_voter = !own.is_empty();
+    let other_voters: Vec<String> = others.iter().map(|member| member.name.clone()).collect();
+
+    // 3. The archive has only committed entries, so it takes precedence over the rest of the log.
+    if let Some(segments) = &arguments.log {
+        let archive = LogArchive::scan(segments, replay.apply_loop.applied(), 0, None)?;
+        replay.run(&archive, archive.end()?, |_, _| ())?;
+    }
+    let (committed, committed_revision) = (replay.apply_loop.applied(), replay.revision());
+
+    // 4. Apply the rest of the log.
+    replay.apply_all(continuation(&log.entries, committed))?;
+    let (last, revision) = (replay.apply_loop.applied(), replay.revision());
+    save::write(replay.store.committed(), new)?;
+
+    let summary = json!({
+        "cluster_id": format!("{cluster_id:x}"),
+        "term": last.term,
+        "index": last.index,
+        "revision": revision,
+        "committed_index": committed.index,
+        "committed_revision": committed_revision,
+        "is_voter": is_voter,
+        "other_voters": other_voters,
+    });
+    Ok(format!("{summary}\n"))
+}
+
+/// The entries after `position`. There are none if the log has another entry there: a later leader has replaced them.
+fn continuation(entries: &[Entry], position: LogPosition) -> &[Entry] {
+    let (before, after) = entries.split_at(entries.partition_point(|entry| entry.index.0 <= position.index));
+    if before.last().is_none_or(|entry| entry.term.0 == position.term) {
+        after
+    } else {
+        &[]
+    }
+}
+
+fn unusable(error: DataDirError) -> CommandError {
+    match error {
+        DataDirError::Storage(error) => error.into(),
+        error if error.is_damage() => CommandError::data(error.to_string()),
+        error => CommandError::environment(error.to_string()),
+    }
+}
+
+/// A copy of a member's data that exists only while the command runs.
+struct WorkingCopy(DataDirPaths);
+
+impl WorkingCopy {
+    fn create(original: &DataDirPaths, output: &Path) -> Result<WorkingCopy, CommandError> {
+        let dir = with_suffix(output, ".exporting");
+        fs::create_dir(&dir).map_err(StorageError::io("create", &dir))?;
+        let copy = WorkingCopy(DataDirPaths::in_dir(&dir, None));
+
+        // The database is first, because it must not be ahead of the log.
+        for (from, to) in [(&original.snap, &copy.0.snap), (&original.wal, &copy.0.wal)] {
+            copy_files(from, to).map_err(StorageError::io("copy", from))?;
+        }
+        Ok(copy)
+    }
+}
+
+impl Drop for WorkingCopy {
+    fn drop(&mut self) {
+        // A failure is ignored, because the caller removes the directory of the output.
+        let _ = fs::remove_dir_all(&self.0.data);
+    }
+}
+
+/// A missing directory becomes an empty one, so that the checks of a start report what is missing.
+fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(to)?;
+    let entries = match fs::read_dir(from) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let entry = entry?;
+        let path = entry.path();
+        let is_spare_segment = path.extension().is_some_and(|extension| extension == "tmp");
+        if path.is_file() && !is_spare_segment {
+            fs::copy(path, to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::{EntryKind, Index, Term};
+
+    use super::*;
+
+    #[test]
+    fn uncommitted_entries_count_unless_a_later_leader_has_replaced_them() {
+        let log = [5, 6, 7].map(|index| Entry {
+            index: Index(index),
+            term: Term(2),
+            kind: EntryKind::Normal,
+            data: bytes::Bytes::new(),
+        });
+        let count_after = |index, term| continuation(&log, LogPosition { index, term }).len();
+        assert_eq!(count_after(4, 1), 3);
+        assert_eq!(count_after(5, 2), 2);
+        assert_eq!(count_after(5, 3), 0);
+        assert_eq!(count_after(9, 2), 0);
+    }
+}
