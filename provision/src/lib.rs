@@ -11,9 +11,11 @@ mod cluster;
 mod command;
 mod config;
 mod deploy;
+mod diagnosis;
 mod host;
 mod image;
 mod pki;
+mod recovery;
 mod setup;
 mod status;
 

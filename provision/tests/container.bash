@@ -444,15 +444,15 @@ expect() {
     ok "$node: $* ended with $code${words:+ and said '$words'}"
 }
 
-# expect_refusal_without_data NODE WAY-BACK: nothing creates a store on a host that has lost its own, and each refusal
+# expect_refusal_without_data NODE: nothing creates a store on a host that has lost its own, and each refusal
 # names the way back.
 expect_refusal_without_data() {
     expect 1 "" "$1" systemctl start holdfast.service
     expect 0 "ExecMainStatus=3" "$1" systemctl show --property=ExecMainStatus holdfast.service
     expect 0 failed "$1" systemctl is-failed holdfast.service
-    wait_for "If it is lost: $2" "$1" journalctl --no-pager -o cat -n 20 -u holdfast.service
-    expect 6 "$2" "$1" provision status
-    expect 8 "$2" "$1" provision bootstrap
+    wait_for "If it is lost: provision recover" "$1" journalctl --no-pager -o cat -n 20 -u holdfast.service
+    expect 6 "provision recover" "$1" provision status
+    expect 8 "provision recover" "$1" provision bootstrap
     expect 1 "" "$1" test -e /var/lib/holdfast/member/snap/db
 }
 

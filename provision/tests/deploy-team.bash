@@ -23,8 +23,6 @@ follow_guide() {
 
 colleague_and_job_need_only_the_file() {
     deploy_with_bucket credential:s3
-    # Until its first segment is stored, status reports that the archive cannot restore anything.
-    wait_for "any second from" db-1 provision status
     install -m 0755 "$(dirname "$ETCD")/etcdctl" "$WORK/operator/usr/bin/etcdctl"
     check_out colleague
     follow_guide colleague colleague
@@ -82,7 +80,7 @@ lost_ca_is_replaced_while_the_cluster_serves() {
 }
 
 advice_for_a_damaged_member_works() {
-    local replace="provision deploy cluster.toml --replace db-3" no_repair=/run/systemd/system/holdfast-repair.service.d
+    local replace="provision recover --cluster cluster.toml" no_repair=/run/systemd/system/holdfast-repair.service.d
     on db-3 sh -c "mkdir $no_repair && printf '[Unit]\nConditionPathExists=!/\n' >$no_repair/off.conf"
     # All pages but the meta pages, because any few of them may be free.
     on db-3 sh -c 'systemctl daemon-reload; systemctl stop holdfast
@@ -91,7 +89,7 @@ advice_for_a_damaged_member_works() {
     expect 1 "" db-3 systemctl start holdfast
     operate 6 "$replace" "provision status --cluster cluster.toml"
     operate 8 "$replace" "provision deploy cluster.toml"
-    operate 0 "is healthy" "$replace"
+    operate 0 "is healthy" "$replace --confirm $CLUSTER_NAME"
     on db-3 sh -c "rm -r $no_repair && systemctl daemon-reload"
 }
 
@@ -104,7 +102,7 @@ total_loss_brings_back_the_data_and_the_current_ca() {
     reinstall "${NODES[@]}"
 
     check_out job s3.keys "$(basename "$HOME_DIR"/holdfast_*.deb)"
-    operate 8 "--restore latest" "cd job && provision deploy cluster.toml"
+    operate 8 "provision recover" "cd job && provision deploy cluster.toml"
     said "--recreate=$CLUSTER_NAME"
     operate 8 "--recreate=$CLUSTER_NAME" "cd job && provision deploy cluster.toml --recreate"
     operate 8 "--allow new-ca:$CLUSTER_NAME" "cd job && $restore"
@@ -125,7 +123,7 @@ restore_that_a_colleague_has_finished_is_not_repeated() {
     local restore="provision deploy cluster.toml --restore latest --confirm $CLUSTER_NAME"
     kill_once_restored /root "$restore"
     operate 0 "finished an earlier run: restore latest" "cd job && provision deploy cluster.toml"
-    operate 8 "add --again" "$restore"
+    operate 8 "$restore --again" "$restore"
     operate 4 "start as a cluster of one" "$restore --again --plan"
 }
 

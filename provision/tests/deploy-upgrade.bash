@@ -75,14 +75,14 @@ encryption_applies_after_the_upgrade() {
 
 upgraded_member_does_not_start_without_data() {
     on db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member'
-    expect_refusal_without_data db-3 "provision replace db-3"
+    expect_refusal_without_data db-3
     operate 0 "is healthy" "provision deploy cluster.toml"
 }
 
 previous_release_needs_downgrade_flag() {
     cp "$PREVIOUS_PACKAGE" "$HOME_DIR/previous.deb"
     edit 's/^packages = .*/packages = ["previous.deb"]/'
-    operate 8 "add --downgrade" "provision deploy cluster.toml"
+    operate 8 " --downgrade" "provision deploy cluster.toml"
     operate 0 "is healthy" "provision deploy cluster.toml --downgrade"
     expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
 }

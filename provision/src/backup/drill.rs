@@ -168,7 +168,6 @@ pub(crate) fn drill(
         log: &log,
         ids: None,
         peer_port: None,
-        force_new_cluster: false,
     })?;
     let timeout = STARTUP_TIMEOUT.min(deadline.remaining());
     let (mut client, header, _) = match wait_for_leadership(&mut member, timeout) {

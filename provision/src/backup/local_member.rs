@@ -116,19 +116,15 @@ impl<'a> LocalMember<'a> {
         }
 
         let account = RealHost::open(None)?.service_ids()?;
-        for dir in std::iter::once(self.data_dir()).chain(self.wal_dir()) {
+        let lost_backup_dir = Some(self.spec.backup.dir.as_path()).filter(|dir| !dir.exists());
+        for dir in std::iter::once(self.data_dir())
+            .chain(self.wal_dir())
+            .chain(lost_backup_dir)
+        {
             std::fs::create_dir_all(dir)
                 .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o700)))
                 .and_then(|()| chown(dir, account.map(|ids| ids.user), account.map(|ids| ids.group)))
                 .map_err(host::file_error("prepare", dir.display()))?;
-        }
-        Ok(())
-    }
-
-    /// Keeps the server from starting at boot, until [`LocalMember::start`].
-    pub(crate) fn disable(&self) -> Result<(), CommandError> {
-        if self.has_service() {
-            RealHost::open(None)?.act_on_unit(SERVER_UNIT, UnitAction::Disable)?;
         }
         Ok(())
     }

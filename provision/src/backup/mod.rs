@@ -1,6 +1,6 @@
 //! Backups and recovery: snapshots, the log archive, object stores, restores and restore drills.
 
-mod archive;
+pub(crate) mod archive;
 pub(crate) mod catalog;
 pub(crate) mod commands;
 mod confirmation;
@@ -9,6 +9,8 @@ pub(crate) mod encryption;
 mod error;
 pub(crate) mod local_member;
 mod name;
+pub(crate) mod newest;
+pub(crate) mod rebuild;
 mod recovery;
 mod remote;
 mod retention;
@@ -23,8 +25,10 @@ pub(crate) use confirmation::create_confirmed;
 pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::BackupError;
 pub(crate) use name::BackupName;
-pub(crate) use recovery::{MemberDirs, NewMember, copy_aside, force_new_cluster, restore_from_backup};
+pub(crate) use recovery::{MemberDirs, NewMember, copy_aside, restore_from_backup};
 pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
+#[cfg(test)]
+pub(crate) use snapshot::tests::meta as example_meta;
 pub(crate) use snapshot::{
     BackupInfo, BackupMeta, BackupOptions, CreatedBackup, check_free_space, cluster_of_newest, create, hash_file, list,
     prune, verify,

@@ -1,16 +1,11 @@
-//! Two ways to recover after a loss of data: replacing a member's data with a backup, and continuing with a single
-//! member without the other members. Both operations keep a copy of the data that they replace.
+//! Replaces a member's data with a snapshot, and keeps the data that it replaces.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use proto::etcdserverpb::ResponseHeader;
-
 use super::BackupError;
-use super::drill::wait_for_leadership;
 use super::name::format_compact;
 use super::snapshot::{check_free_space, remove_tree};
-use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, cluster_id_from_flags, member_id};
 use crate::host::{
@@ -232,58 +227,4 @@ fn remove_part_copies(dir: &Path) -> Result<(), BackupError> {
         }
     }
     Ok(())
-}
-
-/// Starts the stopped member once, on loopback where clients cannot reach it, to remove the other members from its
-/// data. Returns the member's IDs and revision.
-///
-/// # Errors
-/// When the member does not start, has less data than `before`, or still lists other members.
-pub(crate) fn force_new_cluster(
-    dirs: MemberDirs<'_>,
-    name: &str,
-    before: CheckSummary,
-    log: &Path,
-    tool: &ServerTool,
-    deadline: Deadline,
-) -> Result<ResponseHeader, BackupError> {
-    let ids = owner(dirs.data)?;
-    let mut member = ScratchMember::start(&ScratchOptions {
-        tool,
-        data_dir: dirs.data,
-        wal_dir: dirs.wal,
-        name,
-        log,
-        ids,
-        peer_port: None,
-        force_new_cluster: true,
-    })?;
-    let failed = BackupError::CannotContinueAlone;
-    let (mut client, status, has_auth) =
-        wait_for_leadership(&mut member, deadline.remaining()).map_err(|failure| failed(failure.to_string()))?;
-    // With authentication, listing the members needs a user; the member has completed a linearizable read alone.
-    let members = if has_auth { 1 } else { client.members()?.len() };
-    if members != 1 {
-        return Err(failed(format!("it still lists {members} members")));
-    }
-    if u64::try_from(status.revision).unwrap_or(0) < before.revision {
-        return Err(failed(format!(
-            "it is at revision {}, but was at {}",
-            status.revision, before.revision
-        )));
-    }
-    drop(client);
-    if member.stop() {
-        Ok(status)
-    } else {
-        Err(failed("it did not exit cleanly".to_owned()))
-    }
-}
-
-/// The user and group that own a directory, if they differ from this process's.
-fn owner(dir: &Path) -> Result<Option<(u32, u32)>, BackupError> {
-    use std::os::unix::fs::MetadataExt;
-    let metadata = std::fs::metadata(dir).map_err(file_error("examine", dir.display()))?;
-    let ours = nix::unistd::geteuid().as_raw();
-    Ok((metadata.uid() != ours).then(|| (metadata.uid(), metadata.gid())))
 }

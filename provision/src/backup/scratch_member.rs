@@ -35,8 +35,6 @@ pub(crate) struct ScratchOptions<'a> {
     pub(crate) ids: Option<(u32, u32)>,
     /// The peer port on loopback; `None` for any free port.
     pub(crate) peer_port: Option<u16>,
-    /// Whether to start a new single-member cluster from the member's existing data.
-    pub(crate) force_new_cluster: bool,
 }
 
 /// A running server; stopped when dropped.
@@ -81,18 +79,7 @@ impl ScratchMember {
         if let Some(wal_dir) = &wal_dir {
             flags.push(("wal-dir", wal_dir));
         }
-        if options.force_new_cluster {
-            flags.push(("force-new-cluster", "true"));
-        }
-        let mut command = if options.force_new_cluster {
-            // The server runs on the member's real data and must not outlive this process, so it gets SIGTERM if this
-            // process is killed.
-            let mut command = Command::new("setpriv");
-            command.args(["--pdeathsig", "TERM"]).arg(program);
-            command
-        } else {
-            Command::new(program)
-        };
+        let mut command = Command::new(program);
         hide_variables(&mut command, "ETCD");
         // This process may be part of a systemd service. The temporary server must not report readiness on behalf of
         // that service.

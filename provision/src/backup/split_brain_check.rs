@@ -141,11 +141,7 @@ fn blocking_reason(
         ))
         .hint(Hint::run(
             "to bring this host back",
-            shell_command!["provision", "bootstrap"],
-        ))
-        .hint(Hint::run(
-            "or, if its data is lost",
-            shell_command!["provision", "replace", "NAME"],
+            shell_command!["provision", "recover"],
         ))
         .hint(abandon_cluster()),
         PeerState::Unknown(why) => CommandError::refused(format!(

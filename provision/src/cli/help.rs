@@ -1,57 +1,95 @@
 //! The main help, with the commands grouped by task. clap itself lists all commands under one heading.
 
-use crate::output::wrap_text;
+use clap::builder::Styles;
+use serde_json::json;
+
+use crate::exit_code::Exit;
+use crate::output::{Output, wrap_text};
 
 pub(super) const WIDTH: usize = 100;
 /// The width of the column of names, without its indentation.
 const NAME_WIDTH: usize = 16;
 
-/// The commands that operators need most often come first. Those that only units run are left out; they have their own
-/// help and manual page.
-const GROUPS: [(&str, &[&str]); 7] = [
+/// A heading, and the names of its commands.
+type Group = (&'static str, &'static [&'static str]);
+
+/// All that an operator needs to learn.
+const MAIN: [Group; 4] = [
+    ("When something is wrong", &["status", "recover", "explain", "report"]),
     (
-        "Everyday",
+        "Setup",
+        &["init-config", "bootstrap", "deploy", "adopt", "image", "teardown"],
+    ),
+    ("Changes and maintenance", &["plan", "apply", "check", "defrag"]),
+    ("Backups", &["backup", "restore"]),
+];
+
+/// The list of `provision commands`.
+const FURTHER: [Group; 4] = [
+    (
+        "Steps that deploy and recover take for you",
         &[
-            "status", "members", "check", "plan", "apply", "reload", "explain", "report",
+            "join",
+            "replace",
+            "remove",
+            "recover-quorum",
+            "restart",
+            "upgrade",
+            "pki",
+            "token",
         ],
     ),
     (
-        "Setup",
-        &["init-config", "deploy", "bootstrap", "adopt", "render", "teardown"],
+        "Commands that units and timers run",
+        &[
+            "reload",
+            "update-os",
+            "repair",
+            "metrics",
+            "first-boot",
+            "grow-data",
+            "greet",
+        ],
     ),
-    (
-        "Maintenance",
-        &["restart", "upgrade", "update-os", "defrag", "lock", "metrics"],
-    ),
-    ("Backup and recovery", &["backup", "restore", "recover-quorum"]),
-    (
-        "Membership and certificate",
-        &["join", "replace", "remove", "pki", "token"],
-    ),
-    ("Image and package", &["image", "seeds", "package"]),
-    ("Help", &["help", "man", "completion"]),
+    ("Tools", &["members", "lock", "render", "seeds", "package"]),
+    ("Help", &["help", "commands", "man", "completion"]),
 ];
 
 /// clap adds the command `help` only when it parses.
-const ABOUT_HELP: &str = "Print this message, or the help of a command";
+const ABOUT_HELP: &str = "Print the help of a command";
 
 pub(super) fn with_grouped_commands(program: clap::Command) -> clap::Command {
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
-    let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
-    for (task, names) in GROUPS {
-        template += &format!("{header}{task} commands:{header:#}\n");
-        for name in names {
+    let styles = program.get_styles();
+    let (groups, header) = (render(&program, &MAIN, styles), styles.get_header());
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}For single steps and tools, see: provision commands\n\n\
+         {header}Options:{header:#}\n{{options}}{{after-help}}"
+    );
+    program.help_template(template)
+}
+
+pub(super) fn list_further_commands(program: &clap::Command, output: &Output) -> Exit {
+    output.line(render(program, &FURTHER, &Styles::plain()).trim_end());
+    output.result(json!({ "commands": FURTHER.map(|(_, names)| names).concat() }));
+    Exit::Done
+}
+
+fn render(program: &clap::Command, groups: &[Group], styles: &Styles) -> String {
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let mut text = String::new();
+    for (heading, names) in groups {
+        text += &format!("{header}{heading}:{header:#}\n");
+        for name in *names {
             let about = program
                 .find_subcommand(name)
                 .and_then(clap::Command::get_about)
                 .map_or(ABOUT_HELP.to_owned(), ToString::to_string);
             let about = wrap_text(&about, WIDTH - NAME_WIDTH - 2).join(&format!("\n  {:NAME_WIDTH$}", ""));
-            template += &format!("  {literal}{name:NAME_WIDTH$}{literal:#}{about}\n");
+            text += &format!("  {literal}{name:NAME_WIDTH$}{literal:#}{about}\n");
         }
-        template.push('\n');
+        text.push('\n');
     }
-    template += &format!("{header}Options:{header:#}\n{{options}}{{after-help}}");
-    program.help_template(template)
+    text
 }
 
 #[cfg(test)]
@@ -68,10 +106,9 @@ mod tests {
             .filter(|command| !command.is_hide_set())
             .map(clap::Command::get_name)
             .collect();
-        let mut grouped = GROUPS.map(|(_, names)| names).concat();
-        let of_units = ["first-boot", "grow-data", "repair", "greet"];
-        assert!(of_units.iter().all(|name| !grouped.contains(name)));
-        grouped.extend(of_units);
+        let mut grouped = MAIN.map(|(_, names)| names).concat();
+        assert!(grouped.len() <= 16, "the main help must stay short");
+        grouped.extend(FURTHER.map(|(_, names)| names).concat());
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible);
@@ -81,7 +118,7 @@ mod tests {
     fn help_has_the_groups_the_options_and_the_exit_codes() {
         let help = definition().render_long_help().to_string();
         for part in [
-            "\n\nEveryday commands:\n  status  ",
+            "\n\nWhen something is wrong:\n  status  ",
             "--config <FILE>",
             "\n\nExit codes:",
         ] {

@@ -21,14 +21,14 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use self::rules::Invocation;
 use self::table::OnCluster;
 use crate::backup::commands as backup;
-use crate::backup::commands::{recover_quorum, restore};
+use crate::backup::commands::restore;
 use crate::checks::command as check;
-use crate::cluster::commands::{defrag, lock, members, restart, update_os, upgrade};
-use crate::command::CommandError;
+use crate::cluster::commands::{defrag, lock, restart, update_os, upgrade};
+use crate::command::{CommandError, rerun};
 use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::{
-    all_hosts, create_backup, deploy, init_config, inspect, issue, recovery, rotate_ca, set_clients, starter, teardown,
-    update_os as update_all_hosts,
+    all_hosts, create_backup, deploy, init_config, inspect, issue, recover as recover_cluster, rotate_ca, set_clients,
+    starter, teardown, update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
@@ -37,8 +37,9 @@ use crate::image::first_boot;
 use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
+use crate::recovery::commands::{recover, recover_quorum, step};
 use crate::setup::commands::{adopt, apply, bootstrap, join, plan, reload, remove, render, repair};
-use crate::status::commands::{console, greet, metrics, report, status, status_unit};
+use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
 
 /// Appended to the help.
 const EXIT_CODES: &str = "\
@@ -103,13 +104,13 @@ enum Command {
     FirstBoot(first_boot::FirstBootArguments),
     /// Extend the partition and file system of the data to the size of the disk; run by a unit
     GrowData,
-    /// Show configuration, units, member, backups and maintenance at a glance
+    /// Say what is wrong and which command helps; then show configuration, units, member and backups
     Status(status::StatusArguments),
     /// Print the member's state and the most useful commands; run at login on a host from an image
     Greet(greet::GreetArguments),
     /// Write status, checks, settings, logs and more into one file, to read or send when something is wrong
     Report(report::ReportArguments),
-    /// Return free space of the database to the disk, if it is worth it
+    /// Return free space of the database to the disk; with --recover-space, get out of a full store
     Defrag(WithCluster<defrag::DefragArguments>),
     /// Restart this host's member in a rolling restart: wait for the other members, hand over leadership
     Restart(WithCluster<restart::RestartArguments>),
@@ -123,10 +124,17 @@ enum Command {
     /// Save, list, verify and prune snapshots of the database, and test that one can be restored
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Replace this member's data with a backup; the old data is kept
+    /// Go back in time: replace this member's data with a backup; the old data is kept
     Restore(restore::RestoreArguments),
-    /// Continue with this member alone after a majority of the members is lost for good
-    RecoverQuorum(recover_quorum::RecoverArguments),
+    /// Get back to a healthy cluster after a lost member, a lost quorum or a total loss, with the newest data
+    Recover(recover::RecoverArguments),
+    /// Like recover, but always continue with one member alone
+    RecoverQuorum(recover_quorum::RecoverQuorumArguments),
+    /// Run one step of provision recover --cluster
+    #[command(hide = true)]
+    RecoveryStep(step::StepArguments),
+    /// List the commands that the help leaves out: single steps, commands of units, and tools
+    Commands,
     /// Export host metrics for node exporter: backups, certificates, drift, checks
     Metrics(metrics::MetricsArguments),
     /// Create, renew and show the cluster's own certificates
@@ -140,7 +148,7 @@ enum Command {
     Image(image::ImageCommand),
     /// Build the Debian packages, a tarball or a container image
     Package(package::PackageArguments),
-    /// Explain a check, a setting or an exit code, and what to do about it
+    /// Explain a check, a setting or an exit code, or print the runbook
     Explain(explain::command::ExplainArguments),
     /// Print the completion script for a shell
     Completion(manual::CompletionArguments),
@@ -208,6 +216,7 @@ fn execute(
 ) -> Result<Exit, CommandError> {
     invocation.check_global_flags()?;
     invocation.begin();
+    rerun::remember(words);
 
     if let Some(OnCluster::Forward(scope)) = invocation.properties.cluster
         && let Some(file) = invocation.cluster_file()
@@ -262,8 +271,21 @@ fn execute(
         }
         Command::Backup(command) => backup::run(global, command, output),
         Command::Restore(arguments) => restore::run(global, arguments, output),
-        Command::RecoverQuorum(arguments) => match &arguments.cluster {
-            Some(file) => recovery::recover_quorum(file, arguments, output),
+        Command::Recover(arguments) => match &arguments.cluster {
+            Some(file) => recover_cluster::run(file, arguments, recover_cluster::Mode::Recover, output),
+            None => recover::run(global, arguments, output),
+        },
+        Command::RecoveryStep(arguments) => step::run(global, arguments, output),
+        Command::Commands => Ok(help::list_further_commands(&definition(), output)),
+        Command::RecoverQuorum(arguments) => match &arguments.recover.cluster {
+            Some(file) => {
+                let mode = if arguments.look {
+                    recover_cluster::Mode::Look
+                } else {
+                    recover_cluster::Mode::RecoverQuorum
+                };
+                recover_cluster::run(file, &arguments.recover, mode, output)
+            }
             None => recover_quorum::run(global, arguments, output),
         },
         Command::Metrics(arguments) => metrics::run(global, arguments, output),

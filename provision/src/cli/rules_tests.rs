@@ -46,6 +46,7 @@ fn required_arguments(name: &str) -> &'static str {
         "image diff" => "x y",
         "init-config --import" => "--hosts x",
         "completion" => "bash",
+        "recovery-step" => "check",
         // Only with this flag does it accept `--plan`.
         "check" => "--fix",
         _ => "",

@@ -65,6 +65,8 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("backup archive", Hosts).reads(Applied).locks(&[Maintenance]),
     row("backup keygen", CallerFiles),
     row("restore", Hosts).reads(Applied).plan(Pending).locks(&[Host, Maintenance]),
+    row("recover", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Cluster, Host, Maintenance]),
+    row("recovery-step", Hosts).reads(Applied).locks(&[Host, Maintenance]),
     row("recover-quorum", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Host, Maintenance]),
 
     // A host needs its certificates before a configuration with TLS can be applied.
@@ -99,6 +101,7 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("image sysprep", Hosts),
 
     row("explain", Nothing),
+    row("commands", Nothing),
     row("completion", Nothing),
     row("man", CallerFiles),
 ];

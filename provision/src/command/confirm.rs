@@ -5,8 +5,8 @@ use std::io::{BufRead, IsTerminal, Write};
 
 use serde_json::json;
 
-use crate::command::Hint;
 use crate::command::error::CommandError;
+use crate::command::rerun;
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 
@@ -31,7 +31,7 @@ pub(crate) fn prompt_yes_no(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
         return Err(
             CommandError::usage(format!("{question} There is no terminal to confirm this"))
-                .hint(Hint::text("add --yes")),
+                .hint(rerun::hint("to confirm it", &["--yes"])),
         );
     }
     // If the question cannot be printed, the empty answer counts as no.
@@ -50,7 +50,7 @@ pub(crate) fn confirm(name: &str, given: Option<&str>, what: &str, output: &Outp
             return Err(CommandError::usage(format!(
                 "{what} needs a confirmation, and there is no terminal to ask on"
             ))
-            .hint(Hint::text(format!("add --confirm {name}"))));
+            .hint(rerun::hint("to confirm it", &["--confirm", name])));
         }
     };
     if answer == name {

@@ -5,10 +5,11 @@ use std::fmt;
 use std::io::IsTerminal;
 use std::str::FromStr;
 
-use provision_base::text::shell_word;
 use serde_json::json;
 
+use super::confirm::confirm;
 use super::confirm::prompt_for_name;
+use crate::command::{CommandError, Hint, ShellCommand, rerun};
 use crate::output::{Output, StepStatus};
 
 /// The operator's consent to one destructive step.
@@ -26,6 +27,10 @@ pub(crate) enum Consent {
     Recreate(String),
     /// The member with this name may be removed.
     Remove(String),
+    /// The deployment with this number may be undone.
+    Undo(String),
+    /// A restore or recovery may continue without this source of data: a host, the ID of a cluster, or `backups`.
+    Discard(String),
 }
 
 /// What a step takes away.
@@ -46,25 +51,37 @@ impl FromStr for Consent {
             Some(("readmit", client)) => Ok(Consent::Readmit(client.to_owned())),
             Some(("disable", key)) => Ok(Consent::Disable(key.to_owned())),
             Some(("new-ca", cluster)) => Ok(Consent::NewCa(cluster.to_owned())),
+            Some(("undo", number)) => Ok(Consent::Undo(number.to_owned())),
+            Some(("discard", source)) => Ok(Consent::Discard(source.to_owned())),
             _ => Err(
-                "write revoke:CLIENT, readmit:CLIENT, disable:SETTING or new-ca:CLUSTER, as the refusal does"
+                "write revoke:CLIENT, readmit:CLIENT, disable:SETTING, new-ca:CLUSTER, undo:NUMBER or \
+                      discard:SOURCE, as the refusal does"
                     .to_owned(),
             ),
         }
     }
 }
 
-/// The flag that gives the consent.
+impl Consent {
+    /// The words of the flag that gives the consent.
+    pub(crate) fn flag(&self) -> Vec<String> {
+        let allow = |step: &str, target: &str| vec!["--allow".to_owned(), format!("{step}:{target}")];
+        match self {
+            Consent::Revoke(client) => allow("revoke", client),
+            Consent::Readmit(client) => allow("readmit", client),
+            Consent::Disable(key) => allow("disable", key),
+            Consent::NewCa(cluster) => allow("new-ca", cluster),
+            Consent::Undo(number) => allow("undo", number),
+            Consent::Discard(source) => allow("discard", source),
+            Consent::Recreate(cluster) => vec![format!("--recreate={cluster}")],
+            Consent::Remove(member) => vec!["--remove".to_owned(), member.clone()],
+        }
+    }
+}
+
 impl fmt::Display for Consent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Consent::Revoke(client) => write!(formatter, "--allow {}", shell_word(&format!("revoke:{client}"))),
-            Consent::Readmit(client) => write!(formatter, "--allow {}", shell_word(&format!("readmit:{client}"))),
-            Consent::Disable(key) => write!(formatter, "--allow disable:{key}"),
-            Consent::NewCa(cluster) => write!(formatter, "--allow new-ca:{cluster}"),
-            Consent::Recreate(cluster) => write!(formatter, "--recreate={cluster}"),
-            Consent::Remove(member) => write!(formatter, "--remove {member}"),
-        }
+        ShellCommand::from_words(self.flag()).fmt(formatter)
     }
 }
 
@@ -73,40 +90,91 @@ pub(crate) fn without_consent<'a>(losses: &'a [Loss], given: &[Consent]) -> Vec<
     losses.iter().filter(|loss| !given.contains(&loss.consent)).collect()
 }
 
-/// The lines of a refusal: each loss, and then all flags.
-pub(crate) fn refusal(losses: &[&Loss]) -> Vec<String> {
-    let mut flags: Vec<String> = losses.iter().map(|loss| loss.consent.to_string()).collect();
-    flags.dedup();
-    let texts = losses.iter().map(|loss| loss.text.clone());
-    texts
-        .chain([format!("If you intend this, add: {}", flags.join(" "))])
-        .collect()
+/// The command that consents to all `losses`.
+pub(crate) fn consenting_command(losses: &[&Loss]) -> ShellCommand {
+    let mut consents: Vec<&Consent> = Vec::new();
+    for loss in losses {
+        if !consents.contains(&&loss.consent) {
+            consents.push(&loss.consent);
+        }
+    }
+    rerun::with(consents.into_iter().flat_map(Consent::flag))
 }
 
-/// Passes if every loss has a consent in `given`. On a terminal it asks for the others, and adds them.
-///
-/// # Errors
-/// The lines of the refusal.
+fn refusal(losses: &[&Loss], command: ShellCommand) -> CommandError {
+    let texts: Vec<&str> = losses.iter().map(|loss| loss.text.as_str()).collect();
+    CommandError::refused(texts.join("\n")).hint(Hint::run("if you intend this", command))
+}
+
+/// Passes if every loss has a consent in `given`. It never asks, so it suits `--plan`.
+pub(crate) fn require_flags(losses: &[Loss], given: &[Consent]) -> Result<(), CommandError> {
+    match &without_consent(losses, given)[..] {
+        [] => Ok(()),
+        open => Err(refusal(open, consenting_command(open))),
+    }
+}
+
+/// Like [`require_flags`], but on a terminal it asks for the missing consents, and adds them to `given`.
 pub(crate) fn require_consent(
     losses: &[Loss],
     given: &mut Vec<Consent>,
     cluster: &str,
     output: &Output,
-) -> Result<(), Vec<String>> {
+) -> Result<(), CommandError> {
     let open = without_consent(losses, given);
-    if open.is_empty() {
-        return Ok(());
+    if !open.is_empty() && ask(&open, cluster, "this", output) {
+        given.extend(open.iter().map(|loss| loss.consent.clone()));
     }
-    if std::io::stdin().is_terminal() && output.is_interactive() {
-        for loss in &open {
-            output.log(StepStatus::Warning, "confirm", &loss.text, json!({}));
-        }
-        if prompt_for_name(cluster, "this") == cluster {
-            given.extend(open.iter().map(|loss| loss.consent.clone()));
-            return Ok(());
-        }
+    require_flags(losses, given)
+}
+
+fn ask(losses: &[&Loss], cluster: &str, what: &str, output: &Output) -> bool {
+    if !std::io::stdin().is_terminal() || !output.is_interactive() {
+        return false;
     }
-    Err(refusal(&open))
+    for loss in losses {
+        output.log(StepStatus::Warning, "confirm", &loss.text, json!({}));
+    }
+    prompt_for_name(cluster, what) == cluster
+}
+
+/// The one question of a command that replaces data. It covers the command itself and all its losses.
+pub(crate) struct Confirmation<'a> {
+    cluster: &'a str,
+    /// The value of `--confirm`, or the name that the operator has typed.
+    answer: Option<&'a str>,
+}
+
+impl<'a> Confirmation<'a> {
+    pub(crate) fn new(cluster: &'a str, flag: Option<&'a str>) -> Confirmation<'a> {
+        Confirmation { cluster, answer: flag }
+    }
+
+    /// A later call asks only about losses that were not known before. `--confirm` alone consents to none of them,
+    /// because it was given before they were shown.
+    pub(crate) fn require(
+        &mut self,
+        what: &str,
+        losses: &[Loss],
+        given: &mut Vec<Consent>,
+        output: &Output,
+    ) -> Result<(), CommandError> {
+        let open = without_consent(losses, given);
+        if open.is_empty() || self.answer.is_some() {
+            confirm(self.cluster, self.answer, what, output)?;
+        }
+        if !open.is_empty() && !ask(&open, self.cluster, what, output) {
+            let mut command = consenting_command(&open);
+            if self.answer.is_none() {
+                command = command.args(["--confirm", self.cluster]);
+            }
+            return Err(refusal(&open, command));
+        }
+
+        given.extend(open.iter().map(|loss| loss.consent.clone()));
+        self.answer = Some(self.cluster);
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ pub(crate) mod confirm;
 mod error;
 pub(crate) mod guard;
 pub(crate) mod locks;
+pub(crate) mod rerun;
 
 pub(crate) use error::{CommandError, ErrorKind, Failure};
 pub(crate) use provision_base::hint::{Hint, ShellCommand};

@@ -9,6 +9,7 @@ use super::DeployError;
 use super::context::Context;
 use super::execute::{Credentials, describe};
 use super::history::History;
+use super::history::is_about;
 use super::observe::{Host, SettingChange};
 use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
@@ -19,34 +20,48 @@ use crate::deploy::remote::PlanWarning;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
+const PACKAGES: &str = "deploy.packages";
+
 /// Passes if the operator consents to all `losses`, with flags or on a terminal.
 pub(crate) fn require_consent(
     context: &Context<'_>,
     losses: &[Loss],
     given: &mut Vec<Consent>,
 ) -> Result<(), DeployError> {
-    guard::require_consent(losses, given, context.file.name.as_str(), context.output).map_err(DeployError::refused)
+    guard::require_consent(losses, given, context.file.name.as_str(), context.output)
+        .map_err(|refusal| DeployError::of(&refusal))
 }
 
 /// Like [`require_consent`], for `--plan`, which never asks.
 pub(crate) fn require_flags(losses: &[Loss], given: &[Consent]) -> Result<(), DeployError> {
-    match &guard::without_consent(losses, given)[..] {
-        [] => Ok(()),
-        open => Err(DeployError::refused(guard::refusal(open))),
-    }
+    guard::require_flags(losses, given).map_err(|refusal| DeployError::of(&refusal))
+}
+
+/// `losses`, and one for each recorded deployment that the file undoes in a key that no other consent is about.
+pub(crate) fn with_undone(context: &Context<'_>, hosts: &[Host], losses: &[Loss], given: &[Consent]) -> Vec<Loss> {
+    let is_intended = |key: &str| {
+        let mut consents = given.iter().chain(losses.iter().map(|loss| &loss.consent));
+        consents.any(|consent| is_about(consent, key)) || (key == PACKAGES && context.options.upgrade.may_downgrade)
+    };
+    let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
+    let undone = history.undone_by(&context.file);
+    losses
+        .iter()
+        .cloned()
+        .chain(undone.iter().filter_map(|undone| undone.loss(is_intended)))
+        .collect()
 }
 
 /// Compares the file with those that were deployed before. Fails if it names a new package that this machine lacks.
 pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
-    const PACKAGES: &str = "deploy.packages";
     let file = &context.file;
     let history = History::newest(hosts.iter().map(|host| &host.history), file);
-    for text in history.undone_by(file) {
-        context.warn("file", &text);
+    for undone in history.undone_by(file) {
+        context.warn("file", &undone.to_string());
     }
     if let Some(error) = &context.package_error {
         let is_deployed = history
-            .last()
+            .last_finished()
             .is_some_and(|last| last.entries.get(PACKAGES) == file.entries.get(PACKAGES));
         if context.options.needs_local_files() && !is_deployed {
             let hint = |last| {

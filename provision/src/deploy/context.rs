@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::advice::{self, Condition};
 use super::remote::{ControlDir, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session};
 use super::secrets::SecretsDir;
 use super::{ClusterFile, DeployError, HostEntry};
@@ -15,7 +14,10 @@ use crate::client::parallel_map;
 use crate::clock;
 use crate::command::Hint;
 use crate::command::locks::Lock;
+use crate::command::shell_command;
 use crate::config::TimeSpan;
+use crate::config::quorum;
+use crate::diagnosis::{Condition, Member, Observation};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
 
@@ -85,6 +87,8 @@ pub(crate) struct Context<'a> {
     pub(crate) remotes: Vec<Arc<Remote>>,
     /// The names of the hosts that the run does without, as [`Options::absent_hosts`] allows.
     pub(crate) absent: Vec<String>,
+    /// What is known about those hosts, for the diagnosis.
+    pub(crate) absent_members: Vec<Member>,
     /// Why the packages of the file cannot be used. The hosts then keep their version.
     pub(crate) package_error: Option<DeployError>,
     session: Arc<Session>,
@@ -155,6 +159,7 @@ impl<'a> Context<'a> {
             run_locks: Vec::new(),
             remotes,
             absent: Vec::new(),
+            absent_members: Vec::new(),
             package_error: None,
             session,
         })
@@ -177,7 +182,7 @@ impl<'a> Context<'a> {
     }
 
     fn log_in(&mut self, packages: &[Package]) -> Result<(), DeployError> {
-        let probes = self.on_all("connect", |remote, progress| {
+        let mut probes = self.on_all("connect", |remote, progress| {
             progress("logging in");
             let keeps_version = self.options.packages == PackageUse::WhereMissing;
             let mut probe = remote.probe(if keeps_version { &[] } else { packages });
@@ -186,13 +191,14 @@ impl<'a> Context<'a> {
             }
             Ok((remote.clone(), probe))
         })?;
-        let conditions: Vec<(&str, Condition)> = probes
-            .iter()
-            .map(|(remote, _)| match remote.machine().presence {
-                Presence::Unreachable => (remote.name(), Condition::Unreachable),
-                _ => (remote.name(), Condition::Unknown),
-            })
-            .collect();
+        if let Some(package) = self.borrow_package() {
+            for (remote, probe) in &mut probes {
+                if remote.machine().presence == Presence::Bare {
+                    *probe = remote.probe(std::slice::from_ref(&package));
+                }
+            }
+        }
+
         self.remotes.clear();
         let mut failures = Vec::new();
         for (remote, probe) in &probes {
@@ -210,6 +216,7 @@ impl<'a> Context<'a> {
             for (remote, error) in failures {
                 self.warn("connect", &format!("{error}. Continuing without this host"));
                 self.absent.push(remote.name().to_owned());
+                self.absent_members.push(member_without_report(remote, &error));
             }
             return Ok(());
         }
@@ -226,12 +233,58 @@ impl<'a> Context<'a> {
             Ok(_) => DeployError::new(Exit::BadConfiguration, "all hosts are skipped"),
             Err(error) => error,
         };
-        if conditions.iter().any(|(_, it)| *it == Condition::Unreachable) && !self.remotes.is_empty() {
-            error
-                .hints
-                .extend(advice::for_cluster(&conditions, &self.file_argument()));
+        let unreachable = probes
+            .iter()
+            .filter(|(remote, _)| matches!(remote.machine().presence, Presence::Unreachable | Presence::Unknown));
+        let unreachable: Vec<&str> = unreachable.map(|(remote, _)| remote.name()).collect();
+        if !unreachable.is_empty() && !self.remotes.is_empty() {
+            error = error.with_hints(self.advice_without(&unreachable));
         }
         Err(error)
+    }
+
+    fn advice_without(&self, unreachable: &[&str]) -> Vec<Hint> {
+        let (file, count) = (self.file_argument(), self.file.hosts.len());
+        if count - unreachable.len() < quorum(count) {
+            return vec![Hint::run(
+                "for the state of the cluster",
+                shell_command!["provision", "status", "--cluster", file],
+            )];
+        }
+        let deploy_with =
+            |flag| shell_command!["provision", "deploy", file].args(unreachable.iter().flat_map(|name| [flag, *name]));
+        vec![
+            Hint::run("to change only the other hosts", deploy_with("--skip")),
+            Hint::run(
+                "if a host is gone for good, delete it from the file, and run",
+                deploy_with("--remove"),
+            ),
+        ]
+    }
+
+    /// The package of a host that has one, if another host needs it and this machine has none.
+    fn borrow_package(&self) -> Option<Package> {
+        let is_needed = self
+            .remotes
+            .iter()
+            .any(|remote| remote.machine().presence == Presence::Bare);
+        if !is_needed || self.options.packages == PackageUse::None {
+            return None;
+        }
+        for remote in self.remotes.iter().filter(|remote| remote.machine().is_packaged) {
+            match remote.fetch_installed_package() {
+                Ok(package) => {
+                    let text = format!(
+                        "copied its package of version {}, for the hosts without one",
+                        package.version
+                    );
+                    self.show(StepStatus::Ok, remote.name(), "package", &text);
+                    return Some(package);
+                }
+                Err(error) => self.warn("package", &error.to_string()),
+            }
+        }
+        None
     }
 
     /// The path of the cluster's file, as a word of a hinted command.
@@ -371,4 +424,14 @@ impl<'a> Context<'a> {
     pub(crate) fn warn(&self, phase: &str, text: &str) {
         self.output.log(StepStatus::Warning, phase, text, json!({}));
     }
+}
+
+/// The member of a host whose state could not be read because of `error`.
+pub(crate) fn member_without_report(remote: &Remote, error: &DeployError) -> Member {
+    let condition = match remote.machine().presence {
+        Presence::Bare => return Member::observed(remote.name(), Observation::default()),
+        Presence::Unreachable => Condition::Unreachable,
+        Presence::Unknown | Presence::Unsuitable | Presence::Usable => Condition::Unknown(error.problems.join("; ")),
+    };
+    Member::unobserved(remote.name(), condition, Some(remote.login()))
 }

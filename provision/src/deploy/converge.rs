@@ -6,7 +6,8 @@ use super::observe::{Host, RecoveryRecord, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
 use super::{DeployError, confirm, execute};
-use crate::command::{CommandError, Hint, ShellCommand, shell_command};
+use crate::command::rerun::same_command;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
@@ -60,19 +61,14 @@ impl Run {
     }
 }
 
-/// The command line of this process. Every command for a cluster resumes when it is repeated.
-pub(crate) fn same_command() -> ShellCommand {
-    let arguments = std::env::args_os()
-        .skip(1)
-        .map(|word| word.to_string_lossy().into_owned());
-    ShellCommand::from_words(vec!["provision".to_owned()]).args(arguments)
-}
-
 /// Adds to a failure how the operator continues.
 pub(crate) fn with_next_step(context: &Context<'_>, failure: CommandError) -> CommandError {
     let error = match failure.downcast_ref::<DeployError>() {
         Some(error) => error.clone().with_hints(failure.hints().to_vec()),
-        None if context.changes() == 0 || failure.exit() == Exit::BadConfiguration => return failure,
+        // A refusal names its own next step. The hosts have at most been prepared for a comparison.
+        None if context.changes() == 0 || matches!(failure.exit(), Exit::BadConfiguration | Exit::RefusedForSafety) => {
+            return failure;
+        }
         None => DeployError::of(&failure),
     };
     if context.changes() == 0 {
@@ -110,6 +106,8 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
                 .extend(access.as_ref().map_err(Clone::clone)?.losses.clone());
         }
 
+        plan.losses = confirm::with_undone(context, &hosts, &plan.losses, &run.intent.consents);
+
         // 3. Confirm.
         if let Some(why) = access.iter().find_map(|access| access.listing_error.as_ref()) {
             context.show(
@@ -140,7 +138,7 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
         if steps == previous_steps {
             break;
         }
-        execute::steps(context, &plan.steps)?;
+        execute_round(context, run, &hosts, &plan)?;
         for step in plan.steps.iter().filter(|step| step.action == Action::Replace) {
             run.intent.replace.retain(|name| name != step.hosts[0].name());
         }
@@ -152,6 +150,24 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
             "check whether another tool changes them; --plan shows what remains",
         ))
         .into())
+}
+
+fn execute_round(context: &Context<'_>, run: &Run, hosts: &[Host], plan: &Plan<'_>) -> Result<(), DeployError> {
+    // A file that fails the checks is not recorded, so going back from it needs no consent.
+    let check_count = plan
+        .steps
+        .iter()
+        .take_while(|step| step.action == Action::Check)
+        .count();
+    let (checks, changes) = plan.steps.split_at(check_count);
+    execute::steps(context, checks)?;
+
+    // A recovery with the deployed file is no deployment: after an interruption, the diagnosis names the recovery again.
+    let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
+    if run.is_recovery && history.last().is_none_or(|last| last.entries == context.file.entries) {
+        return execute::steps(context, changes);
+    }
+    execute::recorded(context, hosts, || execute::steps(context, changes))
 }
 
 /// The steps that need all members.
@@ -168,7 +184,7 @@ fn finish(
     }
     let clients = access.and_then(|access| {
         confirm::require_consent(context, &access.losses, &mut run.intent.consents)?;
-        execute::set_clients(context, &access)
+        execute::set_clients(context, hosts, &access)
     });
     let is_first = is_new || awaits_first_deployment(context, hosts);
     if context.changes() > 0 || is_first {
@@ -186,11 +202,15 @@ fn finish(
     }
     let exit = execute::show_result(context, hosts, issued);
     if !context.absent.is_empty() {
+        let advice = if RecoveryRecord::find(hosts).is_some() {
+            "With their old data these hosts may form a second cluster, so do not boot them. Reinstall or replace them"
+        } else {
+            "Bring them back, or reinstall them"
+        };
         context.output.line(&format!(
-            "Still missing: {}. With their old data these hosts may form a second cluster, so do not boot them. \
-             Reinstall or replace them, then run: {}",
+            "Still missing: {}. {advice}, then run: {}",
             context.absent.join(", "),
-            shell_command!["provision", "deploy", context.file_argument()]
+            shell_command!["provision", "recover", "--cluster", context.file_argument()]
         ));
         return Ok(Exit::PartlyDone);
     }
@@ -204,5 +224,5 @@ fn finish(
 /// deployments, so the clusters that it has deployed are recognised by their backups.
 fn awaits_first_deployment(context: &Context<'_>, hosts: &[Host]) -> bool {
     let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
-    history.last().is_none() && !hosts.iter().any(Host::has_backups)
+    history.last_finished().is_none() && !hosts.iter().any(Host::has_backups)
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterFile;
 use super::file::Destination;
+use crate::command::guard::{Consent, Loss};
 use crate::config::MemberName;
 
 pub(crate) const PATH: &str = "/var/lib/provision/deployments.json";
@@ -21,6 +22,27 @@ pub(crate) struct History {
     cluster: String,
     /// The oldest first.
     deployments: Vec<Deployment>,
+    /// How many runs have begun. It orders copies that have the same deployments.
+    #[serde(default)]
+    runs: u64,
+    /// The run that deploys the last file, until it has finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unfinished: Option<UnfinishedRun>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct UnfinishedRun {
+    by: String,
+    time: u64,
+    /// The number of the last deployment that has finished.
+    after: Option<u64>,
+}
+
+/// A recorded deployment that a file would undo.
+pub(crate) struct Undone<'a> {
+    pub(crate) deployment: &'a Deployment,
+    /// Each key, with its change in words.
+    changes: Vec<(&'a str, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,13 +63,47 @@ impl History {
     /// The most advanced of the hosts' copies that belongs to the cluster of `file`.
     pub(crate) fn newest<'a>(copies: impl IntoIterator<Item = &'a History>, file: &ClusterFile) -> History {
         let own = copies.into_iter().filter(|copy| copy.cluster == file.name.as_str());
-        own.max_by_key(|copy| copy.last().map(|last| (last.number, last.time)))
-            .cloned()
-            .unwrap_or_default()
+        own.max_by_key(|copy| {
+            copy.last()
+                .map(|last| (last.number, last.time, copy.runs, copy.unfinished.is_none()))
+        })
+        .cloned()
+        .unwrap_or_default()
     }
 
     pub(crate) fn last(&self) -> Option<&Deployment> {
         self.deployments.last()
+    }
+
+    pub(crate) fn last_finished(&self) -> Option<&Deployment> {
+        match &self.unfinished {
+            Some(run) => self
+                .deployments
+                .iter()
+                .find(|deployment| Some(deployment.number) == run.after),
+            None => self.last(),
+        }
+    }
+
+    /// By whom and when the run was begun that has not finished.
+    pub(crate) fn unfinished(&self) -> Option<String> {
+        self.unfinished
+            .as_ref()
+            .map(|run| format!("by {} at {}", run.by, timespec::format_utc(run.time)))
+    }
+
+    /// The history once a run begins to change the hosts to `file`.
+    pub(crate) fn begin(self, file: &ClusterFile, by: &str, time: u64) -> History {
+        let after = self.last_finished().map(|deployment| deployment.number);
+        History {
+            runs: self.runs + 1,
+            unfinished: Some(UnfinishedRun {
+                by: by.to_owned(),
+                time,
+                after,
+            }),
+            ..self.with(file, by, time)
+        }
     }
 
     /// The ssh destination in the last deployed file that had this host.
@@ -84,34 +140,67 @@ impl History {
                 .drain(..self.deployments.len().saturating_sub(DEPLOYMENTS_MAX));
         }
         self.cluster = file.name.to_string();
+        self.unfinished = None;
         self
     }
 
-    /// One sentence for each deployment whose changes `file` would undo. A change is undone if the file returns a key to
+    /// The deployments whose changes `file` would undo. A change is undone if the file returns a key to
     /// a value that it had before.
-    pub(crate) fn undone_by(&self, file: &ClusterFile) -> Vec<String> {
+    pub(crate) fn undone_by<'a>(&'a self, file: &'a ClusterFile) -> Vec<Undone<'a>> {
         let Some(last) = self.last() else {
             return Vec::new();
         };
-        let mut undone: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+        let mut undone: BTreeMap<usize, Vec<(&str, String)>> = BTreeMap::new();
         for key in BTreeSet::from_iter(last.entries.keys().chain(file.entries.keys())) {
             let (present, wanted) = (last.entries.get(key), file.entries.get(key));
             let earlier = self.deployments.iter().rposition(|it| it.entries.get(key) == wanted);
             if let Some(earlier) = earlier.filter(|_| present != wanted) {
                 let show = |value: Option<&String>| value.map_or("not set", String::as_str).to_owned();
                 let change = format!("{key}: {} -> {}", show(present), show(wanted));
-                undone.entry(earlier + 1).or_default().push(change);
+                undone.entry(earlier + 1).or_default().push((key, change));
             }
         }
-        let describe = |(position, changes): (usize, Vec<String>)| {
-            format!(
-                "this file undoes what was deployed {}: {}",
-                self.deployments[position],
-                changes.join("; ")
-            )
-        };
-        undone.into_iter().map(describe).collect()
+        undone
+            .into_iter()
+            .map(|(position, changes)| Undone {
+                deployment: &self.deployments[position],
+                changes,
+            })
+            .collect()
     }
+}
+
+impl Undone<'_> {
+    /// The loss, unless `is_intended` holds for all its keys.
+    pub(crate) fn loss(&self, is_intended: impl Fn(&str) -> bool) -> Option<Loss> {
+        self.changes.iter().any(|(key, _)| !is_intended(key)).then(|| Loss {
+            consent: Consent::Undo(self.deployment.number.to_string()),
+            text: format!("{self}. Check that the file is up to date"),
+        })
+    }
+}
+
+impl fmt::Display for Undone<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let changes: Vec<&str> = self.changes.iter().map(|(_, change)| change.as_str()).collect();
+        write!(
+            formatter,
+            "this file undoes what was deployed {}: {}",
+            self.deployment,
+            changes.join("; ")
+        )
+    }
+}
+
+/// Whether `consent` is about `key`. An operator who names a host or an application knows about that change.
+pub(crate) fn is_about(consent: &Consent, key: &str) -> bool {
+    let table = match consent {
+        Consent::Remove(host) => format!("hosts.{host}"),
+        Consent::Revoke(client) | Consent::Readmit(client) => format!("clients.{client}"),
+        Consent::Disable(setting) => setting.clone(),
+        Consent::NewCa(_) | Consent::Recreate(_) | Consent::Undo(_) | Consent::Discard(_) => return false,
+    };
+    key == table || key.starts_with(&format!("{table}."))
 }
 
 impl fmt::Display for Deployment {
@@ -146,11 +235,51 @@ mod tests {
         let bob = r#"this file undoes what was deployed by bob at 1970-01-01T00:01:00Z: clients.web.write: ["/web/"] -> not set"#;
         let job =
             r#"this file undoes what was deployed by job at 1970-01-01T00:02:00Z: storage.quota: "2GiB" -> "1GiB""#;
-        let check = |lines: &[&str], expected: &[&str]| assert_eq!(history().undone_by(&file(lines)), expected);
+        let check = |lines: &[&str], expected: &[&str]| {
+            let texts: Vec<String> = history()
+                .undone_by(&file(lines))
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            assert_eq!(texts, expected);
+        };
         check(&["storage.quota = '2GiB'", WEB], &[]);
         check(&["storage.quota = '3GiB'", WEB, "log.level = 'debug'"], &[]);
         check(&["storage.quota = '1GiB'"], &[bob, job]);
         check(&["storage.quota = '3GiB'", "log.level = 'debug'"], &[bob]);
+    }
+
+    #[test]
+    fn undone_key_needs_consent_unless_another_consent_is_about_it() {
+        let (history, old) = (history(), file(&["storage.quota = '1GiB'"]));
+        let needed = |given: &str| -> Vec<String> {
+            let given: Consent = given.parse().expect("a consent");
+            let undone = history.undone_by(&old);
+            let losses = undone
+                .iter()
+                .filter_map(|undone| undone.loss(|key| is_about(&given, key)));
+            losses.map(|loss| loss.consent.to_string()).collect()
+        };
+        assert_eq!(needed("revoke:we"), ["--allow undo:2", "--allow undo:3"]);
+        assert_eq!(needed("revoke:web"), ["--allow undo:3"]);
+    }
+
+    #[test]
+    fn interrupted_deployment_is_recorded_and_protected() {
+        let (old, new) = (
+            file(&["storage.quota = '2GiB'", WEB]),
+            file(&["storage.quota = '4GiB'", WEB]),
+        );
+        let begun = history().begin(&new, "eve", 180);
+        assert_eq!(begun.unfinished().as_deref(), Some("by eve at 1970-01-01T00:03:00Z"));
+        assert_eq!(begun.last_finished(), history().last());
+        assert_eq!(begun.undone_by(&old).len(), 1);
+
+        // A host that was down keeps the copy that it had.
+        let finished = begun.clone().with(&new, "eve", 200);
+        assert_eq!(History::newest([&finished, &begun], &new).unfinished(), None);
+        let again = finished.clone().begin(&new, "ann", 240);
+        assert_eq!(History::newest([&again, &finished], &new), again);
     }
 
     #[test]

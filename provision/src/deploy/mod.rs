@@ -7,7 +7,6 @@
 //! 3. [`confirm`] shows the plan, and requires consent for each step that takes something away.
 //! 4. [`execute`] sends the steps to the hosts, as requests to their own `provision` ([`remote`]).
 
-mod advice;
 pub(crate) mod commands;
 mod confirm;
 mod context;
@@ -21,9 +20,9 @@ mod observe;
 mod plan;
 mod remote;
 mod secrets;
+mod situation;
 mod starter;
 
-pub(crate) use advice::Condition;
 pub(crate) use error::DeployError;
 pub(crate) use file::{ClusterFile, HostEntry};
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub(crate) mod arguments;
 mod binaries;
 mod data_disk;
 mod data_move;
+pub(crate) mod dependents;
 mod drop_ins;
 pub(crate) mod facts;
 #[cfg(test)]

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::{KeyHash, MemberAddress};
 use crate::command::{Failure, Hint};
+use crate::config::ClusterId;
 
 /// The server's binary, run for its tools.
 #[derive(Clone, Debug)]
@@ -60,13 +61,19 @@ pub(crate) struct CheckSummary {
     pub(crate) revision: u64,
 }
 
-/// Part of the output of `holdfast check --json`.
-#[derive(Clone, Copy, Debug, Deserialize)]
-pub(crate) struct LogState {
-    /// 0 from an earlier release.
-    #[serde(default)]
+/// The output of `holdfast snapshot export`.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct ExportSummary {
+    pub(crate) cluster_id: ClusterId,
+    /// The term, the index and the revision of the last entry.
     pub(crate) term: u64,
-    pub(crate) commit_index: u64,
+    pub(crate) index: u64,
+    pub(crate) revision: u64,
+    /// The same for the last entry that is known to be committed.
+    pub(crate) committed_index: u64,
+    pub(crate) committed_revision: u64,
+    pub(crate) is_voter: bool,
+    pub(crate) other_voters: Vec<String>,
 }
 
 /// The inputs for a new data directory.
@@ -93,6 +100,9 @@ pub(crate) struct ReplaySummary {
     pub(crate) revision: u64,
     /// The index of the last log entry in the resulting snapshot.
     pub(crate) index: u64,
+    /// Its term; 0 if that is unknown.
+    #[serde(default)]
+    pub(crate) term: u64,
     /// The number of entries that were applied to the backup.
     pub(crate) entries: u64,
     /// The timestamp of the last applied entry, in Unix seconds.
@@ -147,6 +157,16 @@ impl Failure for ToolError {
 }
 
 impl ToolError {
+    /// What the tool has found, without its command line and its advice.
+    pub(crate) fn finding(&self) -> String {
+        match self {
+            ToolError::Child(SubprocessError::Failed { message, .. }) => {
+                message.split("; ").next().unwrap_or(message).to_owned()
+            }
+            other => other.to_string(),
+        }
+    }
+
     /// Whether the tool found damage, as opposed to a failure of the tool itself.
     pub(crate) fn is_corruption(&self) -> bool {
         matches!(self, ToolError::Child(SubprocessError::Failed { code: Some(3), .. }))
@@ -351,23 +371,25 @@ impl ServerTool {
         Ok(status.pairs)
     }
 
-    /// The state of the log of a stopped member.
-    pub(crate) fn log_state(
+    /// Saves a member's database with its whole log applied, and with the archived segments in the directory `log`.
+    pub(crate) fn export(
         &self,
         data_dir: &Path,
         wal_dir: Option<&Path>,
+        log: Option<&Path>,
+        output: &Path,
         timeout: Duration,
-    ) -> Result<LogState, ToolError> {
-        #[derive(Deserialize)]
-        struct CheckOutput {
-            log: LogState,
+    ) -> Result<ExportSummary, ToolError> {
+        let mut child = self
+            .child(timeout)
+            .args(["snapshot", "export", "--data-dir"])
+            .arg(data_dir);
+        for (flag, path) in [("--wal-dir", wal_dir), ("--log", log), ("--output", Some(output))] {
+            if let Some(path) = path {
+                child = child.arg(flag).arg(path);
+            }
         }
-        let printed = self
-            .check_command(data_dir, wal_dir, timeout)
-            .arg("--json")
-            .run()?
-            .stdout_text();
-        Ok(parse_json::<CheckOutput>("holdfast check", printed)?.log)
+        parse_json("holdfast snapshot export", child.run()?.stdout_text())
     }
 
     fn check_command(&self, data_dir: &Path, wal_dir: Option<&Path>, timeout: Duration) -> Subprocess {

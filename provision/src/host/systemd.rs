@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use provision_base::subprocess::Subprocess;
 
+use super::dependents;
 use super::{HostError, Target, UnitAction, UnitFacts, file_error};
 use crate::clock;
 
@@ -121,13 +122,26 @@ pub(crate) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -
         // A unit that failed too often does not start until its counter is reset.
         let _ = systemctl(target).arg("reset-failed").arg(name).run_unchecked()?;
     }
+
+    let is_server = name == crate::paths::SERVER_UNIT && *target == Target::Live;
+    if is_server && action == UnitAction::Stop {
+        dependents::record_before_stop()?;
+    }
     child.arg(action.verb()).arg(name).run()?;
+    if is_server && action == UnitAction::Start {
+        dependents::start_recorded()?;
+    }
     Ok(())
 }
 
 /// Stops a unit that is about to start again. A plain stop would also stop the units that require it, and the start would
 /// not bring them back.
 pub(crate) fn stop_without_dependents(name: &str) -> Result<(), HostError> {
+    // Units with `BindsTo=` stop all the same.
+    if name == crate::paths::SERVER_UNIT {
+        dependents::record_before_stop()?;
+    }
+
     let arguments = ["stop", "--job-mode=ignore-requirements", name];
     let process = main_pid(name)?;
     let Err(error) = systemctl(&Target::Live).args(arguments).run() else {

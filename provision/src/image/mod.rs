@@ -5,6 +5,6 @@ pub(crate) mod builder;
 pub(crate) mod commands;
 pub(crate) mod first_boot;
 pub(crate) mod manual;
-mod package;
+pub(crate) mod package;
 pub(crate) mod seed;
 pub(crate) mod sysprep;

@@ -23,6 +23,7 @@ const DOC_DIR: &str = "/usr/share/doc/holdfast";
 const BUILDER_DOC_DIR: &str = "/usr/share/doc/holdfast-image";
 const MANUAL_DIR: &str = "/usr/share/man/man8";
 const SERVER_PAGE: &str = include_str!("../../../packaging/holdfast.8");
+pub(crate) const RUNBOOK: &str = include_str!("../../../docs/runbook.md");
 const COPYRIGHT: &str = include_str!("../../../packaging/debian/copyright");
 
 /// All files of the package for hosts, in no particular order.
@@ -73,6 +74,7 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
     }
     add(format!("{MANUAL_DIR}/holdfast.8"), SERVER_PAGE.to_owned(), true);
     add(format!("{DOC_DIR}/copyright"), COPYRIGHT.to_owned(), false);
+    add(format!("{DOC_DIR}/runbook.md"), RUNBOOK.to_owned(), false);
     let example = render::init_config(Profile::Prod)?.replace(paths::CONFIG_FILE, "provision.toml");
     add(format!("{DOC_DIR}/examples/provision.toml"), example, false);
     Ok(files)

@@ -61,6 +61,7 @@ pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 
 use std::path::PathBuf;
 
+use crate::command::rerun;
 use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::host::HostError;
 
@@ -113,7 +114,7 @@ impl Failure for PkiError {
                     "to pause for their new files, run on your own machine",
                     shell_command!["provision", "pki", "rotate-ca", "--cluster", "FILE"],
                 ),
-                Hint::text("to lock them out, add --now"),
+                rerun::hint("to lock them out", &["--now"]),
             ],
             PkiError::Refused(error) => error.hints().to_vec(),
             _ => Vec::new(),

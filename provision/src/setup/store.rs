@@ -3,10 +3,8 @@
 
 use std::path::PathBuf;
 
-use provision_base::hint::ShellCommand;
-
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{Cluster, Spec, Stage};
+use crate::config::{Cluster, Stage};
 use crate::host::prepare::PreparedTarget;
 use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
 use crate::paths;
@@ -81,34 +79,17 @@ pub(crate) fn loss(prepared: &PreparedTarget) -> Option<CommandError> {
 
     let has_others = spec.cluster.listed().len() > 1 || membership.is_some_and(|record| record.members.len() > 1);
     let recreate = shell_command!["provision", "bootstrap", "--recreate", spec.token];
-    let error = CommandError::refused(format!("this host {past}, but {present}"))
-        .hint(Hint::text("if the data still exists, mount its disk or put it back"));
-    Some(if has_others {
-        let replace = shell_command!["provision", "replace", spec.fixed_name().unwrap_or("NAME")];
-        error
-            .hint(Hint::run("if it is lost, on this host", replace))
-            .hint(Hint::run(
-                "if all members have lost theirs, on one host",
-                restore_command(spec),
-            ))
-            .hint(Hint::run(
-                "to start the whole cluster empty on purpose, on every host",
-                recreate,
-            ))
+    let on_purpose = if has_others {
+        "to start the whole cluster empty on purpose, on every host"
     } else {
-        error
-            .hint(Hint::run("if it is lost", restore_command(spec)))
-            .hint(Hint::run("to start empty on purpose", recreate))
-    })
-}
-
-/// The restore that loses the least: without `--at`, it would ignore the log archive.
-pub(crate) fn restore_command(spec: &Spec) -> ShellCommand {
-    if spec.backup.archive.enabled {
-        shell_command!["provision", "restore", "--at", "latest"]
-    } else {
-        shell_command!["provision", "restore"]
-    }
+        "to start empty on purpose"
+    };
+    Some(
+        CommandError::refused(format!("this host {past}, but {present}"))
+            .hint(Hint::text("if the data still exists, mount its disk or put it back"))
+            .hint(Hint::run("if it is lost", shell_command!["provision", "recover"]))
+            .hint(Hint::run(on_purpose, recreate)),
+    )
 }
 
 /// Fails unless `bootstrap` may start this host. `recreate` is the cluster's name, if the operator wants an empty store.

@@ -9,6 +9,7 @@ mod host;
 mod lineage_model;
 mod local;
 mod member;
+mod newest;
 mod recovery_model;
 mod remote;
 mod s3_server;

@@ -12,6 +12,22 @@ use crate::progress::ProgressLine;
 /// A day of archive has 8,640 segments. At 50 ms a request, this many at a time need 14 s.
 const DOWNLOADS_MAX: usize = 32;
 
+/// Why a download has ended early.
+pub(crate) struct DownloadError {
+    /// The first segment that cannot be read, if that is the cause.
+    pub(crate) segment: Option<Box<Segment>>,
+    pub(crate) cause: Box<BackupError>,
+}
+
+impl<E: Into<BackupError>> From<E> for DownloadError {
+    fn from(cause: E) -> DownloadError {
+        DownloadError {
+            segment: None,
+            cause: Box::new(cause.into()),
+        }
+    }
+}
+
 /// Writes `segments` into the directory `to`, under names that sort in the same order. Each thread calls `open`,
 /// because a store serves one request at a time.
 pub(crate) fn download<'s>(
@@ -19,9 +35,9 @@ pub(crate) fn download<'s>(
     segments: &[Segment],
     to: &Path,
     bar: &ProgressLine,
-) -> Result<(), BackupError> {
+) -> Result<(), DownloadError> {
     let next = AtomicUsize::new(0);
-    let work = |done: &mpsc::Sender<()>| -> Result<(), BackupError> {
+    let work = |done: &mpsc::Sender<()>| -> Result<(), DownloadError> {
         let storage = open()?;
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -29,11 +45,15 @@ pub(crate) fn download<'s>(
                 return Ok(());
             };
             let path = to.join(format!("{number:08}.log.gz"));
-            std::fs::write(&path, storage.read(*segment)?).map_err(file_error("write", path.display()))?;
+            let content = storage.read(*segment).map_err(|cause| DownloadError {
+                segment: Some(Box::new(*segment)),
+                cause: Box::new(cause),
+            })?;
+            std::fs::write(&path, content).map_err(file_error("write", path.display()))?;
             done.send(()).expect("the receiver waits for all threads");
         }
     };
-    let stop_others = |_: &BackupError| next.store(segments.len(), Ordering::Relaxed);
+    let stop_others = |_: &DownloadError| next.store(segments.len(), Ordering::Relaxed);
     std::thread::scope(|scope| {
         let (sender, done) = mpsc::channel();
         let threads: Vec<_> = std::iter::repeat_n(sender, DOWNLOADS_MAX.min(segments.len()))
@@ -44,6 +64,8 @@ pub(crate) fn download<'s>(
         }
         threads
             .into_iter()
-            .try_for_each(|thread| thread.join().expect("downloads do not panic"))
+            .filter_map(|thread| thread.join().expect("downloads do not panic").err())
+            .min_by_key(|error| error.segment.clone())
+            .map_or(Ok(()), Err)
     })
 }

@@ -13,7 +13,7 @@ mod storage;
 mod writer;
 
 pub(crate) use chain::SegmentChain;
-pub(crate) use download::download;
+pub(crate) use download::{DownloadError, download};
 pub(crate) use segment::Segment;
 pub(crate) use storage::{ArchiveStore, open};
 pub(crate) use writer::SegmentWriter;

@@ -45,7 +45,7 @@ impl Incarnation {
         self.metas().all(|meta| meta.revision >= BUMP_MIN)
     }
 
-    fn follows(&self, earlier: &Incarnation) -> bool {
+    pub(crate) fn follows(&self, earlier: &Incarnation) -> bool {
         self.predecessors().any(|id| id == earlier.id)
     }
 
@@ -70,6 +70,18 @@ pub(crate) fn candidates<'a>(all: &'a [Incarnation], name: &str) -> Vec<&'a Inca
     named()
         .filter(|old| old.may_have_keys() && !named().any(|new| new.replaces(old)))
         .collect()
+}
+
+/// The incarnation that has replaced `earlier` last, if any has. A host that was down during a recovery knows nothing of it.
+pub(crate) fn successor<'a>(all: &'a [Incarnation], name: &str, earlier: &Incarnation) -> Option<&'a Incarnation> {
+    let mut last = None;
+    // `all` has the oldest first.
+    for incarnation in all.iter().filter(|incarnation| incarnation.may_be_named(name)) {
+        if incarnation.replaces(last.unwrap_or(earlier)) {
+            last = Some(incarnation);
+        }
+    }
+    last
 }
 
 /// The candidates that may have the newest data of the cluster `name` instead of `chosen`, which is part of `lineage`.

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use super::super::archive::{Segment, SegmentChain};
 use super::super::{BackupMeta, RemoteBackupInfo};
 use super::OVERLAP_MAX;
+use crate::backup::BackupName;
 use crate::config::{Archive, StoragePrefix};
 
 /// How many seconds a member may have lagged behind the cluster when an earlier release saved its snapshot.
@@ -24,15 +25,23 @@ pub(crate) struct BaseBackup {
     pub(crate) remote: Option<RemoteBackupInfo>,
 }
 
+/// A backup that was completed, but is damaged or cannot be read.
+#[derive(Clone, Debug)]
+pub(crate) struct UnusableBackup {
+    pub(crate) name: BackupName,
+    pub(crate) why: String,
+}
+
 /// One lifetime of a cluster. It starts with a bootstrap, a restore or a forced new cluster, and ends with the next
 /// such event.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Incarnation {
     /// The incarnation's storage prefix.
     pub(crate) id: StoragePrefix,
     /// The verified backups, oldest first. Future-dated backups sort before all others. If a backup has a remote and a
     /// local copy, the local copy comes last.
     pub(crate) bases: Vec<BaseBackup>,
+    pub(crate) unusable: Vec<UnusableBackup>,
     /// The segment chains of the log archive, newest last.
     pub(crate) chains: Vec<SegmentChain>,
     /// The Unix time at which the next incarnation in the lineage started. Later times are restored from that
@@ -55,12 +64,12 @@ pub(crate) struct RestorePlan<'a> {
 }
 
 /// The Unix time at which an incarnation started, which is stored in the upper 32 bits of its ID.
-pub(super) fn start_of(incarnation: u64) -> u64 {
+pub(crate) fn start_of(incarnation: u64) -> u64 {
     incarnation >> 32
 }
 
 impl Incarnation {
-    pub(super) fn new(
+    pub(crate) fn new(
         id: StoragePrefix,
         mut bases: Vec<BaseBackup>,
         chains: Vec<SegmentChain>,
@@ -74,6 +83,7 @@ impl Incarnation {
         Incarnation {
             id,
             bases,
+            unusable: Vec::new(),
             chains,
             replaced_at: None,
             horizon,
@@ -225,6 +235,59 @@ impl Incarnation {
             Some((base, first)) => Ok(self.plan_from(base, chain, first..=chain.segments().len() - 1)),
             None => Err("segments are missing between the last backup and the end of the archive"),
         })
+    }
+
+    /// Like [`Incarnation::plan_to_end`], but leaves out the end of an archive that cannot be applied.
+    pub(crate) fn furthest_plan(&self) -> Option<RestorePlan<'_>> {
+        if let Ok(plan) = self.plan_to_end()? {
+            return Some(plan);
+        }
+
+        let backup = self.newest_backup()?;
+        let has_run_on = self.replaced_at.is_some_and(|at| !self.has_ended_by(at));
+        let through = |chain: &SegmentChain| {
+            let (base, first) = self.bases_of(chain).pop()?;
+            let is_ahead = Some(chain.head().last) > backup.meta.log_index;
+            (is_ahead && !has_run_on).then(|| self.plan_from(base, chain, first..=chain.segments().len() - 1))
+        };
+        self.valid_chains().find_map(through).or(Some(RestorePlan {
+            id: self.id,
+            base: backup,
+            segments: Vec::new(),
+            duplicates: Vec::new(),
+        }))
+    }
+
+    /// The segments that continue a log whose committed entries end at `index`.
+    pub(crate) fn segments_after(&self, index: u64) -> &[Segment] {
+        let continues = |chain: &&SegmentChain| chain.segments()[0].first <= index + 1 && chain.head().last > index;
+        let Some(segments) = self.valid_chains().find(continues).map(SegmentChain::segments) else {
+            return &[];
+        };
+        // The segment with the entry at `index` lets the replay verify that both are the same log.
+        &segments[segments.partition_point(|segment| segment.last < index)..]
+    }
+
+    /// The chains with one history, the newest first. One that reaches beyond the newest precedes a rollback of the data.
+    fn valid_chains(&self) -> impl Iterator<Item = &SegmentChain> {
+        let end = self.archive_end();
+        let is_valid = move |chain: &&SegmentChain| chain.diverged_at().is_none() && Some(chain.head().last) <= end;
+        self.chains.iter().rev().filter(is_valid)
+    }
+
+    /// The index of the entry that was archived last.
+    pub(crate) fn archive_end(&self) -> Option<u64> {
+        Some(self.chains.last()?.head().last)
+    }
+
+    /// Continues as if the archive lacked `unreadable`.
+    pub(crate) fn forget_segment(&mut self, unreadable: Segment) {
+        let all = self
+            .chains
+            .iter()
+            .flat_map(|chain| chain.segments().iter().chain(chain.branches()));
+        let rest: Vec<Segment> = all.copied().filter(|segment| *segment != unreadable).collect();
+        self.chains = SegmentChain::all(&rest);
     }
 
     /// Whether the log archive extends to the Unix time `second` or beyond. Future-dated chains are ignored.

@@ -14,12 +14,13 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-pub(crate) use choice::{candidates, describe, rivals};
+pub(crate) use choice::{candidates, describe, rivals, successor};
 pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
-pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan};
+pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan, UnusableBackup, start_of};
 
 use super::archive::{self, ArchiveStore, SegmentChain};
 use super::{BackupError, BackupInfo, RemoteBackups};
+use super::{BackupName, RemoteBackupInfo};
 use crate::config::{Backup, StoragePrefix};
 use crate::progress::ProgressLine;
 
@@ -90,14 +91,17 @@ impl<'a> BackupRepository<'a> {
             .as_ref()
             .map(|remote| remote.list(Some(id)))
             .transpose()?
-            .unwrap_or_default()
-            .into_iter();
-        let remote = remote.filter(|backup| backup.verified).filter_map(|backup| {
-            Some(BaseBackup {
-                meta: backup.meta.clone()?,
-                remote: Some(backup),
-            })
-        });
+            .unwrap_or_default();
+        let unusable = self.unusable_backups(id, &remote);
+        let remote = remote
+            .into_iter()
+            .filter(|backup| backup.verified)
+            .filter_map(|backup| {
+                Some(BaseBackup {
+                    meta: backup.meta.clone()?,
+                    remote: Some(backup),
+                })
+            });
         let local = self
             .local
             .iter()
@@ -108,12 +112,33 @@ impl<'a> BackupRepository<'a> {
                 remote: None,
             });
         let chains = SegmentChain::all(&self.storage(id)?.list()?);
-        Ok(Incarnation::new(
-            id,
-            remote.chain(local).collect(),
-            chains,
-            crate::clock::unix_seconds(),
-        ))
+        let mut incarnation = Incarnation::new(id, remote.chain(local).collect(), chains, crate::clock::unix_seconds());
+        incarnation.unusable = unusable;
+        Ok(incarnation)
+    }
+
+    fn unusable_backups(&self, id: StoragePrefix, remote: &[RemoteBackupInfo]) -> Vec<UnusableBackup> {
+        // Without its metadata, a local backup may be of any incarnation that had begun by then.
+        let may_belong = |backup: &BackupInfo| match &backup.meta {
+            Some(meta) => meta.storage_prefix() == id,
+            None => id.incarnation.map(start_of) <= Some(backup.unix_seconds()),
+        };
+        let local = self
+            .local
+            .iter()
+            .filter(|backup| !backup.verified && may_belong(backup))
+            .map(|backup| (&backup.name, None));
+        let remote = remote
+            .iter()
+            .filter(|backup| !backup.verified && backup.is_complete)
+            .map(|backup| (&backup.name, backup.unreadable.as_deref()));
+        let describe = |(name, why): (&String, Option<&str>)| {
+            Some(UnusableBackup {
+                name: BackupName::parse(name)?,
+                why: why.unwrap_or("it is damaged").to_owned(),
+            })
+        };
+        local.chain(remote).filter_map(describe).collect()
     }
 
     /// The lineage of this host.
@@ -154,12 +179,24 @@ impl<'a> BackupRepository<'a> {
 
     /// All incarnations that have a verified backup, oldest first.
     pub(crate) fn incarnations(&self) -> Result<Vec<Incarnation>, BackupError> {
-        let mut all: Vec<Incarnation> = self
-            .ids()?
-            .iter()
-            .map(|id| self.incarnation(*id))
-            .collect::<Result<_, _>>()?;
-        all.retain(|it| !it.bases.is_empty());
+        let mut all = self.all_incarnations()?;
+        all.retain(|incarnation| !incarnation.bases.is_empty());
+        Ok(all)
+    }
+
+    /// Also those whose backups are all unusable.
+    pub(crate) fn all_incarnations(&self) -> Result<Vec<Incarnation>, BackupError> {
+        let mut ids = self.ids()?;
+        ids.extend(
+            self.local
+                .iter()
+                .flat_map(|backup| &backup.meta)
+                .map(super::BackupMeta::storage_prefix),
+        );
+        let mut all = ids
+            .into_iter()
+            .map(|id| self.incarnation(id))
+            .collect::<Result<Vec<_>, _>>()?;
         all.sort_by_key(Incarnation::start);
         Ok(all)
     }

@@ -10,7 +10,7 @@ use crate::config::{Remote, Spec};
 /// The phase label of the backup commands' log lines in the journal.
 pub(super) const PHASE: &str = "backup";
 /// Scratch directory inside the backup directory, which has enough space and is writable by the unit.
-pub(super) const SCRATCH: &str = "trial.scratch";
+pub(crate) const SCRATCH: &str = "trial.scratch";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BackupDirArguments {

@@ -2,17 +2,16 @@
 //! restored.
 
 mod archiver;
-mod common;
+pub(super) mod common;
 pub(crate) mod create;
 mod drill;
 mod history;
 mod keygen;
 mod list;
-mod point_in_time;
+pub(super) mod point_in_time;
 mod prune;
-pub(crate) mod recover_quorum;
 pub(crate) mod restore;
-mod selection;
+pub(super) mod selection;
 mod undo;
 mod verify;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::common::SCRATCH;
+use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage, RestorePlan};
 use crate::backup::{self, BackupError, BackupMeta, ScratchDir, archive, catalog};
 use crate::clock::{self, Deadline};
@@ -66,10 +67,10 @@ pub(crate) struct Recovery<'a> {
     pub(crate) repository: BackupRepository<'a>,
     pub(crate) host: HostIdentity,
     /// The cluster's name in this host's configuration.
-    name: &'a str,
+    pub(crate) name: &'a str,
     data: &'a Path,
-    tool: ServerTool,
-    output: &'a Output,
+    pub(crate) tool: ServerTool,
+    pub(crate) output: &'a Output,
 }
 
 /// A verified backup, and the log segments that follow it.
@@ -210,6 +211,21 @@ impl<'a> Recovery<'a> {
         CommandError::refused(text)
     }
 
+    /// The error for a host whose cluster has no backup.
+    pub(crate) fn no_backup_at_all(&self) -> CommandError {
+        let BackupRepository { directory, remote, .. } = &self.repository;
+        let location = remote
+            .as_ref()
+            .map_or_else(|| directory.display().to_string(), backup::RemoteBackups::display_url);
+        if self.repository.incarnations().unwrap_or_default().is_empty() {
+            return BackupError::NoBackup(location).into();
+        }
+        self.no_backup_error(
+            format!("{location} has no verified backup of this host's cluster"),
+            &Lineage::default(),
+        )
+    }
+
     /// The error for a choice that only the operator can make. It lists all that can be restored.
     pub(crate) fn ambiguous(&self, why: &str) -> CommandError {
         let all = catalog::describe(&self.repository.incarnations().unwrap_or_default());
@@ -316,10 +332,21 @@ impl<'a> Recovery<'a> {
         copies: u64,
         deadline: Deadline,
     ) -> Result<(ScratchDir, PathBuf), BackupError> {
+        self.fetch_backup_into(self.repository.directory.join(SCRATCH), base, copies, deadline)
+    }
+
+    /// Like [`Recovery::fetch_backup`], with the scratch directory at `path`.
+    pub(crate) fn fetch_backup_into(
+        &self,
+        path: PathBuf,
+        base: &BaseBackup,
+        copies: u64,
+        deadline: Deadline,
+    ) -> Result<(ScratchDir, PathBuf), BackupError> {
         let BackupRepository { directory, remote, .. } = &self.repository;
         let copies = copies + 2 * u64::from(base.remote.is_some());
         let space = ByteSize::from_bytes(base.meta.size.saturating_mul(copies));
-        let scratch = ScratchDir::create(directory.join(SCRATCH), space)?;
+        let scratch = ScratchDir::create(path, space)?;
         let path = if let Some((remote, backup)) = remote.as_ref().zip(base.remote.as_ref()) {
             let path = scratch.path().join("base.db");
             remote.verify(backup, &path, &self.tool, deadline)?;
@@ -331,20 +358,34 @@ impl<'a> Recovery<'a> {
         Ok((scratch, path))
     }
 
+    /// Downloads `segments`, and the `duplicates` that must agree with them, into the new directory `log`.
+    pub(crate) fn fetch_log(
+        &self,
+        id: StoragePrefix,
+        segments: &[Segment],
+        duplicates: &[Segment],
+        log: &Path,
+    ) -> Result<(), DownloadError> {
+        std::fs::create_dir(log).map_err(file_error("create", log.display()))?;
+
+        // Skip empty segments, except at the end: only there does an empty segment extend the covered time.
+        let mut needed = segments.to_vec();
+        needed.retain(|segment| segment.first <= segment.last || Some(segment) == segments.last());
+        needed.extend(duplicates);
+        needed.sort_by_key(|segment| (segment.first, segment.last));
+
+        let (settings, directory) = (self.repository.settings, self.repository.directory);
+        let bar = self.output.bar(PHASE);
+        let result = archive::download(|| archive::open(settings, directory, id), &needed, log, &bar);
+        bar.clear();
+        result
+    }
+
     pub(crate) fn fetch(&self, plan: &RestorePlan<'_>, deadline: Deadline) -> Result<FetchedBackup, BackupError> {
         let (scratch, backup) = self.fetch_backup(plan.base, 2, deadline)?;
         let log = scratch.path().join("log");
-        std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
-        let bar = self.output.bar(PHASE);
-        // Skip empty segments, except at the end of the plan: only there does an empty segment extend the covered
-        // time.
-        let mut segments = plan.segments.clone();
-        segments.retain(|it| it.first <= it.last || Some(it) == plan.segments.last());
-        segments.extend(&plan.duplicates);
-        segments.sort_by_key(|it| (it.first, it.last));
-        let (settings, directory) = (self.repository.settings, self.repository.directory);
-        archive::download(|| archive::open(settings, directory, plan.id), &segments, &log, &bar)?;
-        bar.clear();
+        self.fetch_log(plan.id, &plan.segments, &plan.duplicates, &log)
+            .map_err(|error| *error.cause)?;
         let sources = LogSources {
             backup,
             backup_time: plan.base.meta.usable_from() - 1,

@@ -1,36 +1,27 @@
 //! `provision restore`: replaces this member's data with a backup.
 
-use std::time::Duration;
-
 use clap::Args;
 use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::point_in_time::Recovery;
-use super::selection::{SelectedSnapshot, SourceArguments, record_lineage};
-use crate::backup::commands::common::BackupDirArguments;
-use crate::backup::local_member::{LocalMember, OwnUrls, ServiceArguments};
-use crate::backup::recovery::RestoreOutcome;
-use crate::backup::revision::{BUMP_MIN, highest_saved_revision, next_revision};
-use crate::backup::{self, BackupError, NewMember, RemoteBackups, split_brain_check};
-use crate::clock;
-use crate::clock::Deadline;
-use crate::command::confirm::confirm;
-use crate::command::{CommandError, Failure, Hint, shell_command};
-use crate::config::{Spec, cluster_id_from_flags};
+use super::selection::{SelectedSnapshot, SourceArguments};
+use crate::backup::newest::search::listed_source;
+use crate::backup::newest::{Comparison, Survey};
+use crate::backup::rebuild::{LocationArguments, OTHER_HOSTS_ADVICE, Rebuild};
+use crate::command::guard::{self, Confirmation, Consent, Loss};
+use crate::command::{CommandError, Hint, shell_command};
+use crate::config::Spec;
+use crate::config::StoragePrefix;
 use crate::exit_code::Exit;
-use crate::host::ServerTool;
-use crate::host::arguments::{GlobalArguments, TestPaths};
+use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::output::{Output, StepStatus};
 
 /// The phase label of this command's log lines.
 const PHASE: &str = "restore";
-/// Timeout for the restore. It is long enough to restore and check a database of the largest recommended size on a slow
-/// disk.
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
@@ -48,12 +39,11 @@ pub(crate) struct RestoreArguments {
     /// The cluster's name (cluster.token), to confirm without a prompt
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
+    /// Continue although newer backups cannot be read: discard:backups
+    #[arg(long, value_name = "STEP:TARGET")]
+    allow: Vec<Consent>,
     #[command(flatten)]
-    backup_dir: BackupDirArguments,
-    #[command(flatten)]
-    test_paths: TestPaths,
-    #[command(flatten)]
-    service: ServiceArguments,
+    locations: LocationArguments,
 }
 
 /// The result of `--plan`, which `provision deploy --restore` reads.
@@ -66,6 +56,11 @@ pub(crate) struct RestorePreview {
     obstacle: Option<String>,
     #[serde(default)]
     pub(crate) ca_fingerprint: Option<String>,
+    /// The incarnation of the data, and what the restore undoes in this host's backups and archive. Absent before 0.3.0.
+    #[serde(default)]
+    pub(crate) origin: Option<StoragePrefix>,
+    #[serde(default)]
+    pub(crate) undone: Vec<String>,
 }
 
 pub(crate) fn run(
@@ -74,7 +69,20 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    let restore = Restore::new(&spec, arguments, output)?;
+    let mut rebuild = Rebuild::new(&spec, &arguments.locations, output)?;
+    rebuild.bump = arguments.bump_revision;
+    if let Some(members) = &arguments.initial_cluster {
+        rebuild.initial_cluster.clone_from(members);
+    }
+    if !rebuild.is_alone() {
+        arguments.source.require_same_on_all_hosts()?;
+    }
+
+    let restore = Restore {
+        rebuild,
+        arguments,
+        output,
+    };
     if arguments.plan {
         restore.preview()
     } else {
@@ -84,71 +92,55 @@ pub(crate) fn run(
 
 /// A restore of this host's member, which is either previewed or executed.
 struct Restore<'a> {
-    spec: &'a Spec,
+    rebuild: Rebuild<'a>,
     arguments: &'a RestoreArguments,
     output: &'a Output,
-    member: LocalMember<'a>,
-    tool: ServerTool,
-    own: OwnUrls,
-    /// The members of the new cluster, as `NAME=URL,...`.
-    initial_cluster: String,
-    /// Whether this member is the only one of the new cluster.
-    is_alone: bool,
 }
 
-impl<'a> Restore<'a> {
-    fn new(spec: &'a Spec, arguments: &'a RestoreArguments, output: &'a Output) -> Result<Restore<'a>, CommandError> {
-        let own = OwnUrls::from_spec(spec)?;
-        let initial_cluster = arguments
-            .initial_cluster
-            .clone()
-            .unwrap_or_else(|| own.initial_cluster());
-        let is_alone = initial_cluster
-            .split(',')
-            .all(|entry| entry.split_once('=').is_some_and(|(name, _)| name == own.name));
-        if !is_alone {
-            arguments.source.require_same_on_all_hosts()?;
-        }
-        Ok(Restore {
-            spec,
-            arguments,
-            output,
-            member: LocalMember::new(spec, &arguments.service)?,
-            tool: arguments.test_paths.tool(),
-            own,
-            initial_cluster,
-            is_alone,
-        })
-    }
+/// The data of a restore, and what is lost with it.
+struct Choice {
+    selected: SelectedSnapshot,
+    /// What it undoes in the backups and the archive.
+    undone: Vec<String>,
+    losses: Vec<Loss>,
+}
 
+impl Restore<'_> {
     /// Shows the plan. A running cluster, which [`Self::execute`] refuses, is only reported.
     fn preview(&self) -> Result<Exit, CommandError> {
         let Restore {
-            spec,
+            rebuild,
             arguments,
             output,
-            ..
-        } = *self;
+        } = self;
         let server_check = self.refuse_if_server_is_running();
-        let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
-        let deadline = Deadline::within(RESTORE_TIMEOUT);
-        let reachable = without_failing_bucket(spec, arguments, output);
-        let recovery = self.open_recovery(&reachable)?;
-        let selected = arguments.source.select(spec, &recovery, &self.tool, deadline)?;
+        let _lock = lock_maintenance_or_fail(rebuild.state_dir())?;
+        let (reachable, survey) = self.reachable();
+        let recovery = rebuild.open(&reachable)?;
+        let Choice {
+            selected,
+            undone,
+            losses,
+        } = self.choose(&recovery, survey)?;
+
         let obstacle = server_check
-            .and_then(|()| self.refuse_if_cluster_is_running(self.peers(), &selected))
+            .and_then(|()| rebuild.refuse_if_cluster_is_running(Some(&selected)))
             .err()
             .map(|refusal| refusal.to_string());
         self.show_plan(&selected);
+        guard::require_flags(&losses, &arguments.allow)?;
         if let Some(obstacle) = &obstacle {
             let text = format!("this would be refused now: {obstacle}");
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
+
         output.result(json!(RestorePreview {
             summary: summary(&selected),
             ca_fingerprint: selected.base.and_then(|base| base.ca_fingerprint),
             backup: selected.description,
-            revision: selected.revision,
+            revision: selected.position.revision,
+            origin: selected.origin,
+            undone,
             obstacle
         }));
         Ok(Exit::ChangesPending)
@@ -157,76 +149,112 @@ impl<'a> Restore<'a> {
     /// Shows the plan, and executes it once the operator has confirmed it.
     fn execute(&self, global: &GlobalArguments) -> Result<Exit, CommandError> {
         let Restore {
-            spec,
+            rebuild,
             arguments,
             output,
-            ..
-        } = *self;
-        let _host = self.member.lock(global)?;
+        } = self;
+        let _host = rebuild.member.lock(global)?;
         self.refuse_if_server_is_running()?;
-        let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
-        let deadline = Deadline::within(RESTORE_TIMEOUT);
-        self.member.prepare_dirs()?;
-        let reachable = without_failing_bucket(spec, arguments, output);
-        let recovery = self.open_recovery(&reachable)?;
-        let selected = arguments.source.select(spec, &recovery, &self.tool, deadline)?;
-        let peers = self.peers();
-        let had_others = peers
-            .iter()
-            .any(|peer| !self.own.advertised.split(',').any(|own| own == peer));
-        self.refuse_if_cluster_is_running(peers, &selected)?;
-        self.show_plan(&selected);
-        confirm(spec.token.as_str(), arguments.confirm.as_deref(), "the restore", output)?;
+        let _lock = lock_maintenance_or_fail(rebuild.state_dir())?;
+        rebuild.member.prepare_dirs()?;
 
-        self.member.stop()?;
-        let bump = match arguments.bump_revision {
-            Some(bump) => bump,
-            None => default_bump(
-                selected.revision,
-                highest_revision(spec, &recovery, &self.member, &self.tool, deadline),
-                self.is_alone,
-            )?,
-        };
-        let token = new_token(spec, &selected, bump);
-        if let Err(error) = record_lineage(spec, &recovery, &selected, &arguments.test_paths.state_dir) {
-            let text = format!(
-                "another restore of the previous cluster may need --from-cluster: {}",
-                error.with_advice()
-            );
-            output.log(StepStatus::Warning, PHASE, &text, json!({}));
-        }
-        let new = NewMember {
-            name: &self.own.name,
-            initial_cluster: &self.initial_cluster,
-            advertised: &self.own.advertised,
-            token: &token,
-            bump: (bump > 0).then_some(bump),
-        };
-        let replaced = self.replace_data(&selected, &new, deadline)?;
-        self.member.record(&new)?;
-        self.member.start(self.is_alone)?;
+        let (reachable, survey) = self.reachable();
+        let recovery = rebuild.open(&reachable)?;
+        let Choice { selected, losses, .. } = self.choose(&recovery, survey)?;
+        let had_others = rebuild.had_other_members();
+        rebuild.refuse_if_cluster_is_running(Some(&selected))?;
+        self.show_plan(&selected);
+        let mut confirmation = Confirmation::new(rebuild.spec.token.as_str(), arguments.confirm.as_deref());
+        confirmation.require("the restore", &losses, &mut arguments.allow.clone(), output)?;
+
+        rebuild.member.stop()?;
+        let rebuilt = rebuild.install(&recovery, &selected)?;
 
         output.progress(self.next_step());
-        if self.is_alone && had_others {
-            output.progress("Do not start any other member with its old data: they would form a second cluster. On each of the other hosts, first: systemctl disable --now holdfast.service, then provision replace NAME");
+        if rebuild.is_alone() && had_others {
+            output.progress(OTHER_HOSTS_ADVICE);
         }
         output.result(json!({
             "backup": selected.description,
-            "revision": replaced.revision,
-            "keys": replaced.keys,
-            "kept": replaced.kept,
-            "token": token,
+            "revision": rebuilt.data.revision,
+            "keys": rebuilt.data.keys,
+            "kept": rebuilt.data.kept,
+            "token": rebuilt.token,
         }));
         Ok(Exit::Done)
     }
 
+    /// The configuration, without its bucket if that fails and the restore can do without it.
+    fn reachable(&self) -> (Spec, Survey) {
+        if self.arguments.source.needs_bucket(self.rebuild.backup_dir()) {
+            (self.rebuild.spec.clone(), Survey::default())
+        } else {
+            self.rebuild.without_failing_bucket()
+        }
+    }
+
+    /// Fetches the data, and prints which sources have newer data.
+    fn choose(&self, recovery: &Recovery<'_>, mut stored: Survey) -> Result<Choice, CommandError> {
+        let Restore {
+            rebuild,
+            arguments,
+            output,
+        } = self;
+        let host = &rebuild.own.name;
+        let own = rebuild.survey_member();
+        let present = own.sources.first().map(|member| member.origin);
+        let selected = arguments.source.select(rebuild, recovery, &mut stored)?;
+        let Some(present) = present.or(selected.origin) else {
+            return Ok(Choice {
+                selected,
+                undone: Vec::new(),
+                losses: Vec::new(),
+            });
+        };
+
+        // The listings are enough to say how much an earlier state undoes.
+        if !arguments.source.is_latest() {
+            match recovery.repository.incarnation(present) {
+                Ok(incarnation) => stored
+                    .sources
+                    .extend(incarnation.furthest_plan().as_ref().map(listed_source)),
+                Err(error) => stored.add_failure("the list of backups", &error.into()),
+            }
+        }
+
+        let restored = selected.source(present);
+        let (own, stored) = (Comparison::of_host(host, own), Comparison::of_host(host, stored));
+        let (in_member, undone) = (own.later_than(&restored), stored.later_than(&restored));
+        for text in in_member.iter().chain(&undone) {
+            let text = format!(
+                "{text}. To lose the least instead, run: {}",
+                shell_command!["provision", "recover"]
+            );
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+        }
+        own.show_unread(&restored, output);
+        stored.show_unread(&restored, output);
+
+        // An operator who names a state means to give up what is newer.
+        let losses = if arguments.source.is_latest() {
+            stored.unread_losses(&restored)
+        } else {
+            Vec::new()
+        };
+        Ok(Choice {
+            selected,
+            undone,
+            losses,
+        })
+    }
+
     fn refuse_if_server_is_running(&self) -> Result<(), CommandError> {
-        let Some(description) = self.member.describe_if_has_leader() else {
+        let Some(description) = self.rebuild.member.describe_if_has_leader() else {
             return Ok(());
         };
         let refusal = CommandError::refused(format!(
             "the server answers at {} ({description}), and a restore would replace its data",
-            self.spec.local_client()
+            self.rebuild.spec.local_client()
         ))
         .hint(Hint::run(
             "to restore anyway, first run on all hosts of the cluster",
@@ -235,62 +263,15 @@ impl<'a> Restore<'a> {
         Err(refusal)
     }
 
-    fn open_recovery<'b>(&'b self, reachable: &'b Spec) -> Result<Recovery<'b>, BackupError> {
-        Recovery::open(
-            reachable,
-            self.arguments.backup_dir.dir(self.spec),
-            self.member.data_dir(),
-            &self.arguments.test_paths,
-            self.output,
-        )
-    }
-
-    /// The peer URLs of the previous cluster and of the new one.
-    fn peers(&self) -> Vec<String> {
-        let mut peers = self
-            .member
-            .known_peers(&self.tool)
-            // Unreadable data may be the reason for the restore, so on an error fall back to the peers in the
-            // configuration.
-            .unwrap_or_else(|_| {
-                self.spec
-                    .cluster
-                    .listed()
-                    .iter()
-                    .map(|it| it.peer.to_string())
-                    .collect()
-            });
-        let listed = self
-            .initial_cluster
-            .split(',')
-            .filter_map(|entry| entry.split_once('='));
-        peers.extend(listed.map(|(_, peer)| peer.to_owned()));
-        peers
-    }
-
-    /// Refuses if one of `peers` has a leader, except in the cluster that this restore creates.
-    fn refuse_if_cluster_is_running(
-        &self,
-        peers: Vec<String>,
-        selected: &SelectedSnapshot,
-    ) -> Result<(), CommandError> {
-        let token = new_token(self.spec, selected, self.arguments.bump_revision.unwrap_or(BUMP_MIN));
-        let new = split_brain_check::NewCluster {
-            id: cluster_id_from_flags(&self.initial_cluster, &token),
-            own: &self.own.advertised,
-        };
-        split_brain_check::refuse_if_cluster_is_running(self.spec, peers, Some(&new), self.output)
-    }
-
     fn show_plan(&self, selected: &SelectedSnapshot) {
-        let data = self.member.data_dir().display();
+        let data = self.rebuild.member.data_dir().display();
         let mut steps = vec![format!("restore {}", summary(selected))];
-        if self.member.is_active() {
+        if self.rebuild.member.is_active() {
             steps.push("stop holdfast.service".to_owned());
         }
         steps.push(format!(
             "create a member of a new cluster from it, next to the data in {data}: {}",
-            self.initial_cluster
+            self.rebuild.initial_cluster
         ));
         steps.push(match self.arguments.bump_revision {
             None => "raise the revision and mark all earlier ones as compacted, so that clients start over".to_owned(),
@@ -302,101 +283,26 @@ impl<'a> Restore<'a> {
         steps.push(format!(
             "switch to the new data in one step; the present content of {data} is kept there under another name"
         ));
-        if self.member.has_service() {
-            steps.push(format!("start holdfast.service, serving {}", self.spec.local_client()));
+        if self.rebuild.member.has_service() {
+            steps.push(format!(
+                "start holdfast.service, serving {}",
+                self.rebuild.spec.local_client()
+            ));
         }
         for step in steps {
             self.output.log(StepStatus::Pending, PHASE, &step, json!({}));
         }
     }
 
-    fn replace_data(
-        &self,
-        selected: &SelectedSnapshot,
-        new: &NewMember<'_>,
-        deadline: Deadline,
-    ) -> Result<RestoreOutcome, BackupError> {
-        let bar = self.output.bar(PHASE);
-        bar.message("restoring the backup");
-        let replaced = backup::restore_from_backup(self.member.dirs(), &selected.snapshot, new, &self.tool, deadline)?;
-        bar.clear();
-        let text = format!(
-            "{} is restored: {}, revision {}",
-            selected.description,
-            pluralize(replaced.keys as usize, "key"),
-            replaced.revision
-        );
-        let facts = json!({ "revision": replaced.revision });
-        self.output.log(StepStatus::Changed, PHASE, &text, facts);
-        for kept in &replaced.kept {
-            let text = format!("the previous data is kept in {}", kept.display());
-            self.output.log(StepStatus::Ok, PHASE, &text, json!({ "kept": kept }));
-        }
-        Ok(replaced)
-    }
-
     /// What the operator has to do after the restore.
     fn next_step(&self) -> &'static str {
-        match (self.is_alone, self.member.has_service()) {
+        match (self.rebuild.is_alone(), self.rebuild.member.has_service()) {
             (true, true) => "The member is running. Restart the clients that watch; then: provision backup create",
             (true, false) => "Start the server, then restart the clients that watch; then: provision backup create",
             (false, _) => {
                 "Run the same command on the other hosts, with the same backup and --initial-cluster; the cluster is available once a majority of them have started. To see whether it is: provision members"
             }
         }
-    }
-}
-
-/// The configuration, without its bucket if that fails and the restore can do without it.
-fn without_failing_bucket(spec: &Spec, arguments: &RestoreArguments, output: &Output) -> Spec {
-    let mut spec = spec.clone();
-    if let Some(remote) = &spec.backup.remote
-        && !arguments.source.needs_bucket(arguments.backup_dir.dir(&spec))
-        && let Err(error) = RemoteBackups::open(remote, output.bar(PHASE)).and_then(|remote| remote.clusters())
-    {
-        let text = format!("the bucket may have a newer backup: {}", error.with_advice());
-        output.log(StepStatus::Warning, PHASE, &text, json!({}));
-        spec.backup.remote = None;
-    }
-    spec
-}
-
-/// The highest revision of this cluster in the backups and in the member's data, as far as they can be read.
-fn highest_revision(
-    spec: &Spec,
-    recovery: &Recovery<'_>,
-    member: &LocalMember<'_>,
-    tool: &ServerTool,
-    deadline: Deadline,
-) -> u64 {
-    let present = tool.snapshot_status(&member.dirs().database(), deadline.remaining());
-    let saved = highest_saved_revision(&recovery.repository, spec.token.as_str());
-    saved.max(present.map_or(0, |status| status.revision))
-}
-
-/// The step from the revision `restored` to the first one of the new cluster. Several hosts must take the same step, so
-/// theirs cannot depend on the time or on what each of them knows.
-fn default_bump(restored: u64, known: u64, is_alone: bool) -> Result<u64, CommandError> {
-    let bump = next_revision(known.max(restored), clock::unix_time()) - restored;
-    if is_alone {
-        Ok(bump)
-    } else if known <= restored + BUMP_MIN {
-        Ok(BUMP_MIN)
-    } else {
-        Err(CommandError::refused(format!(
-            "the cluster has already served revision {known}, so clients that watch would miss changes"
-        ))
-        .hint(Hint::text(format!("add on all hosts: --bump-revision {bump}"))))
-    }
-}
-
-/// Members get the same cluster ID only if they have the same data at the same revision.
-fn new_token(spec: &Spec, selected: &SelectedSnapshot, bump: u64) -> String {
-    let token = format!("{}-{}", spec.token.as_str(), selected.token_suffix);
-    if bump == BUMP_MIN {
-        token
-    } else {
-        format!("{token}-{bump:x}")
     }
 }
 
@@ -409,6 +315,6 @@ fn summary(selected: &SelectedSnapshot) -> String {
         facts.extend(base.doubt().map(str::to_owned));
     }
     facts.extend(selected.keys.map(|keys| pluralize(keys as usize, "key")));
-    facts.push(format!("revision {}", selected.revision));
+    facts.push(format!("revision {}", selected.position.revision));
     format!("{} ({})", selected.description, facts.join(", "))
 }

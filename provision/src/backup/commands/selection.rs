@@ -6,16 +6,19 @@ use clap::Args;
 
 use super::common::remote_of;
 use super::point_in_time::{BackupSelection, Recovery, RestoreTarget};
-use crate::backup::{self, ScratchDir, catalog};
+use crate::backup::newest::reader::HostReader;
+use crate::backup::newest::{Position, Source, SourceKind, Survey};
+use crate::backup::rebuild::Rebuild;
+use crate::backup::{self, ScratchDir};
 use crate::backup::{BackupError, BackupMeta};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint};
-use crate::config::{Spec, StoragePrefix};
+use crate::config::StoragePrefix;
 use crate::host::ServerTool;
 
 #[derive(Debug, Args)]
 pub(super) struct SourceArguments {
-    /// Name of the backup; defaults to the newest verified one
+    /// Name of the backup; defaults to the newest one, with the log archive that follows it
     #[arg(value_name = "NAME")]
     name: Option<String>,
     /// Restore this snapshot file, whatever its origin, instead of a backup
@@ -34,18 +37,43 @@ pub(super) struct SourceArguments {
 }
 
 /// A verified snapshot.
-pub(super) struct SelectedSnapshot {
-    pub(super) snapshot: PathBuf,
-    pub(super) description: String,
+pub(crate) struct SelectedSnapshot {
+    pub(crate) snapshot: PathBuf,
+    pub(crate) description: String,
     /// Part of the new cluster's token: the same on all hosts that restore the same backup.
-    pub(super) token_suffix: String,
-    pub(super) revision: u64,
+    pub(crate) token_suffix: String,
+    /// `None` for `--file`.
+    pub(crate) origin: Option<StoragePrefix>,
+    pub(crate) position: Position,
     /// Unknown with the server of an earlier release.
-    pub(super) keys: Option<u64>,
-    /// The backup that the snapshot is, or was built from; `None` for `--file`.
-    pub(super) base: Option<BackupMeta>,
+    pub(crate) keys: Option<u64>,
+    /// The backup that the snapshot is, or was built from.
+    pub(crate) base: Option<BackupMeta>,
     /// The scratch directory that holds the snapshot, if it was fetched.
-    _scratch: Option<ScratchDir>,
+    pub(crate) _scratch: Option<ScratchDir>,
+}
+
+impl SelectedSnapshot {
+    /// A file does not say where it is from, so it counts as a backup of the cluster `present`.
+    pub(crate) fn source(&self, present: StoragePrefix) -> Source {
+        Source {
+            kind: SourceKind::Backup,
+            description: self.description.clone(),
+            origin: self.origin.unwrap_or(present),
+            position: self.position,
+            is_verified: true,
+        }
+    }
+
+    /// Refuses a backup without keys, unless the operator has named it: it is likely that of a member that started empty.
+    pub(crate) fn require_keys(&self, recovery: &Recovery<'_>, deadline: Deadline) -> Result<u64, CommandError> {
+        let description = &self.description;
+        match recovery.tool.count_keys(&self.snapshot, deadline.remaining()) {
+            Err(error) => Err(recovery.ambiguous(&format!("the keys in {description} cannot be counted ({error})"))),
+            Ok(0) => Err(recovery.ambiguous(&format!("there are no keys in {description}"))),
+            Ok(keys) => Ok(keys),
+        }
+    }
 }
 
 impl SourceArguments {
@@ -70,24 +98,35 @@ impl SourceArguments {
         }
     }
 
+    /// Whether the operator asks for the newest stored data, and not for a certain state.
+    pub(super) fn is_latest(&self) -> bool {
+        self.file.is_none() && self.name.is_none() && self.at.as_deref().is_none_or(|at| at == "latest")
+    }
+
+    /// Adds to `survey` what was passed over, because it cannot be read.
     pub(super) fn select(
         &self,
-        spec: &Spec,
+        rebuild: &Rebuild<'_>,
         recovery: &Recovery<'_>,
-        tool: &ServerTool,
-        deadline: Deadline,
+        survey: &mut Survey,
     ) -> Result<SelectedSnapshot, CommandError> {
         if self.remote {
-            remote_of(spec)?;
+            remote_of(rebuild.spec)?;
         }
-        let dir = recovery.repository.directory;
+        let (dir, tool, deadline) = (recovery.repository.directory, &recovery.tool, rebuild.deadline);
         let is_local = !self.needs_bucket(dir);
         let selection = BackupSelection {
             backup: self.name.as_deref(),
             cluster: self.cluster,
             is_remote_only: self.remote,
         };
+
         let mut selected = match (&self.file, &self.at, &self.name) {
+            _ if self.is_latest() => {
+                let mut reader = HostReader::new(recovery, &rebuild.member, selection, deadline)?;
+                reader.add_stored(survey)?;
+                reader.into_snapshot()?
+            }
             (Some(file), ..) => from_file(file, tool, deadline)?,
             (_, Some(at), _) => at_time(recovery, RestoreTarget::parse("--at", at)?, selection, deadline)?,
             (.., Some(name)) if is_local && backup::list(dir)?.iter().any(|backup| backup.name == *name) => {
@@ -96,21 +135,13 @@ impl SourceArguments {
                     dir.join(name).join("snapshot.db"),
                 )
             }
-            _ => newest(recovery, selection, is_local, deadline)?,
+            _ => named_backup(recovery, selection, deadline)?,
         };
-        let is_implicit = !selection.is_named() && self.file.is_none();
-        if selected.keys.is_none() {
-            selected.keys = match tool.count_keys(&selected.snapshot, deadline.remaining()) {
-                Err(error) if is_implicit => {
-                    let why = format!("the keys in {} cannot be counted ({error})", selected.description);
-                    return Err(recovery.ambiguous(&why));
-                }
-                count => count.ok(),
-            };
-        }
-        let is_empty = selected.keys == Some(0) || selected.revision <= 1;
-        if is_empty && is_implicit {
-            return Err(recovery.ambiguous(&format!("there are no keys in {}", selected.description)));
+
+        if !selection.is_named() && self.file.is_none() {
+            selected.keys = Some(selected.require_keys(recovery, deadline)?);
+        } else if selected.keys.is_none() {
+            selected.keys = tool.count_keys(&selected.snapshot, deadline.remaining()).ok();
         }
         Ok(selected)
     }
@@ -138,7 +169,8 @@ fn from_file(file: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Selec
         snapshot: file.to_owned(),
         description: file.display().to_string(),
         token_suffix: format!("{:08x}", status.hash),
-        revision: status.revision,
+        origin: None,
+        position: Position::committed(0, 0, status.revision),
         keys: None,
         base: None,
         _scratch: None,
@@ -150,7 +182,8 @@ fn from_backup(meta: &BackupMeta, snapshot: PathBuf) -> SelectedSnapshot {
         snapshot,
         description: meta.name.clone(),
         token_suffix: format!("{:08x}", meta.content_hash),
-        revision: meta.revision,
+        origin: Some(meta.storage_prefix()),
+        position: Position::committed(0, meta.log_index.unwrap_or(0), meta.revision),
         keys: meta.keys,
         base: Some(meta.clone()),
         _scratch: None,
@@ -185,68 +218,35 @@ fn at_time(
         description: format!("{} of cluster {origin}{log}", restored.base.name),
         // The last log index is the same on all hosts, whichever base backups they use.
         token_suffix: format!("{:x}", replayed.index),
-        revision: replayed.revision,
+        origin: Some(origin),
+        position: Position::committed(replayed.term, replayed.index, replayed.revision),
         keys: None,
         base: Some(restored.base),
         _scratch: Some(restored.scratch),
     })
 }
 
-/// The newest backup of the chosen cluster; with `is_local`, the newest on this host.
-fn newest(
+/// Fetches the backup that the operator has named.
+fn named_backup(
     recovery: &Recovery<'_>,
     selection: BackupSelection<'_>,
-    is_local: bool,
     deadline: Deadline,
 ) -> Result<SelectedSnapshot, CommandError> {
-    let mut lineage = recovery.lineage(selection, |_| false)?;
-    lineage.retain_bases(|base| base.remote.is_none() || !is_local);
-    let repository = &recovery.repository;
-    let remote = repository.remote.as_ref().map(backup::RemoteBackups::display_url);
-    let local = repository.directory.display().to_string();
-    let Some(base) = lineage.newest_backup() else {
-        let location = match remote {
-            Some(_) if is_local => format!("{local} (--remote restores from the bucket)"),
-            Some(remote) => remote,
-            None => local,
-        };
-        if is_local || repository.incarnations()?.iter().all(|it| lineage.get(it.id).is_some()) {
-            return Err(BackupError::NoBackup(location).into());
-        }
-        let text = format!("{location} has no verified backup of this host's cluster");
-        return Err(recovery.no_backup_error(text, &lineage));
+    let lineage = recovery.lineage(selection, |_| false)?;
+    let base = lineage.newest_backup().ok_or_else(|| recovery.no_backup_at_all())?;
+    let location = match &recovery.repository.remote {
+        Some(remote) if base.remote.is_some() => remote.display_url(),
+        _ => recovery.repository.directory.display().to_string(),
     };
-    if !selection.is_named() {
-        recovery.check_newest(&lineage, &base.meta, false)?;
-    }
+
     let (scratch, snapshot) = recovery.fetch_backup(base, 0, deadline)?;
-    let mut selected = SelectedSnapshot {
+    Ok(SelectedSnapshot {
+        description: format!(
+            "{} of cluster {} from {location}",
+            base.meta.name,
+            base.meta.storage_prefix()
+        ),
         _scratch: Some(scratch),
         ..from_backup(&base.meta, snapshot)
-    };
-    if !is_local {
-        let location = remote.filter(|_| base.remote.is_some()).unwrap_or(local);
-        selected.description += &format!(" of cluster {} from {location}", base.meta.storage_prefix());
-    }
-    Ok(selected)
-}
-
-/// Records what the new cluster replaces, so that a second restore finds the same backups: this host's previous
-/// incarnations, and the restored one unless it is the source of a clone on a host that had data of its own.
-pub(super) fn record_lineage(
-    spec: &Spec,
-    recovery: &Recovery<'_>,
-    selected: &SelectedSnapshot,
-    state: &Path,
-) -> Result<(), BackupError> {
-    let own = recovery.repository.lineage(&recovery.host)?;
-    let source = selected
-        .base
-        .as_ref()
-        .filter(|base| !own.has_data() || base.cluster_name.as_deref() == Some(spec.token.as_str()));
-    own.incarnations
-        .into_iter()
-        .map(|it| it.id)
-        .chain(source.map(BackupMeta::storage_prefix))
-        .try_for_each(|id| catalog::record_incarnation(state, id))
+    })
 }

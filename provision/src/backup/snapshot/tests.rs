@@ -173,7 +173,7 @@ fn write_verified(cluster: &str, dir: &Path, name: &str) {
     write_sidecar_files(&dir.join(name), &meta(cluster, name), "").expect("notes");
 }
 
-pub(in crate::backup) fn meta(cluster: &str, name: &str) -> BackupMeta {
+pub(crate) fn meta(cluster: &str, name: &str) -> BackupMeta {
     BackupMeta {
         cluster_name: None,
         keys: None,

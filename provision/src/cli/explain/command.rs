@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::cli::explain::{self};
 use crate::command::CommandError;
 use crate::exit_code::Exit;
+use crate::image::package::RUNBOOK;
 use crate::output::{Output, wrap_text};
 
 /// Line width of an explanation.
@@ -13,7 +14,7 @@ const WIDTH: usize = 88;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArguments {
-    /// A check (disk.fsync_p99), a setting (storage.quota) or an exit code (2); lists all if left out
+    /// A check (disk.fsync_p99), a setting (storage.quota), an exit code (2) or "runbook"; lists all if left out
     name: Option<String>,
 }
 
@@ -28,6 +29,16 @@ pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit,
         }
         return Ok(Exit::Done);
     };
+    // An operator who has met the alarm looks it up by its name.
+    if ["runbook", "NOSPACE"]
+        .iter()
+        .any(|known| name.eq_ignore_ascii_case(known))
+    {
+        output.line(RUNBOOK.trim_end());
+        output.result(json!({ "name": "runbook", "kind": "runbook", "parts": { "Text": RUNBOOK } }));
+        return Ok(Exit::Done);
+    }
+
     let explanation = explain::explain(name)?;
     let parts: Map<String, Value> = explanation
         .parts

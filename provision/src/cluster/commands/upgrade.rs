@@ -15,6 +15,7 @@ use crate::checks::has_data;
 use crate::client::{LockHolder, MemberAddress, MemberClient, inspect_cluster};
 use crate::cluster::rolling::{self, GateStep, LiveCluster, LocalOperation, RollingError, find_blockers, turn};
 use crate::command::confirm::finish_plan_only;
+use crate::command::rerun;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, TimeSpan};
 use crate::exit_code::Exit;
@@ -85,12 +86,12 @@ pub(crate) fn run(
         && version::is_older(&new.version, &present.version)
     {
         let text = format!(
-            "the server is version {}, but {} is the older version {}; to go back, add --downgrade",
+            "the server is version {}, but {} is the older version {}",
             present.version,
             new.path.display(),
             new.version
         );
-        return Err(CommandError::refused(text));
+        return Err(CommandError::refused(text).hint(rerun::hint("to go back", &["--downgrade"])));
     }
     let has_outdated_services = restart_outdated_services(arguments.plan, output)?;
     let Some(old) = running else {

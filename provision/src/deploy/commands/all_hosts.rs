@@ -10,21 +10,19 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::client::parallel_map;
-use crate::command::{CommandError, Hint, shell_command};
+use crate::command::CommandError;
 use crate::deploy::DeployError;
-use crate::deploy::advice::{self, Condition};
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::file::ClusterFile;
-use crate::deploy::history::{self, History};
 use crate::deploy::observe::inspect;
-use crate::deploy::remote::{Presence, Reply, SHORT_LIMIT, exit_for};
+use crate::deploy::remote::{Reply, SHORT_LIMIT, exit_for};
 use crate::exit_code::Exit;
 use crate::host::arguments::ClusterCall;
 use crate::output::Output;
 
-const PHASE: &str = "hosts";
+pub(super) const PHASE: &str = "hosts";
 /// A host that is switched off delays every command by the timeout of `ssh`.
-const WAITING_FOR_ALL: &str = "waiting until every host has responded";
+pub(super) const WAITING_FOR_ALL: &str = "waiting until every host has responded";
 
 /// The name of a host, and the result of the command there.
 pub(crate) type HostReply = (String, Result<Reply, DeployError>);
@@ -43,66 +41,6 @@ pub(crate) fn collect(
         let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments, &|_| {}));
         (host.entry.name.to_string(), reply)
     }))
-}
-
-/// What `status --cluster` shows.
-pub(crate) struct ClusterStatus {
-    /// The reply to `provision status --json`, and the condition of the host.
-    pub(crate) hosts: Vec<(HostReply, Condition)>,
-    /// The commands that lead to a healthy cluster.
-    pub(crate) advice: Vec<String>,
-    /// When and by whom the cluster was last deployed.
-    pub(crate) deployed: Option<String>,
-}
-
-pub(crate) fn status(path: &Path, limit: Duration, output: &Output) -> Result<ClusterStatus, CommandError> {
-    let context = Context::new(ClusterFile::read(path)?, reading_within(limit), output)?;
-    let bar = output.bar(PHASE);
-    bar.message(WAITING_FOR_ALL);
-    let (hosts, copies): (Vec<_>, Vec<Option<History>>) = parallel_map(&context.remotes, |host| {
-        let reply = host
-            .probe(&[])
-            .and_then(|()| host.provision_text(&["status", "--json"], &|_| {}));
-        let condition = match (&reply, host.machine().presence) {
-            (Ok(reply), _) if reply.code == 0 => Condition::Serving,
-            (Ok(_), _) => inspect(host, &|_| {}).map_or(Condition::Unknown, |state| Condition::of(&state)),
-            (Err(_), Presence::Unreachable) => Condition::Unreachable,
-            (Err(_), Presence::Bare) => Condition::Empty,
-            (Err(_), _) => Condition::Unknown,
-        };
-        let history = reply.as_ref().ok().and_then(|_| host.read_record(history::PATH).ok()?);
-        (((host.name().to_owned(), reply), condition), history)
-    })
-    .into_iter()
-    .unzip();
-    let conditions: Vec<(&str, Condition)> = hosts
-        .iter()
-        .map(|((name, _), it)| (name.as_str(), it.clone()))
-        .collect();
-    let history = History::newest(copies.iter().flatten(), &context.file);
-    let plan = format!(
-        "To see what differs on the hosts, run: {}",
-        shell_command!["provision", "deploy", context.file_argument(), "--plan"]
-    );
-    let deployed = match history.last() {
-        Some(last) if last.entries == context.file.entries => Some(format!("Last deployed {last}, from this file.")),
-        Some(last) => Some(format!(
-            "Last deployed {last}, from another version of the file.\n{plan}"
-        )),
-        // After an interrupted first run, the members can be healthy while authentication is still off.
-        None if hosts.iter().all(|((_, reply), _)| reply.is_ok()) => {
-            Some(format!("No finished deployment is recorded.\n{plan}"))
-        }
-        None => None,
-    };
-    Ok(ClusterStatus {
-        advice: advice::for_cluster(&conditions, &context.file_argument())
-            .iter()
-            .map(Hint::to_string)
-            .collect(),
-        deployed,
-        hosts,
-    })
 }
 
 /// On which hosts a command runs.
@@ -153,6 +91,15 @@ pub(crate) fn run(call: &ClusterCall<'_>, limit: Duration, output: &Output) -> R
         results.add(name, reply, output);
     }
     Ok(results.finish(output))
+}
+
+/// Prints the JSON events of the hosts, and returns their results by name.
+pub(crate) fn relay_events(replies: Vec<HostReply>, output: &Output) -> Value {
+    let mut results = Results::default();
+    for (name, reply) in replies {
+        results.add(name, reply, output);
+    }
+    Value::Object(results.by_host)
 }
 
 /// Runs the command on one host at a time, and prints its output as it arrives.
@@ -211,7 +158,7 @@ pub(crate) fn run_in_turn(call: &ClusterCall<'_>, scope: Scope, output: &Output)
     Ok(results.finish(output))
 }
 
-fn reading_within(time_limit: Duration) -> Options {
+pub(super) fn reading_within(time_limit: Duration) -> Options {
     Options {
         time_limit,
         ..Options::reading()
@@ -226,7 +173,7 @@ fn command_line<'a>(call: &'a ClusterCall<'_>, output: &Output) -> Vec<&'a str> 
         .collect()
 }
 
-fn show_heading(name: &str, output: &Output) {
+pub(crate) fn show_heading(name: &str, output: &Output) {
     output.line(&output.paint("1", &format!("=== {name}")));
 }
 

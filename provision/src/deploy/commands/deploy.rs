@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::recovery::{self, RestoreRequest, Source};
+use super::restore::{self, RestoreRequest, Source};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
@@ -48,8 +48,8 @@ pub(crate) struct DeployArguments {
     /// optional unless the bucket may have backups
     #[arg(long, value_name = "NAME", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     recreate: Option<String>,
-    /// Allow a step that takes access or protection away: revoke:CLIENT, readmit:CLIENT, disable:SETTING or
-    /// new-ca:CLUSTER; can be repeated
+    /// Consent to a loss without a prompt: revoke:CLIENT, readmit:CLIENT, disable:SETTING, new-ca:CLUSTER, undo:NUMBER or
+    /// discard:SOURCE; can be repeated
     #[arg(long, value_name = "STEP:TARGET")]
     allow: Vec<Consent>,
     /// Restore the cluster: "latest", a time such as "10 minutes ago", the name of a backup, or a snapshot file on this
@@ -124,6 +124,7 @@ impl DeployArguments {
             adopt: self.adopt,
             overwrite_drift: self.overwrite_drift,
             accepted_cluster: self.accept_cluster,
+            can_accept_cluster: true,
             ..Intent::default()
         }
     }
@@ -145,7 +146,7 @@ pub(crate) fn run(arguments: &DeployArguments, output: &Output) -> Result<Exit, 
                 confirmation: arguments.confirm.as_deref(),
                 may_repeat: arguments.again,
             };
-            recovery::restore(&context, &mut run, &request)
+            restore::restore(&context, &mut run, &request)
         }
         None => converge(&context, &mut run),
     };

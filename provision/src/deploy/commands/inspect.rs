@@ -9,9 +9,10 @@ use crate::client::access::AccessState;
 use crate::client::contact::contact_any;
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
 use crate::command::CommandError;
-use crate::config::{self, ClusterId, MemberId, Spec};
-use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, MemberState, SeenClient};
+use crate::config::{self, MemberId, Spec};
+use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, SeenClient};
 use crate::deploy::remote::PROTOCOL;
+use crate::diagnosis;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
@@ -63,8 +64,12 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     };
     if state.running_version.is_some() {
         clock::wait_for(LEADER_TIMEOUT, || query_member(spec, &mut state));
-    } else if state.has_data {
-        state.stopped_version = ServerBinary::selected().map(|selected| selected.version);
+    } else {
+        // A host that was never set up knows no members to ask.
+        state.observation = present.as_ref().map(diagnosis::observe);
+        if state.has_data {
+            state.stopped_version = ServerBinary::selected().map(|selected| selected.version);
+        }
     }
     if !state.members.is_empty() {
         let access = query_access(spec, &mut state);
@@ -83,17 +88,13 @@ fn rejection(spec: &Spec) -> Result<Option<String>, CommandError> {
 
 /// Adds the member and its cluster to `state`, if the member has a leader.
 fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
-    let status = MemberClient::status_at(&MemberAddress::local(spec)).ok()?;
-    state.member = Some(MemberState {
-        id: MemberId(status.member_id),
-        cluster_id: ClusterId(status.cluster_id),
-        is_leader: status.leader_id? == status.member_id,
-        database_bytes: status.size.bytes(),
-        revision: Some(status.revision.cast_unsigned()),
-    });
-    if status.is_learner {
+    let observation = state.observation.insert(diagnosis::observe(spec));
+    state.member.clone_from(&observation.member);
+    let id = state.member.as_ref()?.id;
+    if MemberClient::status_at(&MemberAddress::local(spec)).ok()?.is_learner {
         return Some(());
     }
+
     let view = contact_any(spec, state.record.as_ref(), None).ok()?.view;
     let member = |member: &MemberView| ClusterMember {
         id: MemberId(member.listed.id),
@@ -105,7 +106,7 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
         is_out_of_space: member.health() == MemberHealth::OutOfSpace,
     };
     state.members = view.members.iter().map(member).collect();
-    view.serving().contains(&status.member_id).then_some(())
+    view.serving().contains(&id.0).then_some(())
 }
 
 fn query_access(spec: &Spec, state: &mut HostState) -> Result<AccessState, MemberError> {

@@ -10,9 +10,10 @@ use serde_json::json;
 
 use crate::clock::{self, Deadline};
 use crate::command::guard::{self, Consent, Loss};
+use crate::command::rerun::same_command;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::deploy::context::{AbsentHosts, Context, Options};
-use crate::deploy::converge::{Run, same_command};
+use crate::deploy::converge::Run;
 use crate::deploy::execute::{self, Credentials, read_authority_file, write_authority_file};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{Host, observe};
@@ -194,11 +195,9 @@ impl Rotator<'_> {
             secrets.applications_path().display()
         ));
         if !open.is_empty() {
-            let flags: Vec<String> = open.iter().map(|loss| loss.consent.to_string()).collect();
             output.line(&format!(
-                "To lock these clients out instead: {} {}",
-                same_command(),
-                flags.join(" ")
+                "To lock these clients out instead: {}",
+                guard::consenting_command(&open)
             ));
         }
     }

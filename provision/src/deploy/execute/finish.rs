@@ -1,33 +1,35 @@
 //! What a deployment does once all members run as the file describes them.
 
-use nix::unistd::{Uid, User};
 use provision_base::text::align_columns;
 use serde_json::json;
 
 use super::credentials::{Credentials, Issued};
 use crate::client::parallel_map;
+use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, ClusterId, TlsMode};
 use crate::deploy::DeployError;
 use crate::deploy::context::Context;
-use crate::deploy::history::{self, History};
 use crate::deploy::observe::{Host, RecoveryRecord};
 use crate::deploy::plan::applications::{AccessPlan, PHASE as CLIENTS};
 use crate::deploy::remote::{Request, Script};
+use crate::deploy::situation;
+use crate::diagnosis::{BackupAge, State};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
-use crate::{clock, pki};
 
 /// The key with which the cluster is tested.
 const TEST_KEY: &str = "/provision/deploy/test";
 
-pub(crate) fn set_clients(context: &Context<'_>, plan: &AccessPlan<'_>) -> Result<(), DeployError> {
+pub(crate) fn set_clients(context: &Context<'_>, hosts: &[Host], plan: &AccessPlan<'_>) -> Result<(), DeployError> {
     if plan.changes.is_empty() {
         return Ok(());
     }
     context.count_change();
     let wanted = serde_json::to_string(&plan.wanted).expect("it can be serialized");
-    plan.host.remote.send(Request::SetClients(&wanted))?.success()?;
+    super::recorded(context, hosts, || {
+        plan.host.remote.send(Request::SetClients(&wanted))?.success().map(drop)
+    })?;
     for change in &plan.changes {
         context.show(StepStatus::Changed, plan.host.name(), CLIENTS, change);
     }
@@ -59,7 +61,11 @@ pub(crate) fn write_and_read_key(context: &Context<'_>, hosts: &[Host]) -> Resul
 /// recovery it runs on the host that has recovered the cluster, because only that host knows which one it replaces.
 pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_first: bool) -> Result<(), DeployError> {
     let recovery = RecoveryRecord::find(hosts).filter(|(_, record)| !record.has_backup);
-    let host = recovery.map(|(host, _)| host).or(hosts.first().filter(|_| is_first));
+    let has_none = hosts
+        .iter()
+        .all(|host| host.state.observation().backup == Some(BackupAge::Missing));
+    let first = if is_first || has_none { hosts.first() } else { None };
+    let host = recovery.map(|(host, _)| host).or(first);
     let Some(host) = host.filter(|host| host.spec().backup.enabled) else {
         return Ok(());
     };
@@ -98,27 +104,6 @@ pub(crate) fn end_recovery(hosts: &[Host]) -> Result<(), DeployError> {
             .run(&Script::Remove(&[RecoveryRecord::PATH.to_owned()]))
             .map(drop)
     })
-}
-
-/// Adds the file to the history of every host.
-pub(crate) fn record_deployment(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
-    let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
-    let history = history.with(&context.file, &operator(), clock::unix_seconds());
-    let outdated = hosts.iter().filter(|host| host.history != history);
-    DeployError::collect(parallel_map(outdated, |host| {
-        host.remote.write_record(history::PATH, &history)
-    }))
-    .map(drop)
-}
-
-/// `USER@MACHINE`
-fn operator() -> String {
-    let account = || Some(User::from_uid(Uid::current()).ok()??.name);
-    let user = std::env::var("USER")
-        .ok()
-        .or_else(account)
-        .unwrap_or_else(|| Uid::current().to_string());
-    format!("{user}@{}", pki::host_name())
 }
 
 /// Brings the directory of the operator's secrets up to date.
@@ -174,6 +159,14 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         output.error(&error.to_string());
     }
     let members = show_members(hosts, output);
+    // The run has just dealt with the members, and reports those that it has left out below.
+    let mut diagnosis = situation::of_hosts(context, hosts).diagnose();
+    diagnosis.findings.retain(|finding| {
+        matches!(
+            finding.state,
+            State::TwoClusters | State::WritesRefused | State::Degraded
+        )
+    });
     let is_full = hosts[0].state.members.iter().any(|it| it.is_out_of_space);
     let client_env = secrets.client_env_path();
     output.result(json!({
@@ -181,11 +174,12 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         "cluster_id": cluster_id,
         "members": members,
         "out_of_space": is_full,
+    "findings": diagnosis.findings,
         "client_env": client_env,
         "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
     }));
-    if is_full {
-        output.line("The cluster is out of space (NOSPACE) and rejects writes. Raise storage.quota, or discard the history with this command on the leader's host: provision defrag --recover-space");
+    if diagnosis.failure().is_some() {
+        output.line(&diagnosis.headline());
         return Exit::Unhealthy;
     }
     if bucket.is_err() {

@@ -5,15 +5,18 @@ mod check;
 mod credentials;
 mod describe;
 mod finish;
+pub(crate) mod new_cluster;
+mod record;
 mod retirement;
 
 pub(crate) use certificates::{read_authority_file, save_ca, sign, write_authority_file};
 pub(crate) use credentials::Credentials;
 pub(crate) use describe::describe;
 pub(crate) use finish::{
-    end_recovery, finish_recovery_of_another_run, make_first_backup, record_deployment, save_secrets, set_clients,
-    show_result, write_and_read_key,
+    end_recovery, finish_recovery_of_another_run, make_first_backup, save_secrets, set_clients, show_result,
+    write_and_read_key,
 };
+pub(crate) use record::{record_deployment, recorded};
 pub(crate) use retirement::retire;
 
 use std::time::Duration;
@@ -26,7 +29,9 @@ use super::remote::{Input, Outcome, Package, Progress, Readers, Remote, Request,
 use crate::client::parallel_map;
 use crate::clock::{self, Deadline};
 use crate::command::Hint;
+use crate::command::shell_command;
 use crate::config::SecretSource;
+use crate::deploy::file::secret_path;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::{paths, version};
@@ -216,9 +221,10 @@ impl Task<'_> {
     fn suggest_replacement(&self, error: DeployError) -> DeployError {
         let (name, state) = (self.host.name(), &self.host.state);
         if state.has_data && state.member.is_none() && self.context.remotes.len() > 2 {
-            error.hint(Hint::text(format!(
-                "if the data of {name} is damaged and the other members serve, add: --replace {name}"
-            )))
+            error.hint(Hint::run(
+                format!("if the data of {name} is damaged"),
+                shell_command!["provision", "recover", "--cluster", self.context.file_argument()],
+            ))
         } else {
             error
         }
@@ -242,17 +248,25 @@ impl Task<'_> {
     }
 
     fn install_secrets(&self) -> Result<(), DeployError> {
+        let readers = |source: &SecretSource| match source {
+            SecretSource::Credential(_) => Readers::None,
+            SecretSource::File(_) => Readers::Service,
+        };
         for file in self.host.entry().secret_files.iter().filter(|file| file.from.exists()) {
             self.run_script(&Script::WriteFile {
                 path: &file.destination(),
                 content: Input::File(&file.from),
                 hash: &file.hash()?,
-                readers: match file.to {
-                    SecretSource::Credential(_) => Readers::None,
-                    SecretSource::File(_) => Readers::Service,
-                },
+                readers: readers(&file.to),
             })?;
         }
+        for (source, other) in &self.host.secrets.borrowed {
+            let path = secret_path(source);
+            self.host
+                .remote
+                .write_file(&path, &other.run(&Script::ReadFile(&path))?, readers(source))?;
+        }
+
         // systemd passes a credential to the archiver only when it starts.
         self.run_script(&Script::RestartArchiver)
     }

@@ -5,9 +5,11 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::client::WriteRefusal;
 use crate::client::access::AccessState;
 use crate::command::Failure;
 use crate::config::{ClusterId, ClusterRecord, MemberId, Stage};
+use crate::diagnosis::{Condition, MemberState, Observation};
 use crate::pki::PkiInventory;
 
 /// The two commands may be of different versions, so keep the keys, and add new ones with a default.
@@ -61,6 +63,9 @@ pub(crate) struct HostState {
     /// Why the host runs its previous kernel, if it does.
     #[serde(default)]
     pub(crate) kernel_problem: Option<String>,
+    /// Absent before 0.3.0; [`HostState::observation`] covers those hosts too.
+    #[serde(default, deserialize_with = "Observation::if_understood")]
+    pub(crate) observation: Option<Observation>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -77,16 +82,6 @@ pub(crate) struct SeenClient {
 pub(crate) struct ConfigFile {
     pub(crate) path: String,
     pub(crate) text: String,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct MemberState {
-    pub(crate) id: MemberId,
-    pub(crate) cluster_id: ClusterId,
-    pub(crate) is_leader: bool,
-    pub(crate) database_bytes: u64,
-    #[serde(default)]
-    pub(crate) revision: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -108,6 +103,32 @@ fn first_protocol() -> u32 {
 }
 
 impl HostState {
+    /// The input of the diagnosis.
+    pub(crate) fn observation(&self) -> Observation {
+        if let Some(observation) = &self.observation {
+            return observation.clone();
+        }
+
+        let condition = match &self.damage {
+            _ if self.member.is_some() => Condition::Serving,
+            _ if !self.has_data => Condition::Empty,
+            Some(damage) => Condition::Damaged(damage.clone()),
+            None if self.running_version.is_some() => Condition::NoLeader,
+            None => Condition::Stopped,
+        };
+        let voters = self.members.iter().filter(|member| !member.is_learner);
+        let is_full = self.members.iter().any(|member| member.is_out_of_space);
+        Observation {
+            condition,
+            has_served: self.stage() == Some(Stage::Member),
+            cluster: self.cluster_id(),
+            member: self.member.clone(),
+            voters: voters.map(ClusterMember::label).collect(),
+            refusals: Vec::from_iter(is_full.then_some(WriteRefusal::NoSpace)),
+            ..Observation::default()
+        }
+    }
+
     pub(crate) fn stage(&self) -> Option<Stage> {
         self.record.as_ref().map(|record| record.stage)
     }

@@ -7,7 +7,7 @@ mod recovery_record;
 pub(super) mod secret_files;
 
 pub(crate) use bucket::{Backups, NewestBackup, find_backups};
-pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, MemberState, SeenClient};
+pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, SeenClient};
 pub(crate) use present_config::{PresentConfig, SettingChange};
 pub(crate) use recovery_record::RecoveryRecord;
 
@@ -20,6 +20,7 @@ use super::history::{self, History};
 use super::remote::{PlanWarning, Progress, Remote, Request, Script};
 use super::{DeployError, HostEntry};
 use crate::command::Hint;
+use crate::command::rerun;
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::UnitAction;
@@ -59,6 +60,11 @@ impl Host {
     /// Whether a check leaves the disk alone: the member runs, and its `provision` has the flag for that.
     pub(crate) fn checks_only_settings(&self) -> bool {
         self.state.member.is_some() && self.state.protocol >= 3
+    }
+
+    /// Whether its `provision` has the steps of `provision recover`.
+    pub(crate) fn has_recovery_steps(&self) -> bool {
+        self.state.protocol >= 4
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -103,16 +109,20 @@ impl fmt::Debug for Host {
 }
 
 pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, DeployError> {
-    context.on_all("inspect", |remote, progress| {
+    let mut hosts = context.on_all("inspect", |remote, progress| {
         let host = observe_host(remote, progress)?;
-        if context.options.needs_local_files() {
-            DeployError::collect(host.secrets.unavailable.iter().cloned().map(Err::<(), _>))?;
-        }
         if !context.options.upgrade.may_downgrade {
             refuse_downgrade(&host)?;
         }
         Ok(host)
-    })
+    })?;
+
+    secret_files::find_on_other_hosts(&mut hosts)?;
+    if context.options.needs_local_files() {
+        let unavailable = hosts.iter().flat_map(|host| &host.secrets.unavailable);
+        DeployError::collect(unavailable.cloned().map(Err::<(), _>))?;
+    }
+    Ok(hosts)
 }
 
 /// Only the host's own report, without the comparison with the file.
@@ -136,7 +146,8 @@ fn refuse_downgrade(host: &Host) -> Result<(), DeployError> {
             Err(host
                 .remote
                 .error(Exit::RefusedForSafety, &text)
-                .hint(Hint::text("name the newer package, or add --downgrade")))
+                .hint(Hint::text("name the newer package in deploy.packages"))
+                .hint(rerun::hint("or, to go back", &["--downgrade"])))
         }
         _ => Ok(()),
     }

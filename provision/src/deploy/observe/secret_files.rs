@@ -1,11 +1,17 @@
 //! Compares this machine's credentials and key for the bucket with those of a host.
 
+use std::sync::Arc;
+
+use super::Host;
 use super::{Backups, find_backups};
 use crate::backup::encryption;
 use crate::command::guard::{Consent, Loss};
 use crate::config::KeySource;
+use crate::config::SecretSource;
 use crate::deploy::DeployError;
+use crate::deploy::HostEntry;
 use crate::deploy::file::SecretFile;
+use crate::deploy::file::secret_path;
 use crate::deploy::remote::{Remote, Script};
 
 #[derive(Clone, Debug, Default)]
@@ -16,6 +22,60 @@ pub(crate) struct SecretFiles {
     pub(crate) losses: Vec<Loss>,
     /// The files that the host lacks, and this machine too.
     pub(crate) unavailable: Vec<DeployError>,
+    /// The files that it gets from another host instead.
+    pub(crate) borrowed: Vec<(SecretSource, Arc<Remote>)>,
+}
+
+/// Finds a host for each file of the bucket that another host lacks, and this machine too.
+pub(super) fn find_on_other_hosts(hosts: &mut [Host]) -> Result<(), DeployError> {
+    let members = hosts.iter().filter(|host| host.present.is_some());
+    let members: Vec<Arc<Remote>> = members.map(|host| host.remote.clone()).collect();
+
+    for host in hosts
+        .iter_mut()
+        .filter(|host| !host.state.has_data || !host.secrets.unavailable.is_empty())
+    {
+        let entry = &host.remote.entry;
+        for source in bucket_secrets(entry) {
+            let path = secret_path(source);
+            let own = entry.secret_files.iter().find(|file| file.to == *source);
+            if own.is_some_and(|file| file.from.exists()) || !host.remote.run(&Script::HashFile(&path))?.is_empty() {
+                continue;
+            }
+
+            let has_it = |other: &&Arc<Remote>| {
+                other.entry.spec.backup.remote == entry.spec.backup.remote
+                    && other.run(&Script::HashFile(&path)).is_ok_and(|hash| !hash.is_empty())
+            };
+            if let Some(other) = members.iter().find(has_it) {
+                let solved = own
+                    .and_then(|file| file.hash().err())
+                    .map(|error| unavailable(&host.remote, &error));
+                host.secrets.unavailable.retain(|error| Some(error) != solved.as_ref());
+                host.secrets.borrowed.push((source.clone(), other.clone()));
+                host.secrets.are_outdated = true;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn bucket_secrets(entry: &HostEntry) -> Vec<&SecretSource> {
+    let Some(bucket) = &entry.spec.backup.remote else {
+        return Vec::new();
+    };
+    let credentials = match &bucket.credentials {
+        KeySource::Secret(source) => Some(source),
+        KeySource::Instance => None,
+    };
+    credentials.into_iter().chain(&bucket.identity).collect()
+}
+
+fn unavailable(remote: &Remote, error: &DeployError) -> DeployError {
+    remote.error(
+        error.exit,
+        &format!("it needs a file of this machine for the bucket: {error}"),
+    )
 }
 
 pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, DeployError> {
@@ -31,10 +91,7 @@ pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, DeployError> {
                 files.losses.extend(loss_by_replacing(remote, file)?);
             }
             Err(_) if !present.is_empty() && !file.from.exists() => {}
-            Err(error) => {
-                let text = format!("it needs a file of this machine for the bucket: {error}");
-                files.unavailable.push(remote.error(error.exit, &text));
-            }
+            Err(error) => files.unavailable.push(unavailable(remote, &error)),
         }
     }
     Ok(files)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Intent, Plan};
 use crate::command::Hint;
+use crate::command::{rerun, shell_command};
 use crate::config::{self, CheckId, ClusterId};
 use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
@@ -12,7 +13,10 @@ use crate::exit_code::Exit;
 
 pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     for host in hosts {
-        plan.refusals.extend(describe_foreign(host, intent));
+        if let Some((problem, advice)) = describe_foreign(host, intent) {
+            plan.refusals.push(problem);
+            plan.advise(advice);
+        }
         check_address(plan, host, hosts);
         if let Some(name) = &host.state.name
             && (intent.keeps_data(host) || host.state.etcd_config.is_some())
@@ -29,7 +33,7 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
 pub(crate) fn refuse_foreign(hosts: &[Host], intent: &Intent) -> Result<(), DeployError> {
     let intent = &intent.continuing_recovery(hosts);
     match hosts.iter().find_map(|host| describe_foreign(host, intent)) {
-        Some(problem) => Err(DeployError::new(Exit::RefusedForSafety, problem)),
+        Some((problem, advice)) => Err(DeployError::new(Exit::RefusedForSafety, problem).hint(advice)),
         None => Ok(()),
     }
 }
@@ -72,10 +76,7 @@ pub(super) fn describe_split(hosts: &[Host], intent: &Intent) -> Option<String> 
     if clusters.len() < 2 || !clusters.values().flatten().any(|host| host.has_usable_data()) {
         return None;
     }
-    let mut text = "the hosts have the data of different clusters. A restored or recovered cluster has a much higher \
-                    revision than its former members. It is not the last deployed one if it was recovered on a host, or \
-                    from another machine."
-        .to_owned();
+    let mut text = "the hosts have the data of different clusters:".to_owned();
     for (id, hosts) in clusters {
         let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
         let members = hosts.iter().filter_map(|host| host.state.member.as_ref());
@@ -92,12 +93,12 @@ pub(super) fn describe_split(hosts: &[Host], intent: &Intent) -> Option<String> 
         };
         text += &format!("\n  cluster {id} on {}: {state}{mark}", names.join(", "));
     }
-    Some(text + "\nStop holdfast.service on each host whose data you give up, and add --replace with its name")
+    Some(text)
 }
 
 /// The refusal, if the host has data of a cluster that is not this file's. A restore changes the id, but keeps the name
 /// and the CA.
-fn describe_foreign(host: &Host, intent: &Intent) -> Option<String> {
+fn describe_foreign(host: &Host, intent: &Intent) -> Option<(String, Hint)> {
     let is_given_up = intent.replaces(host) && host.state.member.is_none();
     let id = host
         .state
@@ -115,16 +116,25 @@ fn describe_foreign(host: &Host, intent: &Intent) -> Option<String> {
     if name == wanted && (intent.known_cluster.is_none() || has_our_ca) {
         return None;
     }
-    let problem = if name == wanted {
-        format!(
-            "it belongs to a cluster named {name}, but with another ID and CA than this machine knows. \
- If that is this cluster after a restore"
+    let (problem, condition) = if name == wanted {
+        (
+            format!("a cluster named {name}, but with another ID and CA than this machine knows"),
+            "if that is this cluster after a restore",
         )
     } else {
-        format!("it belongs to the cluster {name}, but this file is for {wanted}. If you are renaming the cluster")
+        (
+            format!("the cluster {name}, but this file is for {wanted}"),
+            "if you are renaming the cluster",
+        )
     };
-    Some(format!(
-        "{}: {problem}, deploy with --accept-cluster {id}. Otherwise correct the address",
-        host.name()
+    let accept = ["--accept-cluster".to_owned(), id.to_string()];
+    let command = if intent.can_accept_cluster {
+        rerun::with(accept)
+    } else {
+        shell_command!["provision", "deploy", intent.file].args(accept)
+    };
+    Some((
+        format!("{}: it belongs to {problem}; check its address", host.name()),
+        Hint::run(condition, command),
     ))
 }

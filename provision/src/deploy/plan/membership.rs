@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use super::certificates::LostCa;
 use super::{Action, Intent, Plan, certificates, identity, leader_last, running_cluster, select};
+use crate::command::ShellCommand;
 use crate::command::guard::Consent;
+use crate::command::rerun;
 use crate::command::{Hint, shell_command};
 use crate::config::{Stage, quorum};
-use crate::deploy::advice::{self, Condition};
 use crate::deploy::observe::{Backups, ClusterMember, Host};
 
 /// How a host relates to the running cluster.
@@ -36,6 +37,10 @@ pub(super) fn converge<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Inte
         planner.adopt(&etcd);
     } else if let Some(problem) = identity::describe_split(hosts, intent) {
         plan.refusals.push(problem);
+        plan.advise(Hint::run(
+            "to compare them, and keep the newer one",
+            intent.recover_command(),
+        ));
     } else if let Some(members) = running_cluster(hosts) {
         planner.change(members);
     } else if !intent.skipped.is_empty() {
@@ -107,8 +112,10 @@ impl<'a> Planner<'a, '_> {
             if !self.intent.adopt && !host.state.is_adopting {
                 let text = "etcd runs on this host";
                 self.plan.refuse(host, text);
-                self.plan
-                    .advise(Hint::text("to replace it with holdfast on the same data, add --adopt"));
+                self.plan.advise(rerun::hint(
+                    "to replace it with holdfast on the same data",
+                    &["--adopt"],
+                ));
             }
             for note in &host.state.adoption_notes {
                 self.plan.notes.push(format!("{}: {note}", host.name()));
@@ -130,7 +137,10 @@ impl<'a> Planner<'a, '_> {
 
     fn create(&mut self) {
         let name = &self.hosts[0].spec().token;
-        let restore = "To bring it back from its backups, add --restore latest";
+        let restore = format!(
+            "To bring it back from its backups, run: {}",
+            self.intent.recover_command()
+        );
         let has_flag_without_name = self.intent.consents.contains(&Consent::Recreate(String::new()));
         let earlier = match &self.intent.backups {
             _ if self.hosts.iter().any(|host| host.state.has_data) => None,
@@ -161,7 +171,7 @@ impl<'a> Planner<'a, '_> {
         let with_data = select(hosts, Host::has_usable_data);
         let records = hosts.iter().filter_map(|it| it.state.record.as_ref());
         let size = records.map(|record| record.members.len()).max();
-        let needed = quorum(size.unwrap_or(1).min(hosts.len()));
+        let needed = quorum(intent.voters.unwrap_or(size.unwrap_or(1).min(hosts.len())));
         let (running, stopped): (Vec<_>, Vec<_>) =
             select(hosts, |host| intent.keeps_data(host) && host.has_usable_data())
                 .into_iter()
@@ -171,9 +181,13 @@ impl<'a> Planner<'a, '_> {
         if with_data.is_empty() {
             let text = "the hosts were members, but none has its data intact";
             self.plan.refusals.push(text.to_owned());
-            self.plan.advise(Hint::text(
-                "mount their disks, or restore a backup with --restore latest. To start empty, reinstall the hosts \
-                 and add --recreate",
+            self.plan.advise(Hint::run(
+                "mount their disks, or continue from the backups",
+                intent.recover_command(),
+            ));
+            self.plan.advise(Hint::run(
+                "to start empty on purpose, run on every host",
+                shell_command!["provision", "bootstrap", "--recreate", hosts[0].spec().token],
             ));
         } else if with_data.len() < needed {
             let names: Vec<&str> = with_data.iter().map(|host| host.name()).collect();
@@ -187,7 +201,7 @@ impl<'a> Planner<'a, '_> {
             ));
             self.plan.advise(Hint::run(
                 "if most members are lost for good, run",
-                shell_command!["provision", "recover-quorum", "--cluster", intent.file],
+                intent.recover_command(),
             ));
         } else if stopped.is_empty() && expired.is_empty() {
             self.plan
@@ -203,7 +217,7 @@ impl<'a> Planner<'a, '_> {
             ));
             self.plan.advise(Hint::run(
                 "if most members are lost for good, run",
-                shell_command!["provision", "recover-quorum", "--cluster", intent.file],
+                intent.recover_command(),
             ));
         }
         self.install(&stopped);
@@ -325,31 +339,35 @@ impl<'a> Planner<'a, '_> {
             && (own.is_serving || keeps_data)
         {
             let text = format!(
-                "the cluster knows it as {}, not as {peer}; correct the file. To move the member, stop holdfast.service \
-                 on the host and add --replace {}",
-                own.peer_urls.join(", "),
-                host.name()
+                "the cluster knows it as {}, not as {peer}; correct the file",
+                own.peer_urls.join(", ")
             );
             self.plan.refuse(host, &text);
+            self.plan.advise(Hint::run(
+                "to move the member, stop holdfast.service on its host, and run",
+                self.replace_command(host),
+            ));
         }
         match (own, by_name) {
             (Some(own), _) if is_joining || (own.is_learner && state.has_data) => Standing::Joining,
             (Some(own), _) if own.is_serving && state.member.is_some() => Standing::Serving,
             (Some(_), _) if keeps_data => {
-                if let Condition::Damaged(damage) = Condition::of(state) {
+                if let Some(damage) = &state.damage {
                     self.plan.refuse(host, &format!("its data is damaged ({damage})"));
-                    self.plan
-                        .advise(advice::replace_damaged(host.name(), &self.intent.file));
+                    self.plan.advise(Hint::run(
+                        "unless the automatic repair rebuilds it first",
+                        self.intent.recover_command(),
+                    ));
                 }
                 Standing::Stopped
             }
             (None, _) if keeps_data => {
                 let text = "it has data, but is not a member of the cluster";
                 self.plan.refuse(host, text);
-                self.plan.advise(Hint::text(format!(
-                    "to move the data aside and add the host: --replace {}",
-                    host.name()
-                )));
+                self.plan.advise(Hint::run(
+                    "to move the data aside and add the host",
+                    self.replace_command(host),
+                ));
                 Standing::New
             }
             _ if !state.has_data && members.iter().any(is_added) => Standing::Joining,
@@ -370,6 +388,11 @@ impl<'a> Planner<'a, '_> {
             (_, Some(_)) => Standing::Rebuilt,
             (_, None) => Standing::New,
         }
+    }
+
+    fn replace_command(&self, host: &Host) -> ShellCommand {
+        let replaced = self.intent.replace.iter().map(String::as_str).chain([host.name()]);
+        shell_command!["provision", "deploy", self.intent.file].args(replaced.flat_map(|name| ["--replace", name]))
     }
 
     fn lists_exactly(&self, members: &[ClusterMember]) -> bool {

@@ -24,6 +24,7 @@ use super::DeployError;
 use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};
 use crate::command::Hint;
 use crate::command::guard::{Consent, Loss};
+use crate::command::{ShellCommand, shell_command};
 use crate::config::ClusterId;
 
 /// What the operator has allowed, and what earlier runs have recorded.
@@ -39,6 +40,8 @@ pub(crate) struct Intent {
     pub(crate) known_cluster: Option<ClusterId>,
     /// The id of another cluster that the operator has confirmed as this file's.
     pub(crate) accepted_cluster: Option<ClusterId>,
+    /// Whether the command has the flag for that.
+    pub(crate) can_accept_cluster: bool,
     /// Whether this run has changed hosts, and so may have created the cluster that it finds.
     pub(crate) has_begun: bool,
     /// The hosts of the file that are left alone.
@@ -49,6 +52,8 @@ pub(crate) struct Intent {
     pub(crate) saved_ca: Option<CaIdentity>,
     /// Known only for a restore, and while no host has data.
     pub(crate) backups: Backups,
+    /// The number of voters, if a recovery has read it from the data. The records of the hosts may be older.
+    pub(crate) voters: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,6 +154,13 @@ pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<
     plan.finish()
 }
 
+/// Has no steps. It fails if a host belongs to another cluster, or cannot take its settings.
+pub(crate) fn before_comparison<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
+    let mut plan = checked(hosts, &intent.continuing_recovery(hosts));
+    membership::refuse_etcd(&mut plan, hosts);
+    plan.finish()
+}
+
 /// An empty plan, with the refusals and losses that follow from giving the hosts their settings.
 fn checked<'a>(hosts: &'a [Host], intent: &Intent) -> Plan<'a> {
     let mut plan = Plan::default();
@@ -200,6 +212,10 @@ impl Intent {
             Consent::Remove(name) => Some(name.as_str()),
             _ => None,
         })
+    }
+
+    fn recover_command(&self) -> ShellCommand {
+        shell_command!["provision", "recover", "--cluster", self.file]
     }
 
     fn replaces(&self, host: &Host) -> bool {

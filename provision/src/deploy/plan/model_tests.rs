@@ -16,8 +16,9 @@ use crate::command::CommandError;
 use crate::command::guard;
 use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage, quorum};
 use crate::deploy::ClusterFile;
-use crate::deploy::observe::{MemberState, NewestBackup, SeenClient};
+use crate::deploy::observe::{NewestBackup, SeenClient};
 use crate::deploy::remote::Remote;
+use crate::diagnosis::MemberState;
 use crate::pki::{PkiInventory, Rotation, RotationPhase};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
@@ -279,10 +280,7 @@ impl World {
     }
 
     fn require_consent(&self, losses: &[Loss]) -> Result<(), Stop> {
-        match &guard::without_consent(losses, &self.flags.consents)[..] {
-            [] => Ok(()),
-            open => Err(guard::refusal(open).join("\n")),
-        }
+        guard::require_flags(losses, &self.flags.consents).map_err(stop)
     }
 
     /// Precedes each change.
@@ -455,7 +453,7 @@ impl World {
             let survivors = hosts.iter().filter(|host| host.has_usable_data());
             let best = survivors
                 .max_by_key(|host| host.state.cluster_id())
-                .ok_or("no usable data; add --restore latest")?;
+                .ok_or("only the backups have usable data")?;
             self.execute(&plan.steps)?;
             (
                 position(best.name()),
@@ -644,21 +642,29 @@ impl World {
             };
             let words: Vec<&str> = message.split_whitespace().collect();
             let flags_before = format!("{:?}", self.flags);
-            for pair in words.windows(2).filter(|_| !message.contains("--restore latest")) {
-                match (pair[0], pair[1].trim_end_matches('.')) {
+            for pair in words.windows(2).filter(|_| !message.contains("backups")) {
+                match (pair[0], pair[1].trim_end_matches(['.', ';'])) {
                     ("--allow", value) => self.flags.consents.push(value.parse().expect("a consent")),
                     ("--replace", name) if HOSTS.contains(&name) => self.flags.replace.push(name.to_owned()),
                     ("--accept-cluster", id) => self.flags.accepted_cluster = id.parse().ok(),
                     _ => {}
                 }
             }
-            if message.contains("whose data you give up") {
+            // These are the choices of `provision recover`, which has a model of its own.
+            if message.contains("the automatic repair") {
+                let damaged = HOSTS
+                    .iter()
+                    .zip(&self.machines)
+                    .filter(|(_, machine)| machine.is_damaged);
+                self.flags.replace.extend(damaged.map(|(name, _)| (*name).to_owned()));
+            }
+            if message.contains("keep the newer one") {
                 self.keep_newest_cluster();
             }
             command = match () {
                 () if flags_before != format!("{:?}", self.flags) => command,
-                () if message.contains("--restore latest") => Command::Restore,
-                () if message.contains("recover-quorum") => Command::Recover,
+                () if message.contains("backups") => Command::Restore,
+                () if message.contains("provision recover") => Command::Recover,
                 () if message.contains("rotate-ca") => Command::Rotate,
                 () => Command::Deploy,
             };

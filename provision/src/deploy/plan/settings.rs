@@ -1,6 +1,7 @@
 //! Refuses settings and packages that a host cannot take, or that would undo a change made on the host.
 
 use super::{Intent, Plan};
+use crate::command::rerun;
 use crate::command::{Hint, shell_command};
 use crate::config::{self, Spec};
 use crate::deploy::observe::{Host, SettingChange};
@@ -65,21 +66,20 @@ fn changes_tls_between_members(host: &Host, intent: &Intent) -> bool {
 }
 
 fn check_drift(plan: &mut Plan<'_>, host: &Host) {
+    let advice = rerun::hint(
+        "move the change into the cluster's file, or discard it",
+        &["--overwrite-drift"],
+    );
     for SettingChange { key, old, new, set_in } in &host.changes {
         if let Some(source) = set_in {
-            let text = format!(
-                "{key} is {old} in {source}, but would become {new}; put it into the cluster's file, or discard it with \
-                 --overwrite-drift"
-            );
-            plan.refuse(host, &text);
+            plan.refuse(host, &format!("{key} is {old} in {source}, but would become {new}"));
+            plan.advise(advice.clone());
         }
     }
     for path in host.drifted.iter().filter(|it| *it != paths::CONFIG_FILE) {
         let text = format!("{path} was edited by hand");
         plan.refuse(host, &text);
-        plan.advise(Hint::text(
-            "move the change into the cluster's file, or discard it with --overwrite-drift",
-        ));
+        plan.advise(advice.clone());
     }
 }
 

@@ -10,9 +10,10 @@ use crate::command::guard;
 use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage};
 use crate::deploy::history::History;
 use crate::deploy::observe::secret_files::SecretFiles;
-use crate::deploy::observe::{HostState, MemberState, NewestBackup, SeenClient};
+use crate::deploy::observe::{HostState, NewestBackup, SeenClient};
 use crate::deploy::remote::{ControlDir, Remote, Session};
 use crate::deploy::{ClusterFile, HostEntry};
+use crate::diagnosis::MemberState;
 use crate::pki::PkiInventory;
 
 const CA: &str = "ca";
@@ -143,9 +144,9 @@ fn outcome(hosts: &[Host], intent: &Intent) -> String {
         format!("{action}({names})")
     };
     match deployment(hosts, intent) {
-        Ok(plan) => match &guard::without_consent(&plan.losses, &intent.consents)[..] {
-            [] => Vec::from_iter(plan.steps.iter().map(describe)).join(" "),
-            open => format!("refused: {}", guard::refusal(open).join("\n")),
+        Ok(plan) => match guard::require_flags(&plan.losses, &intent.consents) {
+            Ok(()) => Vec::from_iter(plan.steps.iter().map(describe)).join(" "),
+            Err(error) => format!("refused: {error}"),
         },
         Err(error) => format!("refused: {error}"),
     }

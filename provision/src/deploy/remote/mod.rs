@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 use self::ssh::{Call, Ssh, SshError};
 use super::{DeployError, HostEntry};
 use crate::backup::hash_file;
+use crate::command::ShellCommand;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::host::state::Sha256Hex;
@@ -137,6 +138,21 @@ impl Remote {
     /// Copies the file at `path` from the host. The caller verifies the content.
     pub(crate) fn download(&self, path: &str, to: &mut File) -> std::io::Result<()> {
         self.ssh.download(&self.as_root(Call::program(["cat", path])), to)
+    }
+
+    /// The command with which the operator logs in.
+    pub(crate) fn login(&self) -> ShellCommand {
+        self.ssh.login()
+    }
+
+    /// Builds a package from the files that dpkg has installed on this host, and fetches it.
+    pub(crate) fn fetch_installed_package(&self) -> Result<Package, DeployError> {
+        let path = self.session.control.file("holdfast.deb");
+        let call = self.as_root(Call::script(script::REPACK, []));
+        File::create(&path)
+            .and_then(|mut file| self.ssh.download(&call, &mut file))
+            .map_err(|error| self.error(Exit::Failed, &format!("cannot copy its package: {error}")))?;
+        Package::read(&path)
     }
 
     pub(crate) fn disconnect(&self) {

@@ -21,7 +21,8 @@ use crate::setup::unit_overrides::{DISABLED_PHASE, DROP_IN_PHASE};
 /// The version of the requests and their results, which a host reports with its state. Hosts that report none have
 /// version 1: their errors have no kind.
 /// Version 3 adds `check --settings-only`.
-pub(crate) const PROTOCOL: u32 = 3;
+/// Version 4 adds `recovery-step`, and `restore --allow`.
+pub(crate) const PROTOCOL: u32 = 4;
 
 /// A warning in a host's plan, which `deploy` passes on.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -32,6 +32,8 @@ pub(crate) struct Machine {
     pub(crate) needs_install: bool,
     /// Whether `apt-mark hold` keeps the installed package.
     pub(crate) is_package_held: bool,
+    /// Whether dpkg has installed its binaries, so that it can give another host the package.
+    pub(crate) is_packaged: bool,
 }
 
 impl Machine {
@@ -81,6 +83,7 @@ impl Machine {
             needs_sudo: fact("uid") != "0",
             needs_install: package.is_some_and(|it| is_broken || it.binaries != [fact("holdfast"), fact("provision")]),
             is_package_held: fact("selection") == "hold",
+            is_packaged: fact("package") == "installed",
             package: package.cloned(),
         })
     }

@@ -6,6 +6,7 @@ use std::fmt;
 
 use super::ssh::Input;
 use crate::config::{StoragePrefix, TimeSpan};
+use crate::recovery::decision::Reading;
 
 /// A token is revoked after its use; this limits it if the run is interrupted.
 const TOKEN_TTL: &str = "10m";
@@ -85,8 +86,24 @@ pub(crate) enum Request<'a> {
         /// The argument that selects the data.
         source: &'a str,
         storage_prefix: Option<StoragePrefix>,
+        /// Whether newer backups that cannot be read may be left out.
+        may_discard: bool,
         execution: Execution<'a>,
     },
+    Survey {
+        reading: Reading,
+        from_cluster: Option<StoragePrefix>,
+        is_read_only: bool,
+    },
+    /// Fails if the cluster runs without the host.
+    CheckClusterIsDown,
+    StopMember,
+    /// Makes the host a cluster of one, if its newest data has at least this revision.
+    Rebuild {
+        revision: u64,
+        from_cluster: Option<StoragePrefix>,
+    },
+    /// This request and the next are for hosts before 0.3.0.
     InspectSurvivor,
     RecoverQuorum(Execution<'a>),
     /// The operator's own command line.
@@ -181,12 +198,30 @@ impl<'a> Request<'a> {
             Request::Restore {
                 source,
                 storage_prefix,
+                may_discard,
                 execution,
             } => Line::new("restore")
                 .word(source)
                 // Every release knows this spelling of `--from-cluster`.
                 .values("--cluster", storage_prefix)
+                .switch("--allow=discard:backups", may_discard)
                 .execution(execution),
+            Request::Survey {
+                reading,
+                from_cluster,
+                is_read_only,
+            } => Line::new("recovery-step")
+                .word(match reading {
+                    Reading::Members => "read-member",
+                    Reading::Everything => "read-all",
+                })
+                .values("--from-cluster", from_cluster)
+                .switch("--read-only", is_read_only),
+            Request::CheckClusterIsDown => Line::new("recovery-step check"),
+            Request::StopMember => Line::new("recovery-step stop"),
+            Request::Rebuild { revision, from_cluster } => Line::new("recovery-step rebuild")
+                .values("--revision", [revision])
+                .values("--from-cluster", from_cluster),
             Request::InspectSurvivor => Line::new("recover-quorum --look"),
             Request::RecoverQuorum(execution) => Line::new("recover-quorum").execution(execution),
             Request::Forwarded(arguments) => Line(arguments.to_vec()),

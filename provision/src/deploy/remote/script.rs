@@ -10,6 +10,7 @@ use crate::paths;
 pub(super) const PROBE: &str = include_str!("scripts/probe.sh");
 pub(super) const LOCK_STEP: &str = include_str!("scripts/lock-step.sh");
 pub(super) const LOCK_RUN: &str = include_str!("scripts/lock-run.sh");
+pub(super) const REPACK: &str = include_str!("scripts/repack.sh");
 const STAGE_PACKAGE: &str = include_str!("scripts/stage-package.sh");
 const INSTALL_PACKAGE: &str = include_str!("scripts/install-package.sh");
 const WRITE_FILE: &str = include_str!("scripts/write-file.sh");

@@ -29,16 +29,15 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 const LINES_QUEUED_MAX: usize = 256;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Parts of the messages with which `ssh` reports that a host does not respond, also through a jump host.
-const NETWORK_ERRORS: [&str; 8] = [
+const NETWORK_ERRORS: [&str; 5] = [
     "connect to host",
     "connect failed",
     "Could not resolve hostname",
     "timed out",
     "not responding",
-    "Broken pipe",
-    "Connection closed",
-    "Connection reset",
 ];
+/// The same for a host that has accepted the connection, and then dropped it.
+const DROPPED: [&str; 3] = ["Broken pipe", "Connection closed", "Connection reset"];
 /// All that `ssh` says about a failed jump host, because `ControlPersist` discards the messages of that connection.
 const PROXY_CLOSED: &str = "UNKNOWN port 65535";
 const OPTIONS: [&str; 9] = [
@@ -186,6 +185,11 @@ impl ControlDir {
             config,
             sockets: AtomicUsize::new(0),
         })
+    }
+
+    /// The path of a private file that is removed with the directory.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.path.join(name)
     }
 
     pub(super) fn ssh(&self, destination: &str) -> Ssh {
@@ -372,7 +376,7 @@ impl Ssh {
         Some(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    fn login(&self) -> ShellCommand {
+    pub(super) fn login(&self) -> ShellCommand {
         match &self.config {
             Some(path) => shell_command!["ssh", "-F", path.display(), self.destination],
             None => shell_command!["ssh", self.destination],
@@ -416,6 +420,13 @@ impl Ssh {
                 &format!("the login was refused ({last})"),
                 "add your key to ssh-agent and to the host, or set another user in the host's ssh key, until this \
                  needs no password",
+            )
+        } else if stderr.contains("Connection refused") {
+            failed(&format!("it responds, but sshd does not listen ({last})"), "check")
+        } else if DROPPED.iter().any(|words| stderr.contains(words)) {
+            failed(
+                &format!("it responds, but has dropped the connection ({last})"),
+                "sshd does that for some minutes after failed logins (PerSourcePenalties), so wait, and check",
             )
         } else if stderr.trim().is_empty() || NETWORK_ERRORS.iter().any(|words| stderr.contains(words)) {
             return SshError::Unreachable(failed(&format!("it is unreachable ({last})"), "check"));
@@ -489,6 +500,13 @@ mod tests {
                 matches!(ssh.explain(stderr, false), SshError::Unreachable(_)),
                 "{stderr}"
             );
+        }
+        for stderr in [
+            "ssh: connect to host db-1 port 22: Connection refused",
+            "kex_exchange_identification: Connection closed by remote host",
+            "Connection reset by 10.0.0.1 port 22",
+        ] {
+            assert!(matches!(ssh.explain(stderr, false), SshError::Other(_)), "{stderr}");
         }
         let stderr = "Can't open user config file x: No such file or directory";
         assert_eq!(

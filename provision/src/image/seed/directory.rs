@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::disk::make_disk;
 use super::user_data::{Secrets, SeededHost, check_hosts, render_all};
+use crate::command::rerun;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::MemberName;
 use crate::deploy::HostEntry;
@@ -186,5 +187,5 @@ fn conflict(why: &str) -> CommandError {
             "change a running cluster with",
             shell_command!["provision", "deploy", "FILE"],
         ))
-        .hint(Hint::text("to start over with all hosts, add --replace"))
+        .hint(rerun::hint("to start over with all hosts", &["--replace"]))
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Dependents, shared_unit, stand_in};
 use crate::command::{CommandError, ErrorKind, Hint};
+use crate::host::dependents::UnitGraph;
 use crate::host::{
     EtcdProcess, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file, sync_parent,
     systemd,
@@ -175,6 +176,14 @@ fn wait_for_exit(pid: u32, timeout_message: &str) -> Result<(), HostError> {
 }
 
 impl Supervisor {
+    /// The units that depend on this etcd; only a unit has any.
+    pub(crate) fn dependents(&self) -> Result<Dependents, HostError> {
+        Ok(match self {
+            Supervisor::Unit(unit) => UnitGraph::read()?.dependents_of(unit),
+            Supervisor::StaticPod | Supervisor::Hand(_) => Dependents::default(),
+        })
+    }
+
     /// Stops etcd and keeps it from starting at boot. `pid` is etcd's process ID, if etcd is running.
     ///
     /// # Errors

@@ -15,7 +15,6 @@ use crate::config::{
 use crate::host::EffectiveSettings;
 
 pub(crate) mod config_management;
-mod dependents;
 mod effective;
 pub(crate) mod etcd;
 mod refusal;
@@ -27,8 +26,8 @@ mod tls;
 mod tmpfiles;
 mod values;
 
+pub(crate) use crate::host::dependents::{Dependents, UnitGraph};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
-pub(crate) use dependents::{Dependents, UnitGraph};
 pub(crate) use effective::{effective_settings, tool_message};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
 pub(crate) use tls::FileToCopy;

@@ -15,6 +15,7 @@ use crate::client::{
 };
 use crate::clock;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
+use crate::command::rerun;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, RecordedMember, Stage, size_warning};
 use crate::exit_code::Exit;
@@ -340,7 +341,7 @@ impl<'a> HostJoinEnvironment<'a> {
         backup::before_change(self.global, self.via(), server, self.output).map_err(|error| {
             CommandError::refused(format!("the backup before the change failed: {}", error.cause()))
                 .with_hints(error.hints().to_vec())
-                .hint(Hint::text("to continue without a backup, add --no-backup"))
+                .hint(rerun::hint("to continue without a backup", &["--no-backup"]))
         })?;
         self.has_backup = true;
         Ok(())

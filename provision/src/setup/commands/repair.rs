@@ -21,7 +21,6 @@ use crate::setup::membership::check_removal;
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 use crate::setup::repair::{LastRepair, require_agreeing_majority};
-use crate::setup::store::restore_command;
 
 const REMOVED: &str = "this member has been removed from its cluster";
 
@@ -50,7 +49,10 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let via = match contact(spec, prepared.record(), None) {
         Err(ContactError::NoOtherMember) => {
             let why = "no other member is known to have the data";
-            return Err(CommandError::refused(why).hint(Hint::run("restore a backup", restore_command(spec))));
+            return Err(CommandError::refused(why).hint(Hint::run(
+                "to continue from its backups",
+                shell_command!["provision", "recover"],
+            )));
         }
         contact => contact?.via,
     };
@@ -128,5 +130,5 @@ fn check_host(prepared: &PreparedTarget, view: &ClusterView) -> Result<(), Comma
 
 fn refusal(why: &str) -> CommandError {
     CommandError::refused(format!("not repaired: {why}"))
-        .hint(Hint::run("by hand", shell_command!["provision", "replace", "NAME"]))
+        .hint(Hint::run("by hand", shell_command!["provision", "recover"]))
 }

@@ -2,15 +2,14 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
 
-use super::status::role;
-use crate::client::{Alarm, MemberAddress, MemberClient, MemberError, MemberStatus};
 use crate::command::CommandError;
+use crate::config::ByteSize;
 use crate::config::{Cluster, Spec};
+use crate::diagnosis::{self, Observation, Situation};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{ConfigUnreadable, WhenMissing, configuration};
@@ -18,9 +17,6 @@ use crate::host::unit_state;
 use crate::output::{Output, sanitize};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::first_boot_state;
-
-/// How long a hung member may delay a login, for the connection and again for the request.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A command and its purpose.
 type Hint = (&'static str, &'static str);
@@ -31,10 +27,6 @@ const KEYS: Hint = (
     "all keys; to write one: holdfast put KEY VALUE",
 );
 const LOG: Hint = ("journalctl -u holdfast", "the server's log");
-const START: Hint = ("systemctl start holdfast", "start the server");
-const RESTART: Hint = ("systemctl restart holdfast", "restart the server");
-const MEMBERS: Hint = ("provision members", "which members respond");
-const RECOVER_SPACE: Hint = ("provision defrag --recover-space", "discard the history to free space");
 const SETTINGS: Hint = (
     "provision init-config",
     "all settings, for /etc/holdfast/provision.d/50-site.toml",
@@ -46,7 +38,6 @@ const FIRST_BOOT_LOG: Hint = (
 const FIRST_BOOT: Hint = ("systemctl restart provision-first-boot", "try again");
 const BOOTSTRAP: Hint = ("provision bootstrap", "make this host a member");
 const PLAN: Hint = ("provision plan", "check the configuration after you have corrected it");
-const PENDING: Hint = ("provision plan", "changes that have not been applied");
 const BECOME_ROOT: Hint = ("sudo -i", "log in as root");
 
 #[derive(Debug, PartialEq)]
@@ -54,7 +45,7 @@ struct Greeting {
     state: String,
     /// The revision and the size of a healthy member's database.
     usage: Option<String>,
-    hints: &'static [Hint],
+    hints: Vec<(String, String)>,
 }
 
 #[derive(Debug, Args)]
@@ -71,11 +62,11 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         Some(usage) => format!("{state}, {usage}."),
         None => state,
     };
-    let commands: Vec<&str> = hints.iter().map(|(command, _)| *command).collect();
+    let commands: Vec<&str> = hints.iter().map(|(command, _)| command.as_str()).collect();
     output.result(json!({ "state": state, "commands": commands }));
     output.line(&format!("Holdfast: {}", sanitize(&state)));
     let width = commands.iter().map(|it| it.len()).max().unwrap_or_default();
-    for (command, purpose) in hints {
+    for (command, purpose) in &hints {
         output.line(&format!("  {command:<width$}  # {purpose}"));
     }
     Ok(Exit::Done)
@@ -98,8 +89,11 @@ fn find(global: &GlobalArguments) -> Greeting {
         }
         Ok(configuration) => {
             let spec = &configuration.spec;
-            query(spec, QUERY_TIMEOUT)
-                .unwrap_or_else(|error| without_response(&error, unit_state(SERVER_UNIT).as_deref(), is_first_boot))
+            let observation = diagnosis::observe(spec);
+            if is_first_boot && observation.member.is_none() {
+                return greeting("this host is not a member yet.", &[FIRST_BOOT_LOG, STATUS, FIRST_BOOT]);
+            }
+            diagnosed(spec, observation)
         }
         Err(error) => without_configuration(&error, is_first_boot),
     }
@@ -109,72 +103,43 @@ fn greeting(state: impl Into<String>, hints: &'static [Hint]) -> Greeting {
     Greeting {
         state: state.into(),
         usage: None,
-        hints,
+        hints: hints
+            .iter()
+            .map(|&(command, purpose)| (command.to_owned(), purpose.to_owned()))
+            .collect(),
     }
 }
 
-fn query(spec: &Spec, timeout: Duration) -> Result<Greeting, MemberError> {
-    let address = MemberAddress::local(spec);
-    let status = MemberClient::connect_for_probe(&address, timeout)?.status()?;
-    Ok(with_status(spec, &status))
-}
+fn diagnosed(spec: &Spec, observation: Observation) -> Greeting {
+    let member = observation.member.clone().unwrap_or_default();
+    let diagnosis = Situation::of_host(spec, observation).diagnose();
+    if let Some(failure) = diagnosis.failure() {
+        let mut greeting = greeting(format!("{}.", failure.summary), &[STATUS, LOG]);
+        let command = failure.command.to_string();
+        greeting.hints.retain(|(other, _)| *other != command);
+        greeting.hints.insert(
+            0,
+            (
+                command,
+                failure.when.clone().unwrap_or_else(|| "the next step".to_owned()),
+            ),
+        );
+        return greeting;
+    }
 
-fn with_status(spec: &Spec, status: &MemberStatus) -> Greeting {
-    if status.alarms().contains(&Alarm::NoSpace) {
-        let state = "the database has reached its quota, so writes are rejected.";
-        return greeting(state, &[STATUS, RECOVER_SPACE, LOG]);
-    }
-    if status.leader_id.is_none() {
-        let state = "the member has no leader, so writes are blocked.";
-        return greeting(state, &[STATUS, MEMBERS, LOG]);
-    }
-    if !status.errors.is_empty() {
-        let state = format!("the member reports: {}", status.errors.join("; "));
-        return greeting(state, &[STATUS, MEMBERS, LOG]);
-    }
-    let usage = format!(
-        "revision {}, {} of {} used",
-        status.revision,
-        status.size.rounded(),
-        status.quota.unwrap_or(spec.quota).rounded()
-    );
-    Greeting {
-        usage: Some(usage),
-        ..greeting(
-            format!("the member is running ({})", role(status)),
-            &[STATUS, KEYS, LOG],
-        )
-    }
-}
-
-/// `unit` is the `ActiveState` of the server's unit.
-fn without_response(error: &MemberError, unit: Option<&str>, is_first_boot: bool) -> Greeting {
-    match (error, unit) {
-        // With authentication, a member may refuse to report its status.
-        (
-            MemberError::Refused {
-                code: tonic::Code::Unauthenticated | tonic::Code::PermissionDenied | tonic::Code::InvalidArgument,
-                ..
-            },
-            _,
-        ) => greeting(
-            "the member is running, and requires authentication.",
-            &[STATUS, KEYS, LOG],
-        ),
-        _ if is_first_boot => greeting("this host is not a member yet.", &[FIRST_BOOT_LOG, STATUS, FIRST_BOOT]),
-        (_, Some("inactive")) => greeting("the server is stopped.", &[START, STATUS, LOG]),
-        (_, Some("failed")) => greeting("the server has failed.", &[LOG, STATUS, START]),
-        (_, Some("activating")) => greeting(
-            "the server is starting, or waiting for other members.",
-            &[LOG, STATUS, MEMBERS],
-        ),
-        // A restart would not help: the member may be fine, and the configuration not yet applied.
-        (MemberError::Tls(_), _) => greeting(
-            format!("the member cannot be queried: {error}"),
-            &[PENDING, STATUS, LOG],
-        ),
-        _ => greeting(format!("the member does not respond: {error}"), &[STATUS, LOG, RESTART]),
-    }
+    let role = if member.is_leader { "leader" } else { "follower" };
+    let mut greeting = greeting(format!("the member is running ({role})"), &[STATUS, KEYS, LOG]);
+    let size = ByteSize::from_bytes(member.database_bytes).rounded();
+    greeting.usage = Some(format!(
+        "revision {}, {size} of {} used",
+        member.revision.unwrap_or(0),
+        spec.quota.rounded()
+    ));
+    let warnings = diagnosis.findings.into_iter();
+    greeting
+        .hints
+        .extend(warnings.map(|warning| (warning.command.to_string(), warning.summary)));
+    greeting
 }
 
 fn without_configuration(error: &CommandError, is_first_boot: bool) -> Greeting {
@@ -206,43 +171,44 @@ fn unconfigured(is_first_boot: bool) -> Greeting {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use holdfast_tests::fixture::{PRODUCTION, block_on};
     use holdfast_tests::member::Product;
-    use nix::sys::signal::Signal;
 
     use super::*;
-    use crate::client::TlsError;
+    use crate::client::WriteRefusal;
     use crate::client::test_server::spec_of;
+    use crate::clock;
+    use crate::diagnosis::Condition;
 
     #[test]
     fn greeting_follows_the_state_of_the_member() {
         let fixture = PRODUCTION.single_member("the expected greeting is that of a leader");
         let server = block_on(fixture.start(Product::Holdfast));
         let spec = spec_of(&server);
-        let running = query(&spec, Duration::from_secs(30)).expect("a response");
+        let healthy = clock::wait_for(Duration::from_secs(60), || {
+            Some(diagnosis::observe(&spec)).filter(|seen| seen.member.is_some())
+        })
+        .expect("a leader");
+        let running = diagnosed(&spec, healthy.clone());
         assert_eq!(running.state, "the member is running (leader)");
-        let usage = running.usage.as_deref().unwrap_or_default();
-        assert!(usage.starts_with("revision 1, "), "{running:?}");
-        assert_eq!(running.hints, [STATUS, KEYS, LOG]);
+        assert!(
+            running.usage.as_deref().unwrap_or_default().starts_with("revision 1, "),
+            "{running:?}"
+        );
 
-        let mut status = MemberClient::status_at(&MemberAddress::local(&spec)).expect("status");
-        status.leader_id = None;
-        assert!(with_status(&spec, &status).state.contains("no leader"));
-        status.errors = vec!["memberID:1 alarm:NOSPACE ".to_owned()];
-        assert!(with_status(&spec, &status).hints.contains(&RECOVER_SPACE));
-
-        let timeout = Duration::from_millis(200);
-        server.signal(Signal::SIGSTOP);
-        let error = query(&spec, timeout).expect_err("frozen");
-        assert!(without_response(&error, Some("active"), false).hints.contains(&RESTART));
-
-        let error = MemberError::Tls(TlsError::Off("https://n1:2379".to_owned()));
-        let hints = without_response(&error, Some("active"), false).hints;
-        assert_eq!(hints, [PENDING, STATUS, LOG]);
-
-        drop(server);
-        let error = query(&spec, timeout).expect_err("stopped");
-        let first_hint = |is_first_boot| without_response(&error, Some("inactive"), is_first_boot).hints[0];
-        assert_eq!([first_hint(false), first_hint(true)], [START, FIRST_BOOT_LOG]);
+        let first_command = |observation| diagnosed(&spec, observation).hints.remove(0).0;
+        let full = Observation {
+            refusals: vec![WriteRefusal::NoSpace],
+            ..healthy.clone()
+        };
+        assert_eq!(first_command(full), "provision defrag --recover-space");
+        let stopped = Observation {
+            condition: Condition::Stopped,
+            member: None,
+            ..healthy
+        };
+        assert_eq!(first_command(stopped), "systemctl start holdfast");
     }
 }

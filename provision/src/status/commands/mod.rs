@@ -2,6 +2,7 @@
 
 pub(crate) mod console;
 pub(crate) mod greet;
+pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod report;
 pub(crate) mod status;
@@ -9,4 +10,5 @@ mod status_archive;
 mod status_certificates;
 mod status_cluster;
 mod status_conditions;
+mod status_rows;
 pub(crate) mod status_unit;

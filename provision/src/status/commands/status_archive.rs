@@ -10,6 +10,8 @@ use crate::client::{MemberAddress, MemberClient};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::host::maintenance;
+use crate::host::render::ARCHIVE_UNIT;
+use crate::host::unit_state;
 use crate::output::Output;
 use crate::{clock, paths};
 
@@ -89,6 +91,13 @@ fn archive(spec: &Spec) -> Result<String, CommandError> {
     let lineage = repository(spec)?.lineage(&host)?;
     let current = lineage.incarnations.last().filter(|it| it.replaced_at.is_none());
     let Some(span) = current.and_then(|current| current.spans().pop()) else {
+        // The archiver of a new or recovered cluster first makes a backup.
+        let age = host
+            .incarnation
+            .map(|id| clock::unix_seconds().saturating_sub(backup::catalog::start_of(id)));
+        if age.is_some_and(|age| age < AGE_MAX.as_secs()) && unit_state(ARCHIVE_UNIT).as_deref() == Some("active") {
+            return Ok("the cluster is new, and its archive is just beginning".to_owned());
+        }
         return Err(stalled(
             "no point in time of this member's incarnation of the cluster can be restored".to_owned(),
         ));

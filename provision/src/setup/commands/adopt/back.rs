@@ -94,7 +94,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
 /// Returns the units that depend on etcd, or refuses a return that could leave units stopped.
 fn check_surroundings(etcd: &Supervisor) -> Result<Dependents, CommandError> {
     let units = UnitGraph::read()?;
-    let (on_holdfast, dependents) = (units.requiring(paths::SERVER_UNIT), units.dependents_of(etcd));
+    let (on_holdfast, dependents) = (units.requiring(paths::SERVER_UNIT), etcd.dependents()?);
     let problem = (!on_holdfast.is_empty()).then(|| {
         format!(
             "these units depend on {}, so they would stop with it, and later start it beside etcd: {on_holdfast}. Remove that dependency, run systemctl daemon-reload, then run this again",

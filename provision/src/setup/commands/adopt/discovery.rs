@@ -97,7 +97,7 @@ fn only_etcd() -> Result<RunningEtcd, CommandError> {
 
 /// Returns the units that depend on etcd, or refuses a takeover that could leave other programs stopped.
 pub(super) fn check_surroundings(etcd: &RunningEtcd) -> Result<Dependents, CommandError> {
-    let dependents = Dependents::of(&etcd.supervisor)?;
+    let dependents = etcd.supervisor.dependents()?;
     match etcd.unit_problem()?.or_else(|| dependents.problem()) {
         Some(why) => Err(CommandError::refused(why).context(REFUSAL)),
         None => Ok(dependents),

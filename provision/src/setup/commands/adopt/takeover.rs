@@ -15,6 +15,7 @@ use crate::client::{MemberAddress, MemberClient, MemberStatus, health};
 use crate::clock;
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
+use crate::command::rerun;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -101,8 +102,7 @@ fn refuse_managed(arguments: &AdoptArguments, supervisor: &Supervisor) -> Result
         return Ok(());
     }
     let lines = managers.iter().map(manager_warning);
-    Err(CommandError::refused(lines.collect::<Vec<_>>().join("\n"))
-        .hint(Hint::text("then run this again with --unmanaged")))
+    Err(CommandError::refused(lines.collect::<Vec<_>>().join("\n")).hint(rerun::hint("then run", &["--unmanaged"])))
 }
 
 fn manager_warning(manager: &ConfigManager) -> String {

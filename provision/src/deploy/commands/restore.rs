@@ -1,34 +1,31 @@
-//! `provision deploy --restore` and `provision recover-quorum --cluster`.
+//! `provision deploy --restore`: takes a whole cluster back to a stored state.
 //!
-//! Both find the best data before they stop anything, make its host a cluster of one, and let an ordinary deployment
-//! add the others. So no server ever runs with an empty store.
+//! It verifies the data before it stops anything, makes one host a cluster of one, and lets an ordinary deployment add the
+//! others. So no server ever runs with an empty store.
 
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
-
 use crate::backup::BackupName;
-use crate::backup::commands::recover_quorum::{RecoverArguments, SurvivorState, loss_warning};
 use crate::backup::commands::restore::RestorePreview;
-use crate::client::parallel_map;
+use crate::backup::newest::{self, Position};
 use crate::clock;
-use crate::command::confirm::{confirm, finish_plan_only};
+use crate::command::confirm::finish_plan_only;
+use crate::command::guard::{Confirmation, Consent, Loss};
+use crate::command::rerun;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::StoragePrefix;
-use crate::deploy::context::{AbsentHosts, Context, Options, PackageUse, STAGING_DIR};
-use crate::deploy::converge::{Run, converge, same_command, with_next_step};
-use crate::deploy::file::ClusterFile;
+use crate::deploy::context::{Context, STAGING_DIR};
+use crate::deploy::converge::{Run, converge};
+use crate::deploy::execute::new_cluster::{continue_alone, send, survey_hosts};
 use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
-use crate::deploy::plan::{self, Action, Intent, Step};
-use crate::deploy::remote::{Execution, Outcome, Request, Script};
+use crate::deploy::plan::{self, Action};
+use crate::deploy::remote::{Execution, Request};
 use crate::deploy::{DeployError, confirm, execute};
 use crate::exit_code::Exit;
-use crate::output::{Output, StepStatus};
+use crate::output::StepStatus;
+use crate::recovery::decision::Reading;
 
 const RESTORE: &str = "restore";
-const RECOVER: &str = "recover";
-/// The request in the record of a recovery.
-const RECOVERY: &str = "recover the quorum";
 
 /// What `--restore` names.
 #[derive(Debug, PartialEq, Eq)]
@@ -109,15 +106,17 @@ pub(super) fn restore(
     if hosts.iter().any(has_finished) && !request.may_repeat {
         let text = "this restore was interrupted, and another run has finished it";
         return Err(DeployError::new(Exit::RefusedForSafety, text)
-            .hint(Hint::text(
-                "to restore once more, and undo what was written since, add --again",
+            .hint(rerun::hint(
+                "to restore once more, and undo what was written since",
+                &["--again"],
             ))
             .into());
     }
     if hosts.iter().all(|host| !host.state.has_data) {
         run.intent.backups = find_backups(&hosts[0].remote, request.storage_prefix)?;
     }
-    let plan = plan::before_restore(&hosts, &run.intent(context)?)?;
+    let mut plan = plan::before_restore(&hosts, &run.intent(context)?)?;
+    plan.losses = confirm::with_undone(context, &hosts, &plan.losses, &run.intent.consents);
     if run.is_preview && plan.steps.iter().any(|step| step.action != Action::Check) {
         context
             .output
@@ -134,12 +133,14 @@ pub(super) fn restore(
     }
 
     let source = request.source.argument();
+    let may_discard = run.intent.consents.contains(&Consent::Discard("backups".to_owned()));
     let restore = |execution| Request::Restore {
         source: &source,
+        may_discard,
         storage_prefix: request.storage_prefix,
         execution,
     };
-    let previewed = preview(context, &hosts, request.source, restore(Execution::Preview));
+    let previewed = preview(context, &hosts, request.source, restore(Execution::Preview)).map_err(with_own_consent);
     let (best, preview) = match previewed {
         // The hosts are only prepared, so a refusal keeps its exit code.
         Err(error) if error.exit == Exit::RefusedForSafety && context.changes() > 0 => {
@@ -153,19 +154,7 @@ pub(super) fn restore(
         previewed => previewed?,
     };
     context.show(StepStatus::Pending, best.name(), RESTORE, &preview.summary);
-    let running = hosts
-        .iter()
-        .filter_map(|host| host.state.member.as_ref()?.revision)
-        .max();
-    if let Some(revision) = running.filter(|revision| *revision > preview.revision) {
-        let lost = if *request.source == Source::Latest {
-            "changes that are not archived"
-        } else {
-            "later changes"
-        };
-        let text = format!("the running cluster is ahead, at revision {revision}; its {lost} will be undone");
-        context.show(StepStatus::Warning, best.name(), RESTORE, &text);
-    }
+    let losses = show_undone(context, &hosts, request.source, &preview);
     if let Some(ca) = preview.ca_fingerprint
         && best.state.has_data
         && !best.state.pki.trusted.contains(&ca)
@@ -177,14 +166,15 @@ pub(super) fn restore(
     }
     show_rebuilt_hosts(context, &hosts, best, RESTORE);
     if run.is_preview {
+        confirm::require_flags(&losses, &run.intent.consents)?;
         return Ok(finish_plan_only(Exit::ChangesPending, context.output));
     }
     let name = context.file.name.as_str();
     if hosts.iter().any(|host| host.state.has_data) || request.confirmation.is_some() {
-        confirm(
-            name,
-            request.confirmation,
+        Confirmation::new(name, request.confirmation).require(
             "replacing the cluster's data",
+            &losses,
+            &mut run.intent.consents,
             context.output,
         )?;
     }
@@ -199,68 +189,67 @@ pub(super) fn restore(
     converge(context, run)
 }
 
-/// Runs `provision recover-quorum --cluster PATH`.
-pub(crate) fn recover_quorum(path: &Path, request: &RecoverArguments, output: &Output) -> Result<Exit, CommandError> {
-    let options = Options {
-        packages: PackageUse::WhereMissing,
-        absent_hosts: AbsentHosts::BareOrUnreachable,
-        ..Options::changing()
-    };
-    let context = Context::open(ClusterFile::read(path)?, options, output)?;
-    let intent = Intent {
-        consents: request.allow.clone(),
-        ..Intent::default()
-    };
-    let mut run = Run::new(intent, request.plan || request.look);
-    recover(&context, &mut run, request).map_err(|error| with_next_step(&context, error))
+/// Prints what the restore undoes. Returns the losses that the operator cannot have meant: who asks for the latest data
+/// of a cluster that is down does not want less than a surviving member has.
+fn show_undone(context: &Context<'_>, hosts: &[Host], source: &Source, preview: &RestorePreview) -> Vec<Loss> {
+    let members = survey_hosts(
+        context,
+        hosts.iter().filter(|host| host.state.has_data),
+        Reading::Members,
+        None,
+        true,
+    );
+    let is_serving = hosts.iter().any(|host| host.state.member.is_some());
+    for text in &preview.undone {
+        context.warn(RESTORE, text);
+    }
+
+    let (mut losses, mut lines) = (Vec::new(), Vec::new());
+    for (host, member) in members.sources() {
+        let restored = newest::Source::member(
+            preview.origin.unwrap_or(member.origin),
+            Position::committed(0, 0, preview.revision),
+        );
+        let Some(amount) = member.lead_over(&restored) else {
+            continue;
+        };
+        let subject = if is_serving {
+            "the running cluster"
+        } else {
+            "its member"
+        };
+        let text = format!("{subject} is ahead, and the restore undoes {amount}");
+        if *source == Source::Latest && !is_serving {
+            let recover = shell_command!["provision", "recover", "--cluster", context.file_argument()];
+            losses.push(Loss {
+                consent: Consent::Discard(host.to_owned()),
+                text: format!("{host}: {text}. To keep them, run: {recover}"),
+            });
+        }
+        lines.push((host, text));
+    }
+    let unread = members.unread().map(|(host, unread)| {
+        (
+            host,
+            format!("its member may be ahead, but cannot be read: {}", unread.why),
+        )
+    });
+    context.show_once(StepStatus::Warning, RESTORE, lines.into_iter().chain(unread));
+    losses
 }
 
-fn recover(context: &Context<'_>, run: &mut Run, request: &RecoverArguments) -> Result<Exit, CommandError> {
-    run.is_recovery = true;
-    let hosts = run.observe(context)?;
-    let recovered = RecoveryRecord::find(&hosts).filter(|(host, _)| host.state.member.is_some());
-    if let Some((host, _)) = recovered.filter(|_| !request.look) {
-        let text = "has already recovered the cluster; the run continues from there";
-        context.show(StepStatus::Ok, host.name(), RECOVER, text);
-        return converge(context, run);
+/// A host's refusal repeats its own command line, but the operator must add the flag to this one.
+fn with_own_consent(mut error: DeployError) -> DeployError {
+    const FLAG: [&str; 2] = ["--allow", "discard:backups"];
+    let gives_consent = |hint: &&mut Hint| {
+        hint.command
+            .as_ref()
+            .is_some_and(|command| command.words().ends_with(&FLAG.map(str::to_owned)))
+    };
+    for hint in error.hints.iter_mut().filter(gives_consent) {
+        *hint = rerun::hint("if you intend this", &FLAG);
     }
-    let plan = plan::before_recovery(&hosts, &run.intent(context)?)?;
-    let best = best_survivor(context, &hosts)?;
-    let text = "continue with this member's data, the newest on the hosts that respond";
-    context.show(StepStatus::Pending, best.name(), RECOVER, text);
-    context.show(StepStatus::Warning, best.name(), RECOVER, &loss_warning(best.spec()));
-    if request.look {
-        context.output.result(json!({ "best": best.name() }));
-        return Ok(Exit::Done);
-    }
-    // This refuses if a member that ssh does not reach still has a leader.
-    send(context, best, Request::RecoverQuorum(Execution::Preview), RECOVER)?;
-    show_rebuilt_hosts(context, &hosts, best, RECOVER);
-    if request.plan {
-        confirm::require_flags(&plan.losses, &run.intent.consents)?;
-        return Ok(finish_plan_only(Exit::ChangesPending, context.output));
-    }
-    confirm::require_consent(context, &plan.losses, &mut run.intent.consents)?;
-    let name = context.file.name.as_str();
-    confirm(
-        name,
-        request.confirm.as_deref(),
-        "continuing without the other members",
-        context.output,
-    )?;
-    execute::steps(context, &plan.steps)?;
-    let recovery = Request::RecoverQuorum(Execution::Confirmed(name));
-    continue_alone(context, &hosts, best, RECOVERY, recovery, RECOVER)?;
-    converge(context, run)
-}
-
-/// Runs a command, or its preview.
-fn send(context: &Context<'_>, host: &Host, request: Request<'_>, phase: &str) -> Result<Outcome, DeployError> {
-    let table = context.output.progress_table(phase);
-    let row = table.row(host.name());
-    row.show(&request.to_string());
-    // The host's progress has advice on the next steps, which does not apply here.
-    execute::send_until_unlocked(context, &host.remote, request, &|_| {})?.success_or(Exit::ChangesPending)
+    error
 }
 
 /// Has the hosts fetch and verify the data, and returns the one with the newest. Each host may have backups of its own,
@@ -295,38 +284,6 @@ fn preview<'a>(
         .ok_or_else(|| failure.expect("a host was asked"))
 }
 
-/// The host whose member has the most committed data.
-fn best_survivor<'a>(context: &Context<'_>, hosts: &'a [Host]) -> Result<&'a Host, DeployError> {
-    let mut survivors = Vec::new();
-    for host in hosts.iter().filter(|host| host.state.has_data) {
-        if let Some(damage) = &host.state.damage {
-            let text = format!("its data is damaged ({damage}), so it is not considered");
-            context.show(StepStatus::Warning, host.name(), RECOVER, &text);
-            continue;
-        }
-        let state: SurvivorState = send(context, host, Request::InspectSurvivor, RECOVER)
-            .and_then(|outcome| outcome.result())
-            .map_err(|error| match error.exit {
-                Exit::RefusedForSafety => error,
-                _ => error
-                    .and("It may have the newest data.")
-                    .hint(Hint::text("to recover without it, move its data directory away")),
-            })?;
-        context.show(StepStatus::Ok, host.name(), RECOVER, &state.to_string());
-        survivors.push((host, state));
-    }
-    let best = survivors
-        .iter()
-        .max_by_key(|(_, state)| (state.revision, state.applied));
-    best.map(|(host, _)| *host).ok_or_else(|| {
-        let text = "no host has usable data";
-        DeployError::new(Exit::RefusedForSafety, text).hint(Hint::run(
-            "restore a backup with",
-            shell_command!["provision", "deploy", context.file_argument(), "--restore", "latest"],
-        ))
-    })
-}
-
 fn show_rebuilt_hosts(context: &Context<'_>, hosts: &[Host], best: &Host, phase: &str) {
     for host in hosts {
         let text = match (host == best, host.state.has_data) {
@@ -337,40 +294,4 @@ fn show_rebuilt_hosts(context: &Context<'_>, hosts: &[Host], best: &Host, phase:
         };
         context.show(StepStatus::Pending, host.name(), phase, text);
     }
-}
-
-/// Stops all members, and makes `best` a cluster of one with `request`. `task` identifies the operator's request.
-fn continue_alone(
-    context: &Context<'_>,
-    hosts: &[Host],
-    best: &Host,
-    task: &str,
-    request: Request<'_>,
-    phase: &str,
-) -> Result<(), DeployError> {
-    context.count_change();
-    execute::end_recovery(hosts)?;
-    best.remote
-        .write_record(RecoveryRecord::PATH, &RecoveryRecord::new(task, hosts))?;
-    DeployError::collect(parallel_map(hosts, |host| host.remote.run(&Script::StopMember)))?;
-    let outcome = send(context, best, request, phase).map_err(|error| DeployError {
-        exit: Exit::PartlyDone,
-        ..error.and("The members are stopped, and keep their data.")
-    })?;
-    for step in outcome
-        .steps()?
-        .iter()
-        .filter(|step| step.status != StepStatus::Pending)
-    {
-        context.show(step.status, best.name(), phase, &step.detail);
-    }
-    context.output.line(&format!(
-        "If this run is interrupted from here on, continue with: {}",
-        same_command()
-    ));
-    let finish = Step {
-        action: Action::FinishRecovery,
-        hosts: vec![best],
-    };
-    execute::steps(context, &[finish])
 }

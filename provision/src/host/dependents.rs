@@ -1,19 +1,24 @@
-//! The units that depend on etcd's unit.
+//! The units that depend on the unit of a server. systemd stops them with it, but does not start them again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
-use super::Supervisor;
-use crate::host::HostError;
 use crate::host::systemd::{property, unit_property};
+use crate::host::{HostError, file_error, parent_dir, remove_if_present};
+use crate::output::print_stderr;
+use crate::paths::SERVER_UNIT;
 
 /// The dependencies through which a stop reaches a unit, or an inactive unit keeps it from starting.
 const REQUIREMENTS: [&str; 4] = ["Requires", "Requisite", "BindsTo", "PartOf"];
 const UNIT_TYPES: &str = "--type=service,socket,target,timer,path,mount";
 /// systemd shows a template only through an instance.
 const ANY_INSTANCE: &str = "@holdfast-any-instance.";
+
+/// The running units that the last stop of the server has taken down. A reboot starts them anyway, and empties `/run`.
+const STOPPED_FILE: &str = "/run/provision/stopped-dependents";
 
 /// The units that depend on a unit, directly or through others; the direct ones come first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,10 +58,7 @@ impl UnitGraph {
 
     /// The dependents of an etcd. They include the services that are only ordered after it, because at a boot these
     /// must wait for its replacement.
-    pub(crate) fn dependents_of(&self, etcd: &Supervisor) -> Dependents {
-        let Supervisor::Unit(unit) = etcd else {
-            return Dependents::default();
-        };
+    pub(crate) fn dependents_of(&self, unit: &str) -> Dependents {
         self.closure(unit, |shown| {
             property(shown, "Id").ends_with(".service") && lists(shown, "After", unit)
         })
@@ -115,14 +117,6 @@ fn is_up(state: &str) -> bool {
 }
 
 impl Dependents {
-    /// The dependents of an etcd; only a unit has any.
-    pub(crate) fn of(supervisor: &Supervisor) -> Result<Dependents, HostError> {
-        Ok(match supervisor {
-            Supervisor::Unit(_) => UnitGraph::read()?.dependents_of(supervisor),
-            Supervisor::StaticPod | Supervisor::Hand(_) => Dependents::default(),
-        })
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -169,6 +163,58 @@ impl std::fmt::Display for Dependents {
     }
 }
 
+/// Records the running units that need the server, before it is stopped. Another process may start it again.
+pub(super) fn record_before_stop() -> Result<(), HostError> {
+    // Reading all units takes a second, and most hosts have no such unit.
+    let properties = "--property=RequiredBy,RequisiteOf,BoundBy,ConsistsOf";
+    let direct = Subprocess::new("systemctl")
+        .args(["show", "--value", properties, SERVER_UNIT])
+        .run()?;
+    if direct.text().is_empty() {
+        return Ok(());
+    }
+
+    // If the server is down already, an interrupted command may have stopped further units.
+    let is_server_up = is_up(&unit_property(SERVER_UNIT, "ActiveState")?);
+    let mut names = if is_server_up { BTreeSet::new() } else { recorded() };
+    let Dependents(dependents) = UnitGraph::read()?.requiring(SERVER_UNIT);
+    names.extend(
+        dependents
+            .into_iter()
+            .filter(|unit| unit.is_running)
+            .map(|unit| unit.name),
+    );
+
+    let path = Path::new(STOPPED_FILE);
+    std::fs::create_dir_all(parent_dir(path))
+        .and_then(|()| std::fs::write(path, Vec::from_iter(names).join("\n")))
+        .map_err(file_error("write", STOPPED_FILE))
+}
+
+/// Starts the recorded units, once the start of the server is queued. systemd orders them after it.
+pub(super) fn start_recorded() -> Result<(), HostError> {
+    let names = recorded();
+    if names.is_empty() {
+        return Ok(());
+    }
+    // A unit that refuses to start must not fail the start of the server.
+    if let Err(error) = Subprocess::new("systemctl")
+        .args(["start", "--no-block", "--"])
+        .args(names)
+        .run()
+    {
+        print_stderr(&format!(
+            "warning: a unit that has stopped with the server did not start again: {error}"
+        ));
+    }
+    remove_if_present(Path::new(STOPPED_FILE))
+}
+
+fn recorded() -> BTreeSet<String> {
+    let text = std::fs::read_to_string(STOPPED_FILE).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -199,7 +245,7 @@ mod tests {
             graph.requiring("etcd.service").to_string(),
             format!("{direct}, a.service")
         );
-        let all = graph.dependents_of(&Supervisor::Unit("etcd.service".to_owned()));
+        let all = graph.dependents_of("etcd.service");
         assert_eq!(all.to_string(), format!("{direct}, e.service, a.service"));
         assert_eq!(all.problem(), None);
     }

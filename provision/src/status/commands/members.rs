@@ -7,6 +7,7 @@ use crate::client::contact::contact_any;
 use crate::client::{Alarm, MemberHealth, MemberView, PeerMember, no_space_advice};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, quorum};
+use crate::diagnosis::{self, Diagnosis, Situation, State};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::spec_and_record;
@@ -25,6 +26,20 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let (spec, record) = spec_and_record(global)?;
+    // With --peer, this host need not belong to the cluster.
+    let diagnosis = arguments
+        .peer
+        .is_none()
+        .then(|| Situation::of_host(&spec, diagnosis::observe(&spec)).diagnose());
+    let failure = diagnosis.as_ref().and_then(Diagnosis::failure);
+    if let Some(failure) = failure {
+        output.line(&format!(
+            "Needs attention: {}.\n{}\n",
+            failure.summary,
+            failure.next_line()
+        ));
+    }
+
     let view = contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?.view;
     for member in &view.members {
         show(&member.listed, &member.health(), output);
@@ -46,6 +61,7 @@ pub(crate) fn run(
         "serving_voters": serving,
         "out_of_space": is_out_of_space,
         "quorum": needed,
+    "diagnosis": diagnosis.as_ref().map(Diagnosis::json),
     }));
     let word = if is_out_of_space { "answer" } else { "are healthy" };
     output.line(&format!(
@@ -61,7 +77,10 @@ pub(crate) fn run(
             no_space_advice(&view)
         ));
     }
-    Ok(if healthy == voters.len() {
+
+    // The exit code is about the voters, of which this host need not be one.
+    let is_split = failure.is_some_and(|failure| failure.state == State::TwoClusters);
+    Ok(if healthy == voters.len() && !is_split {
         Exit::Done
     } else {
         Exit::Unhealthy

@@ -1,0 +1,234 @@
+//! Compares the surveys of all hosts: which source is the newest, and what is lost with it. Does no I/O.
+
+use provision_base::text::align_columns;
+use serde_json::json;
+
+use super::source::{began_after, is_same_log, writes};
+use super::{Source, SourceKind, Survey, Unread, UnreadKind};
+use crate::command::guard::{Consent, Loss};
+use crate::command::{CommandError, Hint, rerun, shell_command};
+use crate::config::StoragePrefix;
+use crate::output::{Output, StepStatus};
+
+const PHASE: &str = "compare";
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Comparison {
+    /// With the names of their hosts. Of equal sources, that of the first host is chosen.
+    pub(crate) surveys: Vec<(String, Survey)>,
+    /// The cluster that the operator has named.
+    pub(crate) wanted: Option<StoragePrefix>,
+}
+
+/// A source, and the host that can read it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Found {
+    pub(crate) host: String,
+    pub(crate) source: Source,
+}
+
+impl Comparison {
+    pub(crate) fn of_host(host: &str, survey: Survey) -> Comparison {
+        Comparison {
+            surveys: vec![(host.to_owned(), survey)],
+            wanted: None,
+        }
+    }
+
+    pub(crate) fn survey_of(&self, host: &str) -> Option<&Survey> {
+        self.surveys
+            .iter()
+            .find(|(name, _)| name == host)
+            .map(|(_, survey)| survey)
+    }
+
+    pub(crate) fn sources(&self) -> impl Iterator<Item = (&str, &Source)> {
+        self.surveys
+            .iter()
+            .flat_map(|(host, survey)| survey.sources.iter().map(|source| (host.as_str(), source)))
+    }
+
+    pub(crate) fn unread(&self) -> impl Iterator<Item = (&str, &Unread)> {
+        self.surveys
+            .iter()
+            .flat_map(|(host, survey)| survey.unread.iter().map(|unread| (host.as_str(), unread)))
+    }
+
+    /// The source that loses the least.
+    ///
+    /// # Errors
+    /// When there is none, or only the operator can tell which cluster is meant.
+    pub(crate) fn newest(&self) -> Result<Found, CommandError> {
+        let is_wanted = |source: &Source| self.wanted.is_none_or(|wanted| is_same_log(wanted, source.origin));
+        let mut candidates: Vec<_> = self
+            .sources()
+            .filter(|(_, source)| source.is_verified && is_wanted(source))
+            .collect();
+        candidates.sort_by_key(|(_, source)| source.kind);
+
+        // A member shows which cluster is meant. Without one, a host that cannot decide may have the newest backups.
+        let has_member = candidates.iter().any(|(_, source)| source.kind == SourceKind::Member);
+        let ambiguity = self.surveys.iter().find_map(|(_, survey)| survey.ambiguity.clone());
+        if let Some((why, hints)) = ambiguity
+            && !has_member
+        {
+            return Err(CommandError::refused(why).with_hints(hints));
+        }
+
+        let newest = candidates
+            .iter()
+            .copied()
+            .reduce(|best, next| if next.1.is_ahead_of(best.1) { next } else { best });
+        let Some((host, source)) = newest else {
+            return Err(self.nothing_found());
+        };
+
+        // A later cluster with a lower revision was created empty, which may or may not have been intended.
+        if let Some((_, later)) = candidates
+            .iter()
+            .find(|(_, other)| began_after(other.origin, source.origin))
+        {
+            let choose = |source: &Source| {
+                let purpose = format!("to continue at revision {}", source.position.revision);
+                Hint::run(
+                    purpose,
+                    rerun::with(["--from-cluster".to_owned(), source.origin.to_string()]),
+                )
+            };
+            let cause = format!(
+                "cluster {} began after cluster {}, but was not made from its data",
+                later.origin, source.origin
+            );
+            return Err(CommandError::refused(cause).with_hints([choose(source), choose(later)]));
+        }
+        Ok(Found {
+            host: host.to_owned(),
+            source: source.clone(),
+        })
+    }
+
+    fn nothing_found(&self) -> CommandError {
+        let mut lines = vec!["found no member's data and no backup that can be read".to_owned()];
+        lines.extend(self.unread().map(|(host, unread)| describe_unread(host, unread)));
+        CommandError::refused(lines.join("\n"))
+            .hint(Hint::text(
+                "if a disk with data or backups still exists, mount it, and run this again",
+            ))
+            .hint(Hint::run(
+                "to list the backups of all clusters in the bucket",
+                shell_command!["provision", "backup", "list", "--remote"],
+            ))
+    }
+
+    /// What continuing with `chosen` loses from sources that cannot be read now. Damaged and lost members are left out:
+    /// to do without them is what every recovery asks the operator to confirm.
+    pub(crate) fn unread_losses(&self, chosen: &Source) -> Vec<Loss> {
+        let loss = |(host, unread): (&str, &Unread)| {
+            let target = match unread.kind {
+                UnreadKind::DamagedMember | UnreadKind::LostMember => return None,
+                UnreadKind::Member => host,
+                UnreadKind::Stored => "backups",
+            };
+            Some(Loss {
+                consent: Consent::Discard(target.to_owned()),
+                text: format!(
+                    "{}. It may have {}",
+                    describe_unread(host, unread),
+                    unread.lead_over(chosen)?
+                ),
+            })
+        };
+        self.unread().filter_map(loss).collect()
+    }
+
+    /// What continuing with `chosen` loses from sources with another history. Two histories cannot be merged.
+    pub(crate) fn diverged_losses(&self, chosen: &Source) -> Vec<Loss> {
+        let loss = |(host, source): (&str, &Source)| {
+            // In the chosen log, a later leader has replaced the uncommitted entries that the chosen data lacks.
+            let (cluster, position) = (source.origin.cluster, source.position);
+            let revision = if is_same_log(source.origin, chosen.origin) {
+                position.committed_revision
+            } else {
+                position.revision
+            };
+            let amount = match self.last_common_revision(source, chosen) {
+                Some(common) if revision <= common => return None,
+                Some(common) => format!("has up to {}", writes(revision - common)),
+                // The backups of a replaced cluster stay where they are, so only a member's data is given up.
+                None if source.kind != SourceKind::Member => return None,
+                None => format!("is at revision {revision}, and may have writes"),
+            };
+            Some(Loss {
+                consent: Consent::Discard(cluster.to_string()),
+                text: format!(
+                    "{host}: {} of cluster {cluster} {amount} that the chosen data lacks",
+                    source.description
+                ),
+            })
+        };
+        self.sources().filter_map(loss).collect()
+    }
+
+    fn last_common_revision(&self, source: &Source, chosen: &Source) -> Option<u64> {
+        if is_same_log(source.origin, chosen.origin) {
+            return Some(chosen.position.revision);
+        }
+        let ancestors = self.surveys.iter().filter_map(|(_, survey)| survey.ancestor);
+        ancestors
+            .filter(|ancestor| {
+                ancestor.successor == chosen.origin.cluster && is_same_log(ancestor.origin, source.origin)
+            })
+            .map(|ancestor| ancestor.revision)
+            .min()
+    }
+
+    /// What a restore of `restored` discards: a sentence for each source that has more.
+    pub(crate) fn later_than(&self, restored: &Source) -> Vec<String> {
+        let describe = |(host, source): (&str, &Source)| {
+            Some(format!(
+                "{host}: the restore undoes {} in {}",
+                source.lead_over(restored)?,
+                source.description
+            ))
+        };
+        self.sources().filter_map(describe).collect()
+    }
+
+    /// Prints each source with what it would lose, and the sources that cannot be read.
+    pub(crate) fn show(&self, chosen: &Found, output: &Output) {
+        let mut rows = vec![["HOST", "SOURCE", "REVISION", "WOULD LOSE"].map(str::to_owned)];
+        for (host, source) in self.sources() {
+            let is_chosen = host == chosen.host && *source == chosen.source;
+            let lacks = chosen.source.lead_over(source);
+            output.event(json!({ "host": host, "source": source, "chosen": is_chosen, "would_lose": lacks }));
+
+            let is_lower_bound = !source.is_verified && source.kind == SourceKind::BackupAndArchive;
+            let revision = format!("{}{}", source.position.revision, if is_lower_bound { "+" } else { "" });
+            let verdict = if is_chosen { "the least: chosen" } else { "the same" };
+            let verdict = lacks.map_or(verdict.to_owned(), |lacks| format!("also {lacks}"));
+            rows.push([host.to_owned(), source.description.clone(), revision, verdict]);
+        }
+        output.line(&format!("\n{}\n", align_columns(&rows)));
+        self.show_unread(&chosen.source, output);
+    }
+
+    pub(crate) fn show_unread(&self, chosen: &Source, output: &Output) {
+        for (host, unread) in self.unread() {
+            let effect = match unread.lead_over(chosen) {
+                Some(amount) => format!(". It may have {amount}"),
+                None => ". It has nothing newer".to_owned(),
+            };
+            let text = describe_unread(host, unread) + &effect;
+            output.log(
+                StepStatus::Warning,
+                PHASE,
+                &text,
+                json!({ "host": host, "unread": unread }),
+            );
+        }
+    }
+}
+
+fn describe_unread(host: &str, unread: &Unread) -> String {
+    format!("{host}: {} cannot be read: {}", unread.description, unread.why)
+}

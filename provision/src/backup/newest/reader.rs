@@ -1,0 +1,358 @@
+//! Makes the survey of this host, and keeps a snapshot of its newest source.
+
+use std::path::{Path, PathBuf};
+
+use super::search::{self, ARCHIVE, FailedPart, ReadError, SourceReader};
+use super::source::{began_after, is_same_log};
+use super::{Extent, Position, Source, SourceKind, Survey, Unread, UnreadKind};
+use crate::backup::archive::{DownloadError, Segment};
+use crate::backup::catalog::{self, Incarnation, RestorePlan};
+use crate::backup::commands::common::SCRATCH;
+use crate::backup::commands::point_in_time::{BackupSelection, Recovery};
+use crate::backup::commands::selection::SelectedSnapshot;
+use crate::backup::local_member::LocalMember;
+use crate::backup::{BackupError, BackupMeta, ScratchDir, check_free_space};
+use crate::clock::Deadline;
+use crate::command::{CommandError, ErrorKind, Failure};
+use crate::config::{ByteSize, ClusterId, StoragePrefix};
+use crate::host::server_tool::ExportSummary;
+use crate::host::{LogSources, file_error, server_damage, tree_bytes};
+
+const PHASE: &str = "compare";
+/// A running member may write while its files are copied, so one bad copy does not prove damage.
+const ATTEMPTS_WHILE_RUNNING: usize = 3;
+/// The names in the scratch directory: the snapshot of the newest source so far, and the files of the present attempt.
+const NEWEST: &str = "newest.db";
+const ATTEMPT: &str = "attempt";
+
+pub(crate) struct HostReader<'a> {
+    recovery: &'a Recovery<'a>,
+    member: &'a LocalMember<'a>,
+    /// The cluster and the backups that the operator has named.
+    selection: BackupSelection<'a>,
+    deadline: Deadline,
+    scratch: ScratchDir,
+    /// The source of the kept snapshot, and its base backup.
+    newest: Option<(Source, Option<BackupMeta>)>,
+    /// Why the first backup has failed.
+    backup_error: Option<CommandError>,
+}
+
+impl<'a> HostReader<'a> {
+    pub(crate) fn new(
+        recovery: &'a Recovery<'a>,
+        member: &'a LocalMember<'a>,
+        selection: BackupSelection<'a>,
+        deadline: Deadline,
+    ) -> Result<HostReader<'a>, BackupError> {
+        let path = recovery.repository.directory.join(SCRATCH);
+        Ok(HostReader {
+            recovery,
+            member,
+            selection,
+            deadline,
+            scratch: ScratchDir::create(path, ByteSize::from_bytes(0))?,
+            newest: None,
+            backup_error: None,
+        })
+    }
+
+    /// Adds the member `name` to `survey`, if this host has its data.
+    pub(crate) fn add_member(&mut self, name: &str, survey: &mut Survey) {
+        // The files of a serving member change all the time, and it reports its position itself.
+        let status = self.member.status();
+        if let Some(status) = status.as_ref().filter(|status| status.leader_id.is_some()) {
+            let position = Position::committed(0, status.applied_index, status.revision.cast_unsigned());
+            return survey
+                .sources
+                .push(Source::member(self.origin(ClusterId(status.cluster_id)), position));
+        }
+
+        if !self.member.data_dir().join("member").exists() {
+            return;
+        }
+        if let Some(damage) = self.member.has_service().then(server_damage).flatten() {
+            return survey.unread.push(Unread::member(UnreadKind::DamagedMember, damage));
+        }
+
+        let mut exported = self.read_member_alone();
+        if self.member.is_active() || status.is_some() {
+            for _ in 1..ATTEMPTS_WHILE_RUNNING {
+                exported = exported.or_else(|_| self.read_member_alone());
+            }
+        }
+        match exported {
+            Ok((source, summary)) => {
+                survey.sources.push(source);
+                survey.voters = summary.other_voters;
+                survey.voters.extend(summary.is_voter.then(|| name.to_owned()));
+            }
+            Err(BackupError::Tool(error)) if error.is_corruption() => {
+                survey
+                    .unread
+                    .push(Unread::member(UnreadKind::DamagedMember, error.finding()));
+            }
+            Err(error) => survey
+                .unread
+                .push(Unread::member(UnreadKind::Member, error.with_advice())),
+        }
+    }
+
+    /// Adds the backups and the log archive to `survey`, and their combination with the member in it.
+    ///
+    /// # Errors
+    /// When they cannot be listed, or it is not clear which are those of this cluster.
+    pub(crate) fn add_stored(&mut self, survey: &mut Survey) -> Result<(), CommandError> {
+        let member = survey.sources.first().cloned();
+        let all = self.recovery.repository.all_incarnations()?;
+
+        // An earlier incarnation counts only if nothing of the later ones can be read.
+        let mut searched = Vec::new();
+        for incarnation in self.incarnations(member.as_ref(), &all)? {
+            let id = incarnation.id;
+            let own = member.as_ref().filter(|member| is_same_log(member.origin, id));
+            searched.push(incarnation.clone());
+            search::search(incarnation, own, self, survey);
+            if survey.sources.iter().any(|source| source.origin == id) {
+                break;
+            }
+        }
+
+        // A later incarnation may have replaced these, although its backups do not prove it.
+        let is_later = |other: &&Incarnation| searched.iter().all(|own| began_after(other.id, own.id));
+        for other in all.iter().filter(is_later) {
+            if self.selection.is_named() || !other.may_be_named(self.recovery.name) {
+                continue;
+            }
+            if other.bases.is_empty() {
+                survey.unread.extend(search::unusable_backups(other));
+            } else if member.is_some() && searched.iter().any(|own| other.follows(own)) {
+                survey.unread.push(Unread {
+                    kind: UnreadKind::Stored,
+                    description: format!("cluster {}", other.id),
+                    why: "it was made from this one, but both kept running, so only --from-cluster chooses it"
+                        .to_owned(),
+                    extent: Extent::Revision(other.id, other.revision()),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// The incarnations that may have the newest data, the last one first.
+    fn incarnations(&self, member: Option<&Source>, all: &[Incarnation]) -> Result<Vec<Incarnation>, CommandError> {
+        let Recovery { repository, name, .. } = self.recovery;
+        let is_named = self.selection.is_named();
+        if let Some(member) = member.filter(|member| self.is_wanted(member)) {
+            let own = repository.incarnation(member.origin)?;
+            let successor = if is_named {
+                None
+            } else {
+                catalog::successor(all, name, &own)
+            };
+            return Ok(successor.cloned().into_iter().chain([own]).collect());
+        }
+
+        let mut lineage = self.recovery.lineage(self.selection, |_| false)?;
+        if !is_named {
+            if let Some(successor) = lineage
+                .incarnations
+                .last()
+                .and_then(|own| catalog::successor(all, name, own))
+            {
+                let selection = BackupSelection {
+                    cluster: Some(successor.id),
+                    ..self.selection
+                };
+                lineage = self.recovery.lineage(selection, |_| false)?;
+            }
+            if let Some(plan) = lineage.incarnations.iter().rev().find_map(Incarnation::furthest_plan) {
+                self.recovery
+                    .check_newest(&lineage, &plan.base.meta, !plan.segments.is_empty())?;
+            }
+        }
+        Ok(lineage.incarnations.into_iter().rev().collect())
+    }
+
+    /// The snapshot of the newest source that was read.
+    ///
+    /// # Errors
+    /// When none could be read.
+    pub(crate) fn into_snapshot(self) -> Result<SelectedSnapshot, CommandError> {
+        let Some((source, base)) = self.newest else {
+            return Err(self.backup_error.unwrap_or_else(|| self.recovery.no_backup_at_all()));
+        };
+        let description = match &base {
+            Some(base) if source.kind == SourceKind::Backup => base.name.clone(),
+            Some(base) => format!("{} and {ARCHIVE}", base.name),
+            None => source.description.replacen("its member", "the member's data", 1),
+        };
+        Ok(SelectedSnapshot {
+            snapshot: self.scratch.path().join(NEWEST),
+            description,
+            token_suffix: format!("{:x}", source.position.index),
+            origin: Some(source.origin),
+            position: source.position,
+            keys: None,
+            base,
+            _scratch: Some(self.scratch),
+        })
+    }
+
+    fn origin(&self, cluster: ClusterId) -> StoragePrefix {
+        StoragePrefix {
+            cluster,
+            incarnation: self.recovery.host.incarnation,
+        }
+    }
+
+    fn is_wanted(&self, source: &Source) -> bool {
+        self.selection
+            .cluster
+            .is_none_or(|wanted| is_same_log(wanted, source.origin))
+    }
+
+    fn attempt_dir(&self) -> PathBuf {
+        self.scratch.path().join(ATTEMPT)
+    }
+
+    fn read_member_alone(&mut self) -> Result<(Source, ExportSummary), BackupError> {
+        let attempt = ScratchDir::create(self.attempt_dir(), ByteSize::from_bytes(0))?;
+        self.export(&attempt, None)
+    }
+
+    /// `log` has the segments that continue the member.
+    fn export(&mut self, attempt: &ScratchDir, log: Option<&Path>) -> Result<(Source, ExportSummary), BackupError> {
+        // The tool makes a copy of the data, and a snapshot of that copy.
+        let dirs = self.member.dirs();
+        let database = dirs.database().metadata().map_or(0, |file| file.len());
+        let space = tree_bytes(&dirs.data.join("member"))? + database;
+        check_free_space(attempt.path(), ByteSize::from_bytes(space))?;
+
+        let bar = self.recovery.output.bar(PHASE);
+        bar.message("reading a copy of the member's data");
+        let snapshot = attempt.path().join("snapshot.db");
+        let summary = self
+            .recovery
+            .tool
+            .export(dirs.data, dirs.wal, log, &snapshot, self.deadline.remaining());
+        bar.clear();
+        let summary = summary?;
+
+        let position = Position {
+            term: summary.term,
+            index: summary.index,
+            revision: summary.revision,
+            committed_index: summary.committed_index,
+            committed_revision: summary.committed_revision,
+        };
+        let mut source = Source::member(self.origin(summary.cluster_id), position);
+        if log.is_some() {
+            source.kind = SourceKind::MemberAndArchive;
+            source.description += &format!(" and {ARCHIVE}");
+        }
+        if self.is_wanted(&source) {
+            self.keep_if_newest(&snapshot, &source, None)?;
+        }
+        Ok((source, summary))
+    }
+
+    /// Keeps only one snapshot, because each has the size of the database.
+    fn keep_if_newest(
+        &mut self,
+        snapshot: &Path,
+        source: &Source,
+        base: Option<&BackupMeta>,
+    ) -> Result<(), BackupError> {
+        if self
+            .newest
+            .as_ref()
+            .is_none_or(|(newest, _)| source.is_ahead_of(newest))
+        {
+            let kept = self.scratch.path().join(NEWEST);
+            std::fs::rename(snapshot, &kept).map_err(file_error("rename to", kept.display()))?;
+            self.newest = Some((source.clone(), base.cloned()));
+        }
+        Ok(())
+    }
+}
+
+impl SourceReader for HostReader<'_> {
+    fn read_member(&mut self, member: &Source, segments: &[Segment]) -> Result<Source, ReadError> {
+        let attempt = ScratchDir::create(self.attempt_dir(), ByteSize::from_bytes(0)).map_err(archive_error)?;
+        let log = attempt.path().join("log");
+        self.recovery
+            .fetch_log(member.origin, segments, &[], &log)
+            .map_err(archive_error)?;
+        let (source, _) = self.export(&attempt, Some(&log)).map_err(archive_error)?;
+        Ok(source)
+    }
+
+    fn read_backup(&mut self, plan: &RestorePlan<'_>) -> Result<Source, ReadError> {
+        let meta = &plan.base.meta;
+        let fetched = self
+            .recovery
+            .fetch_backup_into(self.attempt_dir(), plan.base, 2, self.deadline);
+        let (attempt, backup) = fetched.map_err(|error| {
+            let why = error.to_string();
+            self.backup_error.get_or_insert(error.into());
+            ReadError {
+                part: FailedPart::Backup,
+                why,
+            }
+        })?;
+        let log = attempt.path().join("log");
+        self.recovery
+            .fetch_log(plan.id, &plan.segments, &plan.duplicates, &log)
+            .map_err(archive_error)?;
+
+        // Also without segments, because only the tool reports the term of the backup's last entry.
+        let bar = self.recovery.output.bar(PHASE);
+        bar.message("applying the log");
+        let sources = LogSources {
+            backup,
+            backup_time: meta.usable_from() - 1,
+            log,
+        };
+        let snapshot = attempt.path().join("snapshot.db");
+        let replayed = self
+            .recovery
+            .tool
+            .replay(&sources, None, &snapshot, self.deadline.remaining());
+        bar.clear();
+        let replayed = replayed.map_err(archive_error)?;
+
+        let source = Source {
+            position: Position::committed(replayed.term, replayed.index, replayed.revision),
+            is_verified: true,
+            ..search::listed_source(plan)
+        };
+        self.keep_if_newest(&snapshot, &source, Some(meta))
+            .map_err(archive_error)?;
+        Ok(source)
+    }
+}
+
+fn archive_error(error: impl Into<DownloadError>) -> ReadError {
+    let DownloadError { segment, cause } = error.into();
+    ReadError {
+        part: segment.map_or(FailedPart::Archive, FailedPart::Segment),
+        why: cause.to_string(),
+    }
+}
+
+impl Survey {
+    /// Records why the backups could not be searched. Another host, or the member, may still have the data.
+    pub(crate) fn add_failure(&mut self, description: &str, error: &CommandError) {
+        if matches!(error.kind(), ErrorKind::Usage | ErrorKind::RefusedForSafety) {
+            self.ambiguity = Some((error.cause().to_string(), error.hints().to_vec()));
+        } else {
+            self.unread.push(Unread {
+                kind: UnreadKind::Stored,
+                description: description.to_owned(),
+                why: error.to_string(),
+                extent: Extent::Unknown,
+            });
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The places that have data of a cluster, and how two of them are ordered.
+//!
+//! Hosts send these types to the operator's machine, which may run another release. So a new key needs a default.
+
+use provision_base::text::pluralize;
+use serde::{Deserialize, Serialize};
+
+use crate::backup::catalog::start_of;
+use crate::command::Hint;
+use crate::config::{ClusterId, StoragePrefix};
+
+/// All that one host can read.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    pub(crate) sources: Vec<Source>,
+    pub(crate) unread: Vec<Unread>,
+    /// Why the host cannot tell which backups are those of this cluster, and the next steps.
+    pub(crate) ambiguity: Option<(String, Vec<Hint>)>,
+    /// The names of the voting members, according to the data of the host's member; empty if unknown.
+    pub(crate) voters: Vec<String>,
+    /// The data with which this host has last restored or recovered a cluster.
+    pub(crate) ancestor: Option<Ancestor>,
+}
+
+/// Data with which a cluster can continue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Source {
+    pub(crate) kind: SourceKind,
+    pub(crate) description: String,
+    pub(crate) origin: StoragePrefix,
+    pub(crate) position: Position,
+    /// Whether the data was read. If not, the position comes from a listing, and its revision is a lower bound.
+    pub(crate) is_verified: bool,
+}
+
+/// Of two sources with the same data, the first kind is preferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum SourceKind {
+    Member,
+    MemberAndArchive,
+    Backup,
+    BackupAndArchive,
+}
+
+/// Where data ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// The Raft term and the index of the last entry. Each is 0 if it is unknown.
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+    pub(crate) revision: u64,
+    /// Only a member's log can have entries that are not known to be committed.
+    pub(crate) committed_index: u64,
+    pub(crate) committed_revision: u64,
+}
+
+/// The point at which a restore or recovery has left the log of an incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ancestor {
+    pub(crate) origin: StoragePrefix,
+    /// The last revision that both certainly have in common.
+    pub(crate) revision: u64,
+    pub(crate) successor: ClusterId,
+}
+
+/// A source that cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unread {
+    pub(crate) kind: UnreadKind,
+    pub(crate) description: String,
+    pub(crate) why: String,
+    pub(crate) extent: Extent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum UnreadKind {
+    /// A member whose data is damaged.
+    DamagedMember,
+    /// A member whose host does not respond.
+    LostMember,
+    /// A member that another attempt may read, for example with more free space.
+    Member,
+    /// A backup, a part of the archive, or the whole bucket.
+    Stored,
+}
+
+/// How far an unread source reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Extent {
+    Unknown,
+    Index(StoragePrefix, u64),
+    Revision(StoragePrefix, u64),
+}
+
+/// Whether indexes and revisions of both can be compared. etcd and earlier releases report no incarnation.
+pub(crate) fn is_same_log(first: StoragePrefix, second: StoragePrefix) -> bool {
+    let incarnations = first.incarnation.zip(second.incarnation);
+    first.cluster == second.cluster && incarnations.is_none_or(|(first, second)| first == second)
+}
+
+/// Whether the incarnation `first` is known to have begun after `second`.
+pub(crate) fn began_after(first: StoragePrefix, second: StoragePrefix) -> bool {
+    let incarnations = first.incarnation.zip(second.incarnation);
+    incarnations.is_some_and(|(first, second)| start_of(first) > start_of(second))
+}
+
+impl Survey {
+    /// The survey of a host that cannot be read at all.
+    pub(crate) fn unread_member(kind: UnreadKind, why: String) -> Survey {
+        Survey {
+            unread: vec![Unread::member(kind, why)],
+            ..Survey::default()
+        }
+    }
+}
+
+impl Position {
+    pub(crate) fn committed(term: u64, index: u64, revision: u64) -> Position {
+        Position {
+            term,
+            index,
+            revision,
+            committed_index: index,
+            committed_revision: revision,
+        }
+    }
+}
+
+impl Source {
+    /// A member's own data.
+    pub(crate) fn member(origin: StoragePrefix, position: Position) -> Source {
+        Source {
+            kind: SourceKind::Member,
+            description: "its member".to_owned(),
+            origin,
+            position,
+            is_verified: true,
+        }
+    }
+
+    /// Within one log, this is the rule of Raft's elections: a deposed leader may have more entries, but not more
+    /// acknowledged ones. Across logs the revision decides, because every restore and recovery raises it.
+    pub(crate) fn is_ahead_of(&self, other: &Source) -> bool {
+        let (own, its) = (self.position, other.position);
+        if is_same_log(self.origin, other.origin) && own.term > 0 && its.term > 0 {
+            (own.term, own.index) > (its.term, its.index)
+        } else {
+            own.revision > its.revision
+        }
+    }
+
+    /// What this source has beyond `other`, such as "12 writes"; `None` if it has nothing more.
+    pub(crate) fn lead_over(&self, other: &Source) -> Option<String> {
+        let (own, its) = (self.position, other.position);
+        if !is_same_log(self.origin, other.origin) {
+            let text = format!(
+                "the writes of cluster {} up to revision {}",
+                self.origin.cluster, own.revision
+            );
+            return self.is_ahead_of(other).then_some(text);
+        }
+
+        // A listing of the archive has only indexes, and not every entry is a write.
+        let is_estimate = |source: &Source| !source.is_verified && source.kind == SourceKind::BackupAndArchive;
+        if (is_estimate(self) || is_estimate(other)) && own.index > 0 && its.index > 0 {
+            (own.index > its.index).then(|| format!("up to {}", writes(own.index - its.index)))
+        } else {
+            (own.revision > its.revision).then(|| writes(own.revision - its.revision))
+        }
+    }
+}
+
+impl Unread {
+    pub(crate) fn member(kind: UnreadKind, why: String) -> Unread {
+        Unread {
+            kind,
+            description: "its member".to_owned(),
+            why,
+            extent: Extent::Unknown,
+        }
+    }
+
+    /// What this source may have beyond `chosen`; `None` if it is known to have nothing more.
+    pub(crate) fn lead_over(&self, chosen: &Source) -> Option<String> {
+        let unknown = "an unknown number of later writes".to_owned();
+        let Position {
+            index: chosen_index,
+            revision: chosen_revision,
+            ..
+        } = chosen.position;
+        match self.extent {
+            Extent::Unknown => Some(unknown),
+            Extent::Index(origin, _) | Extent::Revision(origin, _) if !is_same_log(origin, chosen.origin) => {
+                (!began_after(chosen.origin, origin)).then_some(unknown)
+            }
+            Extent::Index(_, index) => {
+                (index > chosen_index).then(|| format!("up to {} more", writes(index - chosen_index)))
+            }
+            Extent::Revision(_, revision) => {
+                (revision > chosen_revision).then(|| format!("{} more", writes(revision - chosen_revision)))
+            }
+        }
+    }
+}
+
+pub(super) fn writes(count: u64) -> String {
+    pluralize(count as usize, "write")
+}

@@ -1,0 +1,157 @@
+//! The observations of one host or of all, combined into one condition for each member. Does no I/O.
+
+use std::collections::BTreeMap;
+
+use super::{Condition, Finding, Observation, Peer};
+use crate::command::ShellCommand;
+use crate::config::{ClusterId, Spec, quorum};
+use crate::pki;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Situation {
+    /// The path of the cluster's file. Without one, the command runs on the host of the first member.
+    pub(crate) file: Option<String>,
+    pub(crate) members: Vec<Member>,
+    pub(crate) deployed: Deployed,
+    /// What the caller has found besides, such as a failed timer.
+    pub(crate) symptoms: Vec<Finding>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Member {
+    pub(crate) name: String,
+    pub(crate) condition: Condition,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) revision: Option<u64>,
+    /// The report of its own host. Without one, no command can run there.
+    pub(crate) observation: Option<Observation>,
+    /// The command that shows why its host cannot be observed.
+    pub(crate) login: Option<ShellCommand>,
+}
+
+/// How the cluster's file relates to the recorded deployments. Each is described as "by WHOM at WHEN".
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Deployed {
+    /// Whether any deployment is known to have finished.
+    pub(crate) has_existed: bool,
+    pub(crate) unfinished: Option<String>,
+    /// The last deployment that the file would undo.
+    pub(crate) undone: Option<String>,
+    /// Whether the file differs from the last deployed one.
+    pub(crate) has_changes: bool,
+    /// The hosts that the last deployed file lacks.
+    pub(crate) new_hosts: Vec<String>,
+}
+
+impl Member {
+    pub(crate) fn observed(name: &str, observation: Observation) -> Member {
+        Member {
+            name: name.to_owned(),
+            condition: observation.condition.clone(),
+            cluster: observation.cluster,
+            revision: observation.member.as_ref().and_then(|member| member.revision),
+            observation: Some(observation),
+            login: None,
+        }
+    }
+
+    pub(crate) fn unobserved(name: &str, condition: Condition, login: Option<ShellCommand>) -> Member {
+        Member {
+            name: name.to_owned(),
+            condition,
+            cluster: None,
+            revision: None,
+            observation: None,
+            login,
+        }
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.condition == Condition::Serving
+    }
+
+    /// Whether the member may serve or have data, although nobody can see it. A host that ssh does not reach is not
+    /// lost while its member responds to the others.
+    pub(crate) fn is_hidden(&self) -> bool {
+        matches!(self.condition, Condition::Unknown(_))
+            || (self.login.is_some() && self.condition != Condition::Unreachable)
+    }
+}
+
+impl Situation {
+    /// The cluster as the host with this configuration sees it.
+    pub(crate) fn of_host(spec: &Spec, observation: Observation) -> Situation {
+        let name = spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
+        Situation::new(None, vec![Member::observed(&name, observation)])
+    }
+
+    /// Completes `members` with what the observed hosts know about the others.
+    pub(crate) fn new(file: Option<String>, mut members: Vec<Member>) -> Situation {
+        let observations = members.iter().flat_map(|member| &member.observation);
+        let peers: Vec<Peer> = observations.flat_map(|observation| observation.peers.clone()).collect();
+        for peer in peers {
+            // A file need not list a member that is gone.
+            let responds = peer.condition != Condition::Unreachable;
+            if members.iter().all(|member| member.name != peer.name) && (responds || file.is_none()) {
+                members.push(Member::unobserved(&peer.name, Condition::Unreachable, None));
+            }
+
+            let lacks_report =
+                |member: &&mut Member| member.name == peer.name && member.observation.is_none() && !member.is_serving();
+            if responds && let Some(member) = members.iter_mut().find(lacks_report) {
+                (member.condition, member.cluster, member.revision) = (peer.condition, peer.cluster, peer.revision);
+            }
+        }
+        Situation {
+            file,
+            members,
+            deployed: Deployed::default(),
+            symptoms: Vec::new(),
+        }
+    }
+
+    pub(crate) fn member(&self, name: &str) -> Option<&Member> {
+        self.members.iter().find(|member| member.name == name)
+    }
+
+    pub(crate) fn select(&self, is_wanted: impl Fn(&Member) -> bool) -> Vec<&Member> {
+        self.members.iter().filter(|member| is_wanted(member)).collect()
+    }
+
+    pub(crate) fn observations(&self) -> impl Iterator<Item = &Observation> {
+        self.members.iter().flat_map(|member| &member.observation)
+    }
+
+    /// The clusters that have a quorum, with their serving members.
+    pub(crate) fn serving_clusters(&self) -> BTreeMap<ClusterId, Vec<&Member>> {
+        let mut clusters: BTreeMap<ClusterId, Vec<&Member>> = BTreeMap::new();
+        for member in self.select(Member::is_serving) {
+            clusters
+                .entry(member.cluster.unwrap_or_default())
+                .or_default()
+                .push(member);
+        }
+        clusters
+    }
+
+    /// The names of the voters of `cluster`. Unless a running member lists them, all known members count.
+    pub(crate) fn voters(&self, cluster: Option<ClusterId>) -> Vec<String> {
+        let lists_them = |observation: &&Observation| observation.cluster == cluster && !observation.voters.is_empty();
+        match self
+            .observations()
+            .filter(lists_them)
+            .max_by_key(|observation| observation.member.is_some())
+        {
+            Some(observation) => observation.voters.clone(),
+            None => self.members.iter().map(|member| member.name.clone()).collect(),
+        }
+    }
+
+    /// Whether enough voters of `cluster` have their data to elect a leader.
+    pub(crate) fn can_have_quorum(&self, cluster: Option<ClusterId>, voters: &[String]) -> bool {
+        let votes = |member: &Member| {
+            member.condition.has_usable_data() && member.cluster == cluster && voters.contains(&member.name)
+        };
+        self.select(votes).len() >= quorum(voters.len())
+    }
+}

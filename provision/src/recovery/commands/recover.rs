@@ -1,0 +1,316 @@
+//! `provision recover` on one host.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use provision_base::subprocess::Subprocess;
+use serde_json::json;
+
+use crate::backup::newest::Comparison;
+use crate::backup::rebuild::{LocationArguments, NewestData, OTHER_HOSTS_ADVICE, Rebuild, Rebuilt};
+use crate::command::confirm::finish_plan_only;
+use crate::command::guard::{self, Confirmation, Consent};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::config::{ClusterId, StoragePrefix, TimeSpan};
+use crate::diagnosis::{self, Condition, Situation};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::is_data_disk_unmounted;
+use crate::host::lock::FileLock;
+use crate::host::maintenance::lock::wait_for_maintenance_lock;
+use crate::host::prepare::{WhenMissing, configuration, prepare};
+use crate::output::{Output, StepStatus};
+use crate::recovery::decision::{Decision, Reading, Way, decide, required_reading};
+use crate::setup::commands::bootstrap::{self, BootstrapArguments};
+use crate::setup::commands::join::{self, MembershipArguments, ReplaceArguments};
+use crate::setup::plan::Goal;
+use crate::setup::planning;
+
+pub(crate) const PHASE: &str = "recover";
+/// How long the recovery waits for a running backup, and for the other members.
+const WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
+
+#[derive(Debug, Args)]
+pub(crate) struct RecoverArguments {
+    /// Compare and recover all hosts of this file over ssh; see provision deploy
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["no_service", "dir"])]
+    pub(crate) cluster: Option<PathBuf>,
+    /// Print the comparison and the plan, and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    pub(crate) plan: bool,
+    /// The cluster's name (cluster.token), to confirm without a prompt
+    #[arg(long, value_name = "NAME")]
+    pub(crate) confirm: Option<String>,
+    /// Consent to a loss without a prompt, as the refusal prints it; can be repeated
+    #[arg(long, value_name = "STEP:TARGET")]
+    pub(crate) allow: Vec<Consent>,
+    /// Continue with the data of this cluster, if there is more than one candidate
+    #[arg(long, value_name = "ID")]
+    pub(crate) from_cluster: Option<StoragePrefix>,
+    /// With --cluster: confirm that the cluster with this id is the file's, although another one was deployed from it
+    #[arg(long, value_name = "ID", requires = "cluster")]
+    pub(crate) accept_cluster: Option<ClusterId>,
+    /// With --cluster: overwrite settings and files that were changed on a host; a copy is kept as NAME.orig-TIME
+    #[arg(long, requires = "cluster")]
+    pub(crate) overwrite_drift: bool,
+    /// With --cluster: remove this member, which is no longer in the file; can be repeated
+    #[arg(long, value_name = "NAME", requires = "cluster")]
+    pub(crate) remove: Vec<String>,
+    #[command(flatten)]
+    pub(crate) locations: LocationArguments,
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &RecoverArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    let rebuild = Rebuild::new(&spec, &arguments.locations, output)?;
+    let mut recovery = HostRecovery::decide(global, &rebuild, arguments, false, output)?;
+    let (way, replaces_data) = (recovery.decision.way, recovery.decision.replaces_data());
+
+    let own = recovery.situation.members[0].clone();
+    let is_running = matches!(
+        own.condition,
+        Condition::Serving | Condition::NoLeader | Condition::Unknown(_)
+    );
+    if is_running && !replaces_data {
+        output.line("There is nothing to recover on this host.");
+        return Ok(show_result(&recovery.situation, None, output));
+    }
+    let must_join = way != Way::Rebuild && (replaces_data || own.condition == Condition::Empty);
+    if must_join && way != Way::Keep {
+        return Err(recovery.situation.no_leader().error(ErrorKind::Unhealthy));
+    }
+
+    let step = match way {
+        Way::Rebuild => recovery.describe_rebuild()?,
+        _ if replaces_data => "stop the member, move its data aside, and join the cluster anew".to_owned(),
+        _ if must_join => "join the cluster anew".to_owned(),
+        _ => "start the member, which has its data".to_owned(),
+    };
+    if !recovery.confirm(&step)? {
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
+    }
+
+    let mut rebuilt = None;
+    match way {
+        Way::Rebuild => rebuilt = Some(recovery.rebuild()?),
+        _ if must_join => rebuild.member.stop()?,
+        _ => rebuild.member.start(true)?,
+    }
+
+    // The remaining steps are commands that take the locks themselves.
+    let cluster = recovery.decision.newest.source.origin.cluster;
+    drop(recovery);
+    if !rebuild.member.has_service() {
+        if must_join {
+            return Err(CommandError::usage(
+                "a member can join its cluster only under holdfast.service",
+            ));
+        }
+        output.line("Start the server, then restart the clients that watch.");
+        output.result(json!({ "revision": rebuilt.map(|rebuilt| rebuilt.data.revision) }));
+        return Ok(Exit::Done);
+    }
+    if must_join {
+        let mut peers = own.observation.iter().flat_map(|observation| &observation.peers);
+        let via = peers.find(|peer| peer.condition == Condition::Serving && peer.cluster == Some(cluster));
+        let membership = MembershipArguments {
+            peer: via.and_then(|peer| peer.url.parse().ok()),
+            checked: true,
+            ..MembershipArguments::default()
+        };
+        join::run_replace(
+            global,
+            &ReplaceArguments {
+                name: own.name,
+                membership,
+                yes: true,
+            },
+            output,
+        )?;
+    } else {
+        start_other_units(global, output)?;
+    }
+    if rebuilt.is_some() {
+        back_up(&rebuild, output);
+    }
+    Ok(show_result(
+        &Situation::of_host(&spec, diagnosis::observe(&spec)),
+        rebuilt.as_ref(),
+        output,
+    ))
+}
+
+/// A recovery of this host that is decided, and holds its locks.
+pub(super) struct HostRecovery<'a> {
+    rebuild: &'a Rebuild<'a>,
+    arguments: &'a RecoverArguments,
+    output: &'a Output,
+    situation: Situation,
+    decision: Decision,
+    /// Dropped before the locks, which protect its files.
+    found: Option<NewestData>,
+    _locks: Locks,
+}
+
+pub(super) type Locks = (Option<FileLock>, FileLock);
+
+/// Takes the locks, and makes the data and the directories available, also on a host that was just installed.
+pub(super) fn prepare_host(
+    global: &GlobalArguments,
+    rebuild: &Rebuild<'_>,
+    is_plan: bool,
+    output: &Output,
+) -> Result<Locks, CommandError> {
+    let host_lock = rebuild.member.lock(global)?;
+    let is_new_host = rebuild.member.has_service() && !rebuild.state_dir().exists();
+    if is_plan && (is_new_host || is_data_disk_unmounted(rebuild.spec)) {
+        let cause = "the comparison needs this host's directories and its data disk, which --plan does not set up";
+        return Err(CommandError::usage(cause).hint(Hint::text(
+            "without --plan, the command still asks before it replaces data",
+        )));
+    }
+    if is_new_host {
+        planning::apply(&mut prepare(global, WhenMissing::Refuse)?, Goal::Configured, output)?;
+    }
+    if !is_plan {
+        rebuild.member.prepare_dirs()?;
+    }
+    Ok((
+        host_lock,
+        wait_for_maintenance_lock(rebuild.state_dir(), WAIT.as_duration(), output)?,
+    ))
+}
+
+impl<'a> HostRecovery<'a> {
+    pub(super) fn decide(
+        global: &GlobalArguments,
+        rebuild: &'a Rebuild<'a>,
+        arguments: &'a RecoverArguments,
+        must_rebuild: bool,
+        output: &'a Output,
+    ) -> Result<HostRecovery<'a>, CommandError> {
+        let locks = prepare_host(global, rebuild, arguments.plan, output)?;
+        let situation = Situation::of_host(rebuild.spec, diagnosis::observe_in(rebuild.spec, rebuild.member.dirs()));
+        let found = match required_reading(&situation)? {
+            Reading::Members => rebuild.read_member()?,
+            Reading::Everything => rebuild.read_all(arguments.from_cluster)?,
+        };
+        let comparison = Comparison {
+            wanted: arguments.from_cluster,
+            ..Comparison::of_host(&situation.members[0].name, found.survey.clone())
+        };
+        Ok(HostRecovery {
+            rebuild,
+            arguments,
+            output,
+            decision: decide(&situation, comparison, must_rebuild)?,
+            situation,
+            found: Some(found),
+            _locks: locks,
+        })
+    }
+
+    /// The step of a rebuild. Fails if the cluster runs without this host.
+    pub(super) fn describe_rebuild(&self) -> Result<String, CommandError> {
+        self.rebuild.refuse_if_cluster_is_running(None)?;
+        Ok(describe_rebuild(&self.decision))
+    }
+
+    /// Shows the comparison and `step`, and asks once. Returns false for `--plan`.
+    pub(super) fn confirm(&self, step: &str) -> Result<bool, CommandError> {
+        let HostRecovery {
+            arguments,
+            decision,
+            output,
+            ..
+        } = self;
+        decision.comparison.show(&decision.newest, output);
+        if decision.way == Way::Rebuild && self.situation.members.len() > 1 {
+            let text = format!(
+                "the data on the other hosts was not read. Make sure that their members stay down. To compare all hosts: {}",
+                shell_command!["provision", "recover", "--cluster", "FILE"]
+            );
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+        }
+        output.log(StepStatus::Pending, PHASE, step, json!({}));
+
+        if arguments.plan {
+            guard::require_flags(&decision.losses, &arguments.allow)?;
+        } else if decision.replaces_data() {
+            let mut confirmation = Confirmation::new(self.rebuild.spec.token.as_str(), arguments.confirm.as_deref());
+            confirmation.require("the recovery", &decision.losses, &mut arguments.allow.clone(), output)?;
+        }
+        Ok(!arguments.plan)
+    }
+
+    pub(super) fn rebuild(&mut self) -> Result<Rebuilt, CommandError> {
+        // The other hosts may have returned while the operator was reading.
+        self.rebuild.refuse_if_cluster_is_running(None)?;
+        let had_others = self.rebuild.had_other_members();
+        let agreed = self.decision.newest.source.position.revision;
+        let rebuilt = self
+            .rebuild
+            .continue_with_newest(self.found.take(), self.arguments.from_cluster, agreed)?;
+        if had_others {
+            self.output
+                .log(StepStatus::Warning, PHASE, OTHER_HOSTS_ADVICE, json!({}));
+        }
+        Ok(rebuilt)
+    }
+}
+
+/// What happens on the host with the newest data.
+pub(crate) fn describe_rebuild(decision: &Decision) -> String {
+    format!(
+        "start a cluster of one from {}, at a higher revision; any old data is kept",
+        decision.newest.source.description
+    )
+}
+
+/// Starts the timers and the archiver, and records the membership. No failing check may hold up a recovery.
+fn start_other_units(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
+    let arguments = BootstrapArguments {
+        plan: false,
+        overwrite_drift: false,
+        wait: WAIT,
+        recreate: None,
+        checked: true,
+        is_first_boot: false,
+    };
+    if bootstrap::run(global, &arguments, output)? == Exit::Done {
+        return Ok(());
+    }
+    let cause = "the member serves, but its timers were not started because of the conflicts above";
+    Err(CommandError::new(ErrorKind::PartlyDone, cause).hint(Hint::run(
+        "resolve them, and run",
+        shell_command!["provision", "bootstrap"],
+    )))
+}
+
+/// Until the new cluster has a backup, another loss would go back to the old one.
+fn back_up(rebuild: &Rebuild<'_>, output: &Output) {
+    let backup = &rebuild.spec.backup;
+    if !backup.enabled {
+        return;
+    }
+    let unit = Subprocess::new("systemctl").args(["start", "holdfast-backup.service"]);
+    let (status, text) = match unit.timeout(backup.timeout.as_duration()).run() {
+        Ok(_) => (StepStatus::Changed, "made the first backup"),
+        Err(_) => (
+            StepStatus::Warning,
+            "the first backup failed; see: journalctl -u holdfast-backup",
+        ),
+    };
+    output.log(status, "backup", text, json!({}));
+}
+
+fn show_result(situation: &Situation, rebuilt: Option<&Rebuilt>, output: &Output) -> Exit {
+    let diagnosis = situation.diagnose();
+    output.line(&diagnosis.headline());
+    output.result(json!({ "diagnosis": diagnosis.json(), "revision": rebuilt.map(|rebuilt| rebuilt.data.revision) }));
+    diagnosis.exit()
+}

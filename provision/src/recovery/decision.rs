@@ -1,0 +1,222 @@
+//! Chooses the way back to one healthy cluster. Does no I/O.
+
+use crate::backup::newest::{Comparison, Found, Position, Source, SourceKind, Survey, UnreadKind};
+use crate::command::guard::Loss;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::config::{ClusterId, StoragePrefix};
+use crate::diagnosis::{Condition, Member, Situation, State};
+
+/// What the hosts must read before a decision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// A serving cluster has every acknowledged write, so no backup is needed.
+    Members,
+    Everything,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// The cluster serves. Its other members start, or join anew.
+    Keep,
+    /// A quorum of this many voters has its data, so starting them loses nothing.
+    Start { voters: usize },
+    /// The host with the newest data becomes a cluster of one, which the others join.
+    Rebuild,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Decision {
+    pub(crate) way: Way,
+    pub(crate) newest: Found,
+    /// The hosts that move their data aside, and join anew.
+    pub(crate) given_up: Vec<String>,
+    pub(crate) losses: Vec<Loss>,
+    /// Also has the members whose hosts have made no survey.
+    pub(crate) comparison: Comparison,
+}
+
+impl Decision {
+    /// Whether any data is replaced, so that the operator must confirm it.
+    pub(crate) fn replaces_data(&self) -> bool {
+        self.way == Way::Rebuild || !self.given_up.is_empty()
+    }
+}
+
+/// # Errors
+/// When the cluster may be serving, although that cannot be seen.
+pub(crate) fn required_reading(situation: &Situation) -> Result<Reading, CommandError> {
+    match situation.diagnose().findings.first() {
+        Some(finding) if finding.state == State::Unknown => {
+            let refusal = finding.error(ErrorKind::RefusedForSafety);
+            let delete = |file| {
+                Hint::text(format!(
+                    "if such a host is lost for good, switch it off or delete it from {file}"
+                ))
+            };
+            Err(refusal.with_hints(situation.file.as_ref().map(delete)))
+        }
+        _ if situation.serving_clusters().is_empty() => Ok(Reading::Everything),
+        _ => Ok(Reading::Members),
+    }
+}
+
+/// With `must_rebuild`, a new cluster is made even if a quorum could start.
+pub(crate) fn decide(
+    situation: &Situation,
+    mut comparison: Comparison,
+    must_rebuild: bool,
+) -> Result<Decision, CommandError> {
+    for member in &situation.members {
+        if comparison.survey_of(&member.name).is_none() {
+            comparison
+                .surveys
+                .push((member.name.clone(), survey_from_outside(member)));
+        }
+    }
+    let newest = comparison.newest()?;
+    let cluster = newest.source.origin.cluster;
+    let surveyed = with_surveys(situation, &comparison);
+
+    let is_serving = situation.serving_clusters().contains_key(&cluster);
+    let voters = match comparison.survey_of(&newest.host) {
+        Some(survey) if !is_serving && !survey.voters.is_empty() => survey.voters.clone(),
+        _ => surveyed.voters(Some(cluster)),
+    };
+
+    // A quorum has every acknowledged write. If a backup or the archive is ahead all the same, its disks were rolled back.
+    // If the host has recorded another cluster than its data has, a rebuild was interrupted there.
+    let recorded = situation.member(&newest.host).and_then(|member| member.cluster);
+    let can_start = newest.source.kind == SourceKind::Member
+        && recorded.is_none_or(|recorded| recorded == cluster)
+        && surveyed.can_have_quorum(Some(cluster), &voters);
+    let way = if is_serving {
+        Way::Keep
+    } else if can_start && !must_rebuild {
+        Way::Start { voters: voters.len() }
+    } else {
+        Way::Rebuild
+    };
+    refuse_if_out_of_reach(situation, way, &newest)?;
+
+    let keeps_data = |member: &Member| match way {
+        Way::Rebuild => member.name == newest.host,
+        Way::Keep | Way::Start { .. } => can_continue_in(member, cluster, &voters),
+    };
+    let given_up = surveyed
+        .select(|member| member.observation.is_some() && member.condition != Condition::Empty && !keeps_data(member));
+    let given_up: Vec<String> = given_up.iter().map(|member| member.name.clone()).collect();
+
+    // Members of the cluster that continues lose nothing: they get each other's entries.
+    let mut discarded = comparison.clone();
+    if way != Way::Rebuild {
+        let is_foreign = |host: &str| {
+            surveyed
+                .member(host)
+                .is_some_and(|member| member.cluster != Some(cluster))
+        };
+        for (host, survey) in &mut discarded.surveys {
+            let is_discarded = given_up.contains(host) && is_foreign(host);
+            survey
+                .sources
+                .retain(|source| is_discarded && source.kind == SourceKind::Member);
+            survey
+                .unread
+                .retain(|unread| is_discarded && unread.kind == UnreadKind::Member);
+        }
+    }
+    let losses = [
+        discarded.unread_losses(&newest.source),
+        discarded.diverged_losses(&newest.source),
+    ]
+    .concat();
+    Ok(Decision {
+        way,
+        newest,
+        given_up,
+        losses,
+        comparison,
+    })
+}
+
+/// What is known about the data of a member whose host has made no survey.
+fn survey_from_outside(member: &Member) -> Survey {
+    if let Some((cluster, revision)) = member.cluster.zip(member.revision) {
+        let origin = StoragePrefix {
+            cluster,
+            incarnation: None,
+        };
+        return Survey {
+            sources: vec![Source::member(origin, Position::committed(0, 0, revision))],
+            ..Survey::default()
+        };
+    }
+    match &member.condition {
+        Condition::Empty => Survey::default(),
+        Condition::Damaged(damage) => Survey::unread_member(UnreadKind::DamagedMember, damage.clone()),
+        Condition::Unreachable => Survey::unread_member(UnreadKind::LostMember, "it does not respond".to_owned()),
+        _ => Survey::unread_member(UnreadKind::Member, "only its own host can read its data".to_owned()),
+    }
+}
+
+/// Reading the data shows damage that no server has met yet, and the cluster of a host that has recorded none.
+fn with_surveys(situation: &Situation, comparison: &Comparison) -> Situation {
+    let mut situation = situation.clone();
+    for member in &mut situation.members {
+        let Some(survey) = comparison.survey_of(&member.name) else {
+            continue;
+        };
+        if let Some(own) = survey.sources.iter().find(|source| source.kind == SourceKind::Member) {
+            member.cluster = Some(own.origin.cluster);
+        }
+        if let Some(damaged) = survey
+            .unread
+            .iter()
+            .find(|unread| unread.kind == UnreadKind::DamagedMember)
+        {
+            member.condition = Condition::Damaged(damaged.why.clone());
+        }
+    }
+    situation
+}
+
+fn can_continue_in(member: &Member, cluster: ClusterId, voters: &[String]) -> bool {
+    let is_of_cluster = member.cluster.is_none_or(|own| own == cluster);
+    match member.condition {
+        Condition::Serving | Condition::Unknown(_) => is_of_cluster,
+        Condition::NoLeader | Condition::Stopped => is_of_cluster && voters.contains(&member.name),
+        Condition::Damaged(_) | Condition::Empty | Condition::Unreachable => false,
+    }
+}
+
+/// Refuses a way that needs a step on a host where this command cannot run.
+fn refuse_if_out_of_reach(situation: &Situation, way: Way, newest: &Found) -> Result<(), CommandError> {
+    // With a file, the other hosts join through a serving one.
+    let is_usable = |member: &Member| {
+        member.observation.is_some() && member.is_serving() && member.cluster == Some(newest.source.origin.cluster)
+    };
+    if way == Way::Keep && situation.file.is_some() && situation.select(is_usable).is_empty() {
+        let login = situation.member(&newest.host).and_then(|member| member.login.clone());
+        let cause = format!(
+            "the cluster serves on {}, but no host of a serving member can be observed",
+            newest.host
+        );
+        return Err(CommandError::refused(cause).with_hints(login.map(|login| Hint::run("check", login))));
+    }
+
+    for member in situation.select(|member| member.observation.is_none()) {
+        let name = &member.name;
+        if way != Way::Keep && member.is_serving() {
+            let cause = format!("{name} serves a former cluster, so starting the newer one would make two");
+            let stop = shell_command!["systemctl", "disable", "--now", "holdfast.service"];
+            return Err(CommandError::refused(cause).hint(Hint::run(format!("first run on {name}"), stop)));
+        }
+        if way == Way::Rebuild && *name == newest.host {
+            let cause = format!("{name} has newer data, at revision {}", newest.source.position.revision);
+            return Err(CommandError::refused(cause).hint(Hint::run(
+                format!("run on {name}"),
+                shell_command!["provision", "recover"],
+            )));
+        }
+    }
+    Ok(())
+}

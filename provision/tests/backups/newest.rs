@@ -1,0 +1,163 @@
+//! `provision recover` and `provision restore` choose the newest data among a member, its backups and the log archive.
+
+use std::path::{Path, PathBuf};
+
+use nix::sys::signal::Signal;
+
+use crate::archive::next_second;
+use crate::disaster::{run, run_restore};
+use crate::host::{CommandOutput, Host, flip_bit};
+use crate::member::{Member, cluster, single_member, start};
+
+const ARCHIVE: &str = "[backup]\narchive = { enabled = true, interval = \"1s\" }\n";
+const CONFIRM: &str = "--confirm=holdfast-cluster";
+
+fn archive(host: &Host) {
+    next_second();
+    host.backup("archive", &["--once"]).expect(0);
+}
+
+fn files_in(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).expect("a directory");
+    entries.map(|entry| entry.expect("an entry").path()).collect()
+}
+
+fn segments(host: &Host) -> Vec<PathBuf> {
+    files_in(&files_in(&host.backups().join("log"))[0])
+}
+
+/// Writes a key, and returns the segments that have it.
+fn put_and_archive(host: &Host, member: &Member, key: &str) -> Vec<PathBuf> {
+    let before = segments(host);
+    member.put(key, "x");
+    archive(host);
+    segments(host)
+        .into_iter()
+        .filter(|path| !before.contains(path))
+        .collect()
+}
+
+fn lose_data(member: &mut Member) {
+    member.stop(Signal::SIGKILL);
+    std::fs::remove_dir_all(member.data.join("member")).expect("removed");
+}
+
+fn chosen_kind(output: &CommandOutput) -> &str {
+    let chosen = output
+        .lines
+        .iter()
+        .find(|line| line["chosen"] == true)
+        .expect("a choice");
+    chosen["source"]["kind"].as_str().expect("a kind")
+}
+
+#[test]
+fn survivor_and_archive_together_cross_a_gap_that_neither_crosses_alone() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut members = cluster(dir.path(), &[]);
+    let mut survivor = members.remove(0);
+    let (host, other) = (
+        Host::for_member(&survivor, ARCHIVE),
+        Host::named(&members[0], "n2", ARCHIVE),
+    );
+    archive(&other);
+    let gap = put_and_archive(&other, &members[0], "in the gap");
+    assert!(survivor.get("in the gap").is_some());
+    let port = survivor.port();
+    survivor.stop(Signal::SIGTERM);
+    put_and_archive(&other, &members[0], "only archived");
+    drop(members);
+    gap.iter().for_each(|path| std::fs::remove_file(path).expect("removed"));
+    host.copy_backups_of(&other);
+
+    let data = survivor.kill();
+    run(&host, "recover", &data, &[])
+        .expect(3)
+        .expect_text("--no-service --confirm holdfast-cluster");
+    let recovered = run(&host, "recover", &data, &[CONFIRM]).expect(0);
+    assert_eq!(chosen_kind(&recovered), "member-and-archive");
+    let alone = start(&data, "n1", port, &[]);
+    assert!(alone.get("in the gap").is_some() && alone.get("only archived").is_some());
+}
+
+#[test]
+fn survivor_keeps_a_write_whose_commit_it_has_not_recorded() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut members = cluster(dir.path(), &[]);
+    members.sort_by_cached_key(|member| member.id() != member.leader());
+    // With two members left, the follower has logged every acknowledged write.
+    members.pop().expect("a follower").kill();
+    let follower = members.pop().expect("a follower");
+    let (host, port) = (Host::for_member(&follower, ""), follower.port());
+    members[0].put("last", "x");
+    let data = follower.kill();
+    drop(members);
+
+    let recovered = run(&host, "recover", &data, &[CONFIRM]).expect(0);
+    assert_eq!(chosen_kind(&recovered), "member");
+    assert!(start(&data, "n1", port, &[]).get("last").is_some());
+}
+
+#[test]
+fn plain_restore_applies_the_archive_and_says_what_it_undoes() {
+    let (_dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, ARCHIVE);
+    archive(&host);
+    put_and_archive(&host, &member, "archived");
+    member.fill(3, 1);
+    member.stop(Signal::SIGKILL);
+
+    // The member has its data, so there is nothing to replace.
+    run(&host, "recover", &member.data, &["--plan"])
+        .expect(4)
+        .expect_text("start the member");
+    let named = run(&host, "restore", &member.data, &[&host.names()[0], "--plan"]).expect(4);
+    named.expect_text("undoes 4 writes in its member");
+    named.expect_text("and the log archive");
+
+    run_restore(&host, &member.data, &[])
+        .expect(0)
+        .expect_text("undoes 3 writes in its member");
+    member.restart();
+    assert!(member.get("archived").is_some() && member.get("key-2").is_none());
+}
+
+#[test]
+fn damaged_backup_is_passed_over_only_with_consent() {
+    let (_dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    member.fill(2, 1);
+    host.backup("create", &[]).expect(0);
+    flip_bit(&host.backups().join(&host.names()[1]).join("snapshot.db"));
+    lose_data(&mut member);
+
+    // The first command marks the backup as damaged, which must not hide it from the second.
+    for command in ["recover", "restore"] {
+        let refused = run(&host, command, &member.data, &[CONFIRM]).expect(8);
+        refused.expect_text("2 writes more");
+        refused.expect_text(&format!("{CONFIRM} --allow discard:backups"));
+    }
+    run(&host, "recover", &member.data, &[CONFIRM, "--allow=discard:backups"]).expect(0);
+    member.restart();
+    assert!(member.get("key-0").is_some());
+}
+
+#[test]
+fn damaged_segment_costs_only_the_writes_from_there_on() {
+    let (_dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, ARCHIVE);
+    archive(&host);
+    put_and_archive(&host, &member, "before");
+    put_and_archive(&host, &member, "damaged")
+        .iter()
+        .for_each(|path| flip_bit(path));
+    lose_data(&mut member);
+
+    run(&host, "recover", &member.data, &[CONFIRM])
+        .expect(8)
+        .expect_text("wrong checksum");
+    run(&host, "recover", &member.data, &[CONFIRM, "--allow=discard:backups"]).expect(0);
+    member.restart();
+    assert!(member.get("before").is_some() && member.get("damaged").is_none());
+}
