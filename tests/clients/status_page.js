@@ -1,5 +1,6 @@
 // Uses the status page in a browser: status_page.js URL [USER:PASSWORD]
 // or, to stop the members of a cluster of three, the page's own first: status_page.js URL --faults NAME=PID...
+// or, to wait for a headline: status_page.js URL --headline TEXT
 const assert = require('assert');
 const { existsSync } = require('fs');
 const path = require('path');
@@ -33,6 +34,11 @@ async function faults(page) {
 
   process.kill(second.pid, 'SIGKILL');
   await says(page, 'state', `There is no leader. ${second.name} is down`);
+}
+
+async function headline(page) {
+  await page.goto(`${url}/status`);
+  await says(page, 'state', process.argv.at(-1));
 }
 
 async function tour(page) {
@@ -101,7 +107,8 @@ async function main() {
   page.on('request', (request) => {
     if (new URL(request.url()).hostname !== '127.0.0.1') problems.push(`asks ${request.url()}`);
   });
-  await (user === '--faults' ? faults(page) : tour(page));
+  const scenario = { '--faults': faults, '--headline': headline }[user] ?? tour;
+  await scenario(page);
   assert.deepStrictEqual(problems, []);
   await browser.close();
   console.log('ok');

@@ -9,6 +9,8 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::{EtcdVersion, checkout};
 use prerequisites::{Need, require};
 
+use crate::quota_guard::{accepts, fill};
+
 const FIXTURE: Fixture = PRODUCTION.plaintext("the browser has no client certificate");
 
 const HOLDFAST: Product = Product::Holdfast;
@@ -76,6 +78,43 @@ async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
     let mut arguments = vec!["--faults"];
     arguments.extend(processes.iter().map(String::as_str));
     browse(&cluster.members[0], &arguments);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn headline_reports_a_full_budget() {
+    require!(Need::Clients, "node");
+    let member = FIXTURE
+        .start_with(HOLDFAST, &["--status-page", "--prefix-budgets=/a/=150000"])
+        .await;
+    fill(&member, |number| format!("/a/{number}")).await;
+    browse(&member, &["--headline", "A full budget refuses writes"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusals_are_reported_while_they_last() {
+    let flags = [
+        "--status-page",
+        "--prefix-budgets=/a/=150000",
+        "--quota-guard",
+        "--quota-backend-bytes=33554432",
+    ];
+    let member = FIXTURE.start_with(HOLDFAST, &flags).await;
+    let client = member.client();
+    let check = |guard: bool, budget: bool| {
+        let body = holdfast_tests::http::request("GET", &member.endpoint(), "/status/refusals").body;
+        let refusals: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+        assert_eq!(refusals, serde_json::json!({ "guard": guard, "budget": budget }));
+    };
+
+    // One oversized write does not make a budget full.
+    assert!(!accepts(&client, "/a/huge", 200_000).await);
+    check(false, false);
+    fill(&member, |number| format!("/a/{number}")).await;
+    check(false, true);
+    client.delete("/a/0", "").await.expect("a deletion");
+    check(false, false);
+    fill(&member, |number| format!("/b/{number}")).await;
+    check(true, false);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

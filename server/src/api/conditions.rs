@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use proto::holdfastpb::{
-    BudgetUsage, ClientCertificate, ClientIssuer, ConditionsRequest, ConditionsResponse, ScrubRequest, ScrubResponse,
-    conditions_server,
+    BudgetUsage, ClientCertificate, ClientIssuer, ConditionsRequest, ConditionsResponse, FillingPrefix, ScrubRequest,
+    ScrubResponse, conditions_server,
 };
 use tonic::{Request, Response, Status, async_trait};
 
@@ -16,19 +16,26 @@ pub(super) struct ConditionsService {
     pub(super) member: Arc<LocalMember>,
 }
 
+/// The prefixes that the quota guard reports or refuses at this member.
+pub(super) fn filling_prefixes(member: &LocalMember) -> Vec<FillingPrefix> {
+    let state = member.state();
+    let (used, second) = (used_bytes(&state.view), member.transport.cluster_time().as_secs());
+    let report = |quota| rule::report(quota, &state.quota_record, used, second);
+    member.space.guarded_quota().map(report).unwrap_or_default()
+}
+
 #[async_trait]
 impl conditions_server::Conditions for ConditionsService {
     async fn get(&self, request: Request<ConditionsRequest>) -> Result<Response<ConditionsResponse>, Status> {
         let member = &self.member;
         let state = member.state();
         member.caller(&request)?.require_root(&state)?;
-        let (used, second) = (used_bytes(&state.view), member.transport.cluster_time().as_secs());
-        let report = |quota| rule::report(quota, &state.quota_record, used, second);
         let budgets = member.space.budgets();
         let budgets = budgets.iter().map(|(budget, bytes)| BudgetUsage {
             prefix: budget.prefix.clone().into(),
             bytes,
             budget: budget.bytes,
+            is_full: Some(budgets.is_full(budget)),
         });
         let earliest = member.metrics.client_certificates.earliest(clock::monotonic());
         let certificates = earliest.into_iter().map(|(name, (validity, from))| ClientCertificate {
@@ -50,11 +57,12 @@ impl conditions_server::Conditions for ConditionsService {
             header: member.header(state.view.revision()),
             damage: member.scrub.damage.load().as_deref().cloned().unwrap_or_default(),
             scrubbed: member.metrics.scrub.last_success.get(),
-            filling: member.space.guarded_quota().map(report).unwrap_or_default(),
+            filling: filling_prefixes(member),
             budgets: budgets.collect(),
             certificates: certificates.collect(),
             clients: clients.collect(),
             copy_of: member.scrub.copy_marker.sender(),
+            can_reset_guard: true,
         }))
     }
 

@@ -9,6 +9,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use serde_json::json;
 use state_machine::AlarmKind;
 
+use super::conditions::filling_prefixes;
 use crate::config::{Config, ListenTls};
 use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
@@ -116,6 +117,15 @@ impl StatusProvider for MemberPages {
 
     fn settings(&self) -> Vec<(&'static str, String)> {
         self.member.settings.borrow().labels()
+    }
+
+    fn is_guard_refusing(&self) -> bool {
+        filling_prefixes(&self.member).iter().any(|filling| filling.is_refused)
+    }
+
+    fn has_full_budget(&self) -> bool {
+        let budgets = self.member.space.budgets();
+        budgets.iter().any(|(budget, _)| budgets.is_full(budget))
     }
 
     fn connected_peers(&self) -> Vec<u64> {

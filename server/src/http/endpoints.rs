@@ -41,6 +41,16 @@ pub(crate) trait StatusProvider: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether the quota guard refuses any writes.
+    fn is_guard_refusing(&self) -> bool {
+        false
+    }
+
+    /// Whether any budget refuses writes.
+    fn has_full_budget(&self) -> bool {
+        false
+    }
+
     /// Whether the member has a leader.
     fn has_leader(&self) -> bool;
 

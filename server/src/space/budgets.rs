@@ -1,54 +1,92 @@
 //! The size of the current keys and values under each prefix that has a budget.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use mvcc::{MvccError, RevisionEvents, View};
 
 use crate::config::PrefixBudget;
 use crate::telemetry::usage::{ScanOptions, UsageByPrefix};
 
+/// A budget with less room than this, and less than a hundredth of its size, is full even before it refuses a write.
+const ROOM_BYTES_MIN: u64 = 4096;
+
 /// Only `apply_thread` updates the sizes, before it responds to a write. While a reload measures a new prefix, its
 /// size is only the change since the measured view, and can be negative.
-pub(crate) struct Budgets(Vec<(PrefixBudget, AtomicI64)>);
+pub(crate) struct Budgets(Vec<(PrefixBudget, Usage)>);
+
+#[derive(Default)]
+struct Usage {
+    bytes: AtomicI64,
+    /// What the last refused write would have added; 0 once such a write fits.
+    refused_bytes: AtomicU64,
+}
+
+impl Usage {
+    fn bytes(&self) -> u64 {
+        u64::try_from(self.bytes.load(Ordering::Relaxed)).unwrap_or(0)
+    }
+
+    fn is_full(&self, budget: &PrefixBudget) -> bool {
+        let room_min = ROOM_BYTES_MIN.min(budget.bytes / 100);
+        self.bytes() + self.refused_bytes.load(Ordering::Relaxed).max(room_min) > budget.bytes
+    }
+}
 
 impl Budgets {
     pub(crate) fn new(budgets: &[PrefixBudget]) -> Budgets {
         Budgets(
             budgets
                 .iter()
-                .map(|budget| (budget.clone(), AtomicI64::new(0)))
+                .map(|budget| (budget.clone(), Usage::default()))
                 .collect(),
         )
     }
 
     /// Each budget with the bytes that are in use.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&PrefixBudget, u64)> {
-        self.0
-            .iter()
-            .map(|(budget, used)| (budget, u64::try_from(used.load(Ordering::Relaxed)).unwrap_or(0)))
+        self.0.iter().map(|(budget, used)| (budget, used.bytes()))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    fn size_of(&self, prefix: &str) -> Option<i64> {
+    fn usage_of(&self, prefix: &str) -> Option<&Usage> {
         let (_, used) = self.0.iter().find(|(budget, _)| budget.prefix == prefix)?;
-        Some(used.load(Ordering::Relaxed))
+        Some(used)
+    }
+
+    /// Whether the budget refuses writes. Its usage alone does not show that, because it stays below the budget by up
+    /// to the size of a write.
+    pub(crate) fn is_full(&self, budget: &PrefixBudget) -> bool {
+        self.usage_of(&budget.prefix).is_some_and(|used| used.is_full(budget))
+    }
+
+    /// Records that the budget has refused a write of `added` bytes. A write that is larger than all keys of the prefix
+    /// together is itself the cause, so it does not make the budget count as full.
+    pub(crate) fn record_refusal(&self, budget: &PrefixBudget, added: u64) {
+        if let Some(used) = self.usage_of(&budget.prefix)
+            && added <= used.bytes()
+        {
+            used.refused_bytes.store(added, Ordering::Relaxed);
+        }
     }
 
     /// Those of `budgets` whose prefix is not counted here, with sizes of zero.
     pub(crate) fn missing(&self, budgets: &[PrefixBudget]) -> Budgets {
         let mut missing = Budgets::new(budgets);
-        missing.0.retain(|(budget, _)| self.size_of(&budget.prefix).is_none());
+        missing.0.retain(|(budget, _)| self.usage_of(&budget.prefix).is_none());
         missing
     }
 
     /// Adds the sizes that `other` has for the same prefixes.
     pub(crate) fn plus_sizes_of(mut self, other: &Budgets) -> Budgets {
         for (budget, used) in &mut self.0 {
-            *used.get_mut() += other.size_of(&budget.prefix).unwrap_or(0);
+            if let Some(other) = other.usage_of(&budget.prefix) {
+                *used.bytes.get_mut() += other.bytes.load(Ordering::Relaxed);
+                *used.refused_bytes.get_mut() += other.refused_bytes.load(Ordering::Relaxed);
+            }
         }
         self
     }
@@ -68,7 +106,7 @@ impl Budgets {
             let under = usage
                 .iter()
                 .filter(|(prefix, _)| prefix.starts_with(budget.prefix.as_bytes()));
-            used.store(
+            used.bytes.store(
                 under.map(|(_, usage)| usage.bytes.cast_signed()).sum(),
                 Ordering::Relaxed,
             );
@@ -79,7 +117,7 @@ impl Budgets {
     /// Accounts for `changes`, which follow the state `before`.
     pub(crate) fn update(&self, before: &View, changes: &[RevisionEvents]) -> Result<(), MvccError> {
         for (budget, used) in &self.0 {
-            let mut bytes = used.load(Ordering::Relaxed);
+            let mut bytes = used.bytes.load(Ordering::Relaxed);
             let mut seen = HashSet::new();
             // Only the last change of each key counts.
             for event in changes.iter().flat_map(|changed| &changed.events).rev() {
@@ -92,7 +130,10 @@ impl Budgets {
                 }
                 bytes -= before.current_record(key)?.map_or(0, |it| it.bytes.cast_signed());
             }
-            used.store(bytes, Ordering::Relaxed);
+            used.bytes.store(bytes, Ordering::Relaxed);
+            if !used.is_full(budget) {
+                used.refused_bytes.store(0, Ordering::Relaxed);
+            }
         }
         Ok(())
     }

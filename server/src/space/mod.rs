@@ -33,7 +33,7 @@ const BUDGET_OVERRUN_PERCENT: u64 = 110;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     Quota,
-    Budget(PrefixBudget),
+    Budget { budget: PrefixBudget, added: u64 },
 }
 
 pub(crate) struct SpaceGuard {
@@ -46,6 +46,8 @@ pub(crate) struct SpaceGuard {
     has_budgets: AtomicBool,
     notify_at: AtomicU64,
     has_grown: Notify,
+    /// Makes the quota guard forget its refusals, if this member is the leader.
+    pub(crate) reset_request: Notify,
 }
 
 /// The bytes that the thresholds refer to. Free pages are left out, because writes reuse them.
@@ -63,6 +65,7 @@ impl SpaceGuard {
             has_budgets: AtomicBool::new(!budgets.is_empty()),
             notify_at: AtomicU64::new(u64::MAX),
             has_grown: Notify::new(),
+            reset_request: Notify::new(),
         }
     }
 
@@ -147,7 +150,10 @@ impl SpaceGuard {
                 budget.bytes
             };
             if added > 0 && in_use + added > limit {
-                return Ok(Some(Refusal::Budget(budget.clone())));
+                return Ok(Some(Refusal::Budget {
+                    budget: budget.clone(),
+                    added,
+                }));
             }
         }
         // The record is outdated if the leader has no quota guard.

@@ -48,32 +48,35 @@ pub(crate) async fn run(member: &Arc<LocalMember>) {
     tokio::join!(follow_settings(member), log_changes(member));
 }
 
-/// Restarts [`lead`] whenever a reload changes the settings.
+/// Restarts [`lead`] whenever a reload changes the settings, or an operator resets the guard.
 async fn follow_settings(member: &Arc<LocalMember>) {
     let mut updates = member.settings.subscribe();
     let mut previous_quota = None;
+    let mut is_reset = false;
     loop {
         let settings = updates.borrow().clone();
         let quota = settings.guarded_quota();
         let is_relaxed = previous_quota.is_some_and(|previous| quota.is_none_or(|quota| quota > previous));
         let guarding = async {
-            if is_relaxed {
+            if is_relaxed || is_reset {
                 clear_record(member).await;
             }
             previous_quota = quota;
+            is_reset = false;
             lead(&settings, member).await;
         };
         tokio::select! {
             // The change comes first, so that a scan that began with the old retention compacts nothing.
             biased;
             _ = updates.wait_for(|new| *new != settings) => {}
+            () = member.space.reset_request.notified() => is_reset = true,
             () = guarding => unreachable!("it never ends"),
         }
     }
 }
 
-/// Ends the refusals, if this member is the leader. They rest on the allowance of a quota that no longer applies, and
-/// the rule alone would keep them until the store is below 70 % of the new one.
+/// Ends the refusals, if this member is the leader. After the quota was raised or space was freed, the rule alone would
+/// keep them until the store is below 70 % of the quota.
 async fn clear_record(member: &LocalMember) {
     while member.is_leader()
         && let Err(status) = store(member, Term(member.consensus.term()), QuotaRecord::default()).await

@@ -78,7 +78,8 @@ fn check_space(
         allowed.map_err(from_request_error)?;
     }
     member.metrics.space.refused_writes.inc();
-    if let Refusal::Budget(budget) = refusal {
+    if let Refusal::Budget { budget, added } = refusal {
+        member.space.budgets().record_refusal(&budget, added);
         tracing::warn!(
             prefix = budget.prefix,
             "budget-bytes" = budget.bytes,

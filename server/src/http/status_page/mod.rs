@@ -1,6 +1,7 @@
 //! The status page: three static files for browsers. They read their data from the JSON gateway, with the permissions
 //! of the user who signs in, and never write. `/status/peers` lists the connected members, and `/status/settings` the
-//! settings in force. `/metrics` exposes both publicly as well.
+//! settings in force. `/metrics` exposes both publicly as well. `/status/refusals` says which limits refuse writes. It
+//! is public too, so it names no prefix.
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
@@ -28,6 +29,10 @@ pub(super) fn handle(member: &dyn StatusProvider, method: &Method, path: &str) -
             let peers = member.connected_peers();
             let ids: Vec<String> = peers.iter().map(u64::to_string).collect();
             let json = serde_json::json!({ "connected": ids });
+            ("application/json", json.to_string().into())
+        }
+        "/refusals" => {
+            let json = serde_json::json!({ "guard": member.is_guard_refusing(), "budget": member.has_full_budget() });
             ("application/json", json.to_string().into())
         }
         "/settings" => {

@@ -167,11 +167,12 @@ let latest = null;
 /** Updates the headline, the members and the space from what this page's own member reports. */
 async function showCluster() {
   const quick = { timeout: STATUS_TIMEOUT_MS };
-  const [own, { members }, { connected }, settings] = await Promise.all([
+  const [own, { members }, { connected }, settings, refusals] = await Promise.all([
     call("/v3/maintenance/status", {}, quick),
     call("/v3/cluster/member/list", { linearizable: false }, quick),
     call("/status/peers", null, quick),
     call("/status/settings", null, quick),
+    call("/status/refusals", null, quick),
   ]);
   members.sort((left, right) => nameOf(left).localeCompare(nameOf(right), "en", { numeric: true }));
   const others = members.filter((member) => member.ID !== own.header.member_id);
@@ -187,6 +188,8 @@ async function showCluster() {
     if (alarm) problems.push(`Alarm ${alarm}${member ? ` on ${nameOf(member)}` : ""}.`);
     else if (!error.endsWith("no leader")) problems.push(`${error}.`);
   }
+  if (refusals.guard) problems.push("The store is nearly full, and the quota guard refuses writes.");
+  if (refusals.budget) problems.push("A full budget refuses writes below its prefix.");
   if (problems.length === 0) {
     // A member whose disk hangs, or whose leader has just frozen, still reports a leader.
     await call("/v3/cluster/member/list", { linearizable: true }, quick).catch(() => {
