@@ -17,6 +17,7 @@ pub(crate) mod access;
 mod hash;
 mod log;
 mod queries;
+pub(crate) mod usage;
 
 pub(crate) use hash::KeyHash;
 pub(crate) use log::LogPosition;

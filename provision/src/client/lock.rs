@@ -81,6 +81,8 @@ pub(crate) enum ClusterLock {
     /// The cluster rejects writes, so the lock's key cannot be created. In that state only the leader's host may do
     /// maintenance, and this host's member is the leader.
     Leader,
+    /// The cluster rejects writes, and the work pauses no member, so several hosts may do it at once.
+    NotNeeded,
     Cluster(LeaseKeeper),
 }
 
@@ -304,7 +306,7 @@ impl ClusterLock {
     /// Checks that the lock is still held. The error says why the lock was lost.
     pub(crate) fn still_held(&self) -> Result<(), LockLoss> {
         match self {
-            ClusterLock::SingleMember | ClusterLock::Leader => Ok(()),
+            ClusterLock::SingleMember | ClusterLock::Leader | ClusterLock::NotNeeded => Ok(()),
             ClusterLock::Cluster(keeper) => keeper.still_held(),
         }
     }

@@ -47,7 +47,9 @@ pub(crate) fn write_refusals(status: &MemberStatus, conditions: &ConditionsRespo
     refusals
 }
 
-/// A budget refuses the write that would exceed it, so the usage stays just below the budget.
+/// Release 0.2.0 reports only the usage, which stays just below a budget that refuses writes.
 fn is_full(usage: &BudgetUsage) -> bool {
-    usage.bytes >= usage.budget - usage.budget / 100
+    usage
+        .is_full
+        .unwrap_or(usage.bytes >= usage.budget - usage.budget / 100)
 }

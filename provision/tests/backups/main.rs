@@ -5,6 +5,7 @@ mod clouds;
 mod cluster_status;
 mod disaster;
 mod formats;
+mod full_store;
 mod host;
 mod lineage_model;
 mod local;

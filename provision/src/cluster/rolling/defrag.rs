@@ -68,6 +68,24 @@ pub(crate) struct DefragOutcome {
     pub(crate) deferred: Vec<String>,
 }
 
+impl DefragOutcome {
+    /// Adds a later run. Each member keeps one result, with its size before the first run.
+    pub(crate) fn add_round(&mut self, later: DefragOutcome) {
+        self.deferred = later.deferred;
+        for result in later.done {
+            match self.done.iter_mut().find(|first| first.member == result.member) {
+                Some(first) => {
+                    *first = DefragResult {
+                        before: first.before,
+                        ..result
+                    }
+                }
+                None => self.done.push(result),
+            }
+        }
+    }
+}
+
 /// Decides on the next step. Has no side effects.
 pub(crate) fn next_step(
     view: &ClusterView,

@@ -436,7 +436,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: the alarm {{ $labels.alarm }} is raised'
           description: 'NOSPACE: all writes fail until the database is below its quota. CORRUPT: the data of the members differs.'
-          runbook: 'provision status names the member. NOSPACE: delete keys, then provision defrag --now. CORRUPT: compare the hashes of holdfast endpoint hashkv --cluster and replace the member that differs.'
+          runbook: 'provision status names the member. NOSPACE: run provision defrag --recover-space. CORRUPT: compare the hashes of holdfast endpoint hashkv --cluster and replace the member that differs.'
       - alert: EtcdMemberDamaged
         expr: |-
           holdfast_member_damaged > 0
@@ -473,7 +473,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: writes under "{{ $labels.prefix }}" are refused'
           description: 'The store is nearly full. The prefix grew by {{ with printf "max(holdfast_filling_prefix_bytes_per_hour{prefix=%q, env=~%q, holdfast_cluster=%q})" $labels.prefix (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | value | humanize1024 }}B an hour{{ end }}.'
-          runbook: 'holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
+          runbook: 'holdfast du PREFIX shows who writes there. Stop that client, delete its unneeded keys, and run provision defrag --recover-space.'
       - alert: EtcdPrefixBudgetLow
         expr: |-
           max without (instance) (<$ self.with_default_env("holdfast_budget_used_ratio")|safe $>) > 0.9

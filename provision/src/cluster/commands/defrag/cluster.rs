@@ -31,7 +31,7 @@ const HISTORY_PREFIX: &str = "/provision/history/defrag/";
 /// The operation name that is recorded in the cluster's lock.
 const OPERATION: &str = "defrag";
 /// Once all databases are below this share of their quota, the cluster accepts writes again for a while.
-pub(crate) const HEADROOM_THRESHOLD_PERCENT: u128 = 90;
+pub(super) const HEADROOM_THRESHOLD_PERCENT: u64 = 90;
 
 pub(super) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, CommandError> {
     let output = job.output;
@@ -106,6 +106,12 @@ impl<'a> ClusterDefrag<'a> {
 
     fn is_forced(&self) -> bool {
         self.arguments.now || self.arguments.recover_space
+    }
+
+    /// Whether this is a recovery that pauses no member, because none of them runs etcd.
+    pub(super) fn recovers_in_place(&self, view: &ClusterView) -> bool {
+        let is_holdfast = |member: &MemberView| member.address.as_ref().is_some_and(client::is_holdfast);
+        self.arguments.recover_space && view.members.iter().all(is_holdfast)
     }
 
     fn decide(&self, view: &ClusterView, member: u64) -> DefragDecision {
@@ -196,6 +202,7 @@ impl<'a> ClusterDefrag<'a> {
                 Err(report_skip(self.output, &holder.to_string()))
             }
             AcquireResult::HeldBy(holder) => Err(report_defer(self.output, &holder.to_string())),
+            AcquireResult::NotLeader if self.recovers_in_place(view) => Ok(ClusterLock::NotNeeded),
             AcquireResult::NotLeader => Err(report_defer(self.output, &no_space_message(view))),
         })
     }
@@ -206,12 +213,13 @@ impl<'a> ClusterDefrag<'a> {
             timeout: self.spec.defrag.timeout.as_duration(),
         };
         let mut cluster = LiveCluster::new(self.spec, self.endpoint, lock, self.output, &mut work);
-        let own = inspect_cluster(self.spec, self.endpoint)?.local_id;
+        let view = inspect_cluster(self.spec, self.endpoint)?;
+        let own = view.local_id;
         let run = DefragRun {
             decide: &|view, member| self.decide(view, member),
             only: self.arguments.endpoint.as_ref().map(|_| own),
             // In a cluster that is out of space, leadership is used in place of the lock, so leadership must not move.
-            leadership_may_move: !matches!(lock, ClusterLock::Leader),
+            leadership_may_move: !matches!(lock, ClusterLock::Leader) && !self.recovers_in_place(&view),
             // While the cluster is out of space, writes are blocked anyway, so clients gain nothing from a pause
             // between members.
             settle: if self.arguments.recover_space {
@@ -290,32 +298,30 @@ impl<'a> ClusterDefrag<'a> {
         Ok(Exit::Done)
     }
 
-    /// Clears the NOSPACE alarm if every member is below its quota again. Returns false if the alarm remains active.
-    pub(crate) fn disarm(&self) -> Result<bool, CommandError> {
+    /// Clears the NOSPACE alarm if every member is below its quota again.
+    fn disarm(&self) -> Result<(), CommandError> {
         let view = inspect_cluster(self.spec, self.endpoint)?;
-        if !view.has_alarm(Alarm::NoSpace) {
-            return Ok(true);
+        let has_headroom =
+            |status: &MemberStatus| is_below(status.size, HEADROOM_THRESHOLD_PERCENT, self.quota(status));
+        let all_have_headroom = view
+            .members
+            .iter()
+            .all(|member| member.status.as_ref().is_ok_and(has_headroom));
+        if view.has_alarm(Alarm::NoSpace) && all_have_headroom {
+            self.clear_alarm(&view)?;
         }
-        if !self.all_have_headroom(&view, |status| status.size) {
-            return Ok(false);
-        }
+        Ok(())
+    }
+
+    pub(super) fn clear_alarm(&self, view: &ClusterView) -> Result<(), CommandError> {
         let mut client = MemberClient::connect(self.endpoint)?;
         for (member, alarm) in &view.alarms {
             if *alarm == Alarm::NoSpace {
                 client.disarm_no_space(*member)?;
             }
         }
-        let text = "the NOSPACE alarm is cleared; the cluster accepts writes again";
-        self.log(StepStatus::Changed, text);
-        Ok(true)
-    }
-
-    pub(crate) fn all_have_headroom(&self, view: &ClusterView, size: impl Fn(&MemberStatus) -> ByteSize) -> bool {
-        let has_headroom = |status: &MemberStatus| has_headroom(size(status), self.quota(status));
-        view.members
-            .iter()
-            .map(|member| &member.status)
-            .all(|status| status.as_ref().is_ok_and(has_headroom))
+        self.log(StepStatus::Changed, "the NOSPACE alarm is cleared");
+        Ok(())
     }
 
     /// The member's storage quota. The quota that the member reports is preferred, because it may differ from this
@@ -325,8 +331,8 @@ impl<'a> ClusterDefrag<'a> {
     }
 }
 
-pub(crate) fn has_headroom(size: ByteSize, quota: ByteSize) -> bool {
-    u128::from(size.bytes()) * 100 < u128::from(quota.bytes()) * HEADROOM_THRESHOLD_PERCENT
+pub(super) fn is_below(size: ByteSize, percent: u64, quota: ByteSize) -> bool {
+    u128::from(size.bytes()) * 100 < u128::from(quota.bytes()) * u128::from(percent)
 }
 
 /// Earlier runs, as recorded in the cluster and, for this host's member, on this host.

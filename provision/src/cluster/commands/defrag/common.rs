@@ -21,7 +21,7 @@ pub(crate) struct DefragArguments {
     /// Defragment regardless of the thresholds, the interval and the expected pause
     #[arg(long, conflicts_with = "plan")]
     pub(super) now: bool,
-    /// Recover from the NOSPACE alarm: compact, reclaim space on every member, clear the alarm
+    /// Make a full store accept writes again; discards the history only if that helps
     #[arg(long, conflicts_with = "endpoint")]
     pub(crate) recover_space: bool,
     /// Only the member at this client URL; defaults to all members of the cluster, one after the other

@@ -4,6 +4,8 @@ mod cluster;
 mod common;
 mod recover_space;
 mod single;
+mod space_advice;
+mod space_state;
 
 pub(crate) use common::DefragArguments;
 
@@ -27,7 +29,9 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let result = decide_and_run(global, arguments, output);
-    if !arguments.plan {
+    // A store that stays full has its own alerts, and is not a failed defragmentation.
+    let stays_full = arguments.recover_space && matches!(result, Ok(Exit::Unhealthy));
+    if !arguments.plan && !stays_full {
         record_run(&arguments.state_dir, paths::DEFRAG_RUNS, &result, output);
     }
     result

@@ -1,94 +1,166 @@
-//! `provision defrag --recover-space`: recovers from the NOSPACE alarm. Writes are blocked anyway, so there is no
-//! pause between the members.
+//! `provision defrag --recover-space`: ends the refusals of NOSPACE, the quota guard and budgets, or says what will.
+//!
+//! The steps that lose nothing come first. History is discarded only if a measurement shows that this ends a refusal.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::json;
 
-use super::cluster::{ClusterDefrag, HEADROOM_THRESHOLD_PERCENT, has_headroom};
+use super::cluster::ClusterDefrag;
 use super::common::{PHASE, report_defer, report_skip};
+use super::space_advice;
+use super::space_state::{Forecast, SpaceState};
 use crate::client::{
-    Alarm, ClusterLock, ClusterView, MemberClient, MemberError, MemberStatus, MemberView, inspect_cluster,
-    no_space_advice,
+    Alarm, ClusterLock, ClusterView, LockError, MemberClient, MemberError, MemberView, WriteRefusal, no_space_advice,
 };
 use crate::clock;
 use crate::cluster::rolling::turn::show_steps_and_blockers;
-use crate::cluster::rolling::{self, GateStep, find_blockers};
+use crate::cluster::rolling::{DefragOutcome, GateStep, find_blockers};
 use crate::command::{CommandError, shell_command};
-use crate::config::{ByteSize, Compaction};
+use crate::config::Compaction;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
-/// How long members may take to delete compacted revisions, and how often to check. Some members report the freed space
-/// only after a defragmentation.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
-const DELETION_POLL: Duration = Duration::from_millis(200);
+/// Each member deletes compacted revisions at its own pace. They count as done once none has shrunk for this long.
+const DELETION_POLL: Duration = Duration::from_secs(2);
+const DELETION_POLLS_MAX: u32 = 300;
+/// Some members report freed space only after a defragmentation, which may have begun before their last deletion.
+const DEFRAG_ROUNDS_MAX: u32 = 2;
+/// How long the members may take to learn that a refusal has ended.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Revisions kept by the first compaction if the configuration does not give a number.
 const REVISIONS_KEPT: i64 = 1000;
 
-/// Compacts, reclaims space on every member and clears the alarm, or reports what prevents that.
 pub(crate) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, CommandError> {
-    if !view.has_alarm(Alarm::NoSpace) {
-        let text = "the NOSPACE alarm is not raised";
-        return Ok(report_skip(job.output, text));
+    let state = SpaceState::observe(job)?;
+    if state.refusals.is_empty() && !view.has_alarm(Alarm::Corrupt) {
+        return Ok(report_skip(job.output, "no limit on space refuses writes"));
     }
-    let compactions = compactions(&job.spec.compaction, revision(view));
-    if job.arguments.plan {
-        return Ok(show_plan(job, view, compactions.first().copied()));
+    for refusal in &state.refusals {
+        job.log(StepStatus::Warning, &refusal.to_string());
+    }
+
+    // A budget counts only the current keys, so neither a defragmentation nor a compaction changes it.
+    if !state.refusals.is_empty() && !state.is_store_full() {
+        let why = "only deleting keys or a larger budget helps";
+        let exit = report_end(job, &state)?;
+        job.output.result(json!({ "decision": "refuse", "why": why }));
+        return Ok(exit);
+    }
+
+    for member in &state.members {
+        let facts = json!({ "member": format!("{:x}", member.status.member_id) });
+        job.output
+            .log(StepStatus::Ok, PHASE, &format!("before: {member}"), facts);
     }
     let blockers = find_blockers(view, GateStep::HealthCheck);
+    if job.arguments.plan {
+        return show_plan(job, &state, blockers);
+    }
     if !blockers.is_empty() {
-        let why = blockers.join("; ");
-        return Ok(report_defer(job.output, &why));
+        return Ok(report_defer(job.output, &blockers.join("; ")));
     }
     let lock = match job.lock(view)? {
         Ok(lock) => lock,
         Err(exit) => return Ok(exit),
     };
-    report_full_members(job, view);
-    if compactions.is_empty() {
-        let text = "storage.compaction is off, or there is no history: nothing is compacted";
-        job.log(StepStatus::Skipped, text);
-    }
-    let mut outcome = None;
-    for to in compactions {
-        compact(job, to)?;
-        outcome = Some(job.defragment(&lock)?);
-        if job.disarm()? {
-            break;
+
+    let mut outcome = job.defragment(&lock)?;
+    let state = release(job, &BTreeSet::new())?;
+    if state.is_store_full() {
+        let forecast = state.forecast()?;
+        let can_shrink = outcome.done.len() == view.members.len() || job.recovers_in_place(view);
+        match reason_to_keep_history(job, &forecast, can_shrink) {
+            Some(why) => job.log(StepStatus::Skipped, &why),
+            None => discard_history(job, &lock, &forecast, &mut outcome)?,
         }
     }
-    finish(job, &lock, outcome)
+
+    let exit = report_end(job, &SpaceState::observe(job)?)?;
+    job.finish(&outcome)?;
+    Ok(exit)
 }
 
-/// Clears the alarm if possible. Members may report freed space late, so this may run one more round of defragmentation
-/// before it gives up.
-fn finish(
+/// Ends the refusals whose cause is gone, and returns the state after that. `compacted_for` has the refusals for which
+/// all history has just been discarded.
+fn release(job: &ClusterDefrag<'_>, compacted_for: &BTreeSet<WriteRefusal>) -> Result<SpaceState, CommandError> {
+    let state = SpaceState::observe(job)?;
+    let ending = state.outdated_refusals(compacted_for)?;
+    if ending.is_empty() {
+        return Ok(state);
+    }
+
+    if ending.contains(&WriteRefusal::NoSpace) {
+        job.clear_alarm(&state.view)?;
+    }
+    if ending
+        .iter()
+        .any(|refusal| matches!(refusal, WriteRefusal::Guard { .. }))
+        && let Some(leader) = state.leader_that_resets_guard()
+    {
+        MemberClient::connect(&leader.address)?.reset_quota_guard()?;
+        job.log(
+            StepStatus::Changed,
+            "the quota guard is reset, and measures growth from the current sizes",
+        );
+    }
+
+    let released = clock::wait_for(RELEASE_TIMEOUT, || {
+        SpaceState::observe(job)
+            .ok()
+            .filter(|state| state.refusals.is_disjoint(&ending))
+    });
+    released.map_or_else(|| SpaceState::observe(job), Ok)
+}
+
+/// `can_shrink` says whether the files of all members would shrink after a compaction.
+fn reason_to_keep_history(job: &ClusterDefrag<'_>, forecast: &Forecast, can_shrink: bool) -> Option<String> {
+    let why = if forecast.ending.is_empty() {
+        format!("discarding it would not help: {forecast}")
+    } else if !can_shrink {
+        let plan = shell_command!["provision", "defrag", "--plan"];
+        format!("not every member can be defragmented; see: {plan}")
+    } else if matches!(job.spec.compaction, Compaction::Off) {
+        let compact = shell_command!["holdfast", "compact", forecast.revision];
+        format!(
+            "storage.compaction is off, although {forecast}. To discard it, run {compact}, and then this command again"
+        )
+    } else {
+        return None;
+    };
+    Some(format!("the history is kept, because {why}"))
+}
+
+/// Compacts in steps, until the refusals of the forecast have ended.
+fn discard_history(
     job: &ClusterDefrag<'_>,
     lock: &ClusterLock,
-    outcome: Option<rolling::DefragOutcome>,
-) -> Result<Exit, CommandError> {
-    let mut is_cleared = outcome.is_some() && job.disarm()?;
-    let outcome = match outcome {
-        Some(outcome) if is_cleared || !wait_for_free_space(job)? => outcome,
-        _ => {
-            let outcome = job.defragment(lock)?;
-            is_cleared = job.disarm()?;
-            outcome
+    forecast: &Forecast,
+    outcome: &mut DefragOutcome,
+) -> Result<(), CommandError> {
+    job.log(StepStatus::Warning, &format!("discarding history, because {forecast}"));
+    for to in compactions(&job.spec.compaction, forecast.revision) {
+        lock.still_held().map_err(LockError::Lost)?;
+        compact(job, to)?;
+
+        let compacted_for = if to == forecast.revision {
+            forecast.ending.clone()
+        } else {
+            BTreeSet::new()
+        };
+        for _ in 0..DEFRAG_ROUNDS_MAX {
+            wait_for_deletions(job)?;
+            outcome.add_round(job.defragment(lock)?);
+            if release(job, &compacted_for)?.refusals.is_disjoint(&forecast.ending) {
+                return Ok(());
+            }
         }
-    };
-    job.finish(&outcome)?;
-    if is_cleared {
-        return Ok(Exit::Done);
     }
-    let view = inspect_cluster(job.spec, job.endpoint)?;
-    let text = still_full_advice(&view, &|status| job.quota(status));
-    job.log(StepStatus::Failed, &text);
-    Ok(Exit::Unhealthy)
+    Ok(())
 }
 
-/// The revisions to compact to, tried in order until enough space is free. The last compaction keeps no history. Writes
-/// are blocked, so every connected watcher has caught up by then.
+/// The revisions to compact to, tried in order until enough space is free. The last compaction keeps no history.
 fn compactions(compaction: &Compaction, revision: i64) -> Vec<i64> {
     let kept = match compaction {
         Compaction::Off => return Vec::new(),
@@ -102,15 +174,6 @@ fn compactions(compaction: &Compaction, revision: i64) -> Vec<i64> {
     steps
 }
 
-fn revision(view: &ClusterView) -> i64 {
-    view.members
-        .iter()
-        .flat_map(|member| &member.status)
-        .map(|status| status.revision)
-        .max()
-        .unwrap_or(0)
-}
-
 fn compact(job: &ClusterDefrag<'_>, to: i64) -> Result<(), CommandError> {
     let bar = job.output.bar(PHASE);
     bar.message(&format!("compacting to revision {to}"));
@@ -122,8 +185,6 @@ fn compact(job: &ClusterDefrag<'_>, to: i64) -> Result<(), CommandError> {
         }) => return Ok(()),
         compacted => compacted?,
     }
-    bar.message("waiting until all members have deleted the compacted revisions");
-    wait_for_free_space(job)?;
     bar.clear();
     let text = format!("compacted to revision {to}; watchers that are further behind have to start over");
     job.output
@@ -131,87 +192,70 @@ fn compact(job: &ClusterDefrag<'_>, to: i64) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Waits until all members have enough free space: each deletes compacted revisions at its own pace.
-fn wait_for_free_space(job: &ClusterDefrag<'_>) -> Result<bool, CommandError> {
-    let deadline = clock::now() + DELETION_TIMEOUT;
-    loop {
-        let view = inspect_cluster(job.spec, job.endpoint)?;
-        if job.all_have_headroom(&view, |status| status.in_use) {
-            return Ok(true);
-        }
-        if clock::now() >= deadline {
-            return Ok(false);
-        }
+fn wait_for_deletions(job: &ClusterDefrag<'_>) -> Result<(), CommandError> {
+    let bar = job.output.bar(PHASE);
+    bar.message("waiting until all members have deleted the compacted revisions");
+    let mut before = SpaceState::observe(job)?;
+    for _ in 0..DELETION_POLLS_MAX {
         std::thread::sleep(DELETION_POLL);
-    }
-}
-
-/// Reports the members that are out of space, before anything is changed.
-fn report_full_members(job: &ClusterDefrag<'_>, view: &ClusterView) {
-    for member in &view.members {
-        let Ok(status) = &member.status else {
-            continue;
-        };
-        let quota = job.quota(status);
-        if !has_headroom(status.size, quota) {
-            let text = format!("before: {}", describe_usage(member, status, quota));
-            let facts = json!({ "member": format!("{:x}", member.listed.id) });
-            job.output.log(StepStatus::Warning, PHASE, &text, facts);
+        let now = SpaceState::observe(job)?;
+        let mut members = before.members.iter().zip(&now.members);
+        if members.all(|(before, now)| now.status.in_use >= before.status.in_use) {
+            break;
         }
+        before = now;
     }
+    bar.clear();
+    Ok(())
 }
 
-fn describe_usage(member: &MemberView, status: &MemberStatus, quota: ByteSize) -> String {
-    format!(
-        "{} has a database of {} with {} in use, and a quota of {}",
-        member.name(),
-        status.size.rounded(),
-        status.in_use.rounded(),
-        quota.rounded()
-    )
+/// Reports whether writes are accepted, and otherwise what the operator can do.
+fn report_end(job: &ClusterDefrag<'_>, state: &SpaceState) -> Result<Exit, CommandError> {
+    if state.refusals.is_empty() {
+        // A member that does not respond reports no refusal either.
+        if state.view.serving().len() < state.view.members.len() {
+            let status = shell_command!["provision", "status"];
+            job.log(
+                StepStatus::Failed,
+                &format!("not every member is serving; see: {status}"),
+            );
+            return Ok(Exit::Unhealthy);
+        }
+        job.log(StepStatus::Ok, "the cluster accepts writes again");
+        return Ok(Exit::Done);
+    }
+
+    let refusals: Vec<String> = state.refusals.iter().map(WriteRefusal::to_string).collect();
+    let text = format!("not recovered: {}", refusals.join("; "));
+    job.output
+        .log(StepStatus::Failed, PHASE, &text, json!({ "refusals": state.refusals }));
+    for line in space_advice::lines(state, job.recovers_in_place(&state.view))? {
+        job.log(StepStatus::Warning, &line);
+    }
+    Ok(Exit::Unhealthy)
 }
 
-/// Advice for the operator when reclaiming space was not enough.
-fn still_full_advice(view: &ClusterView, quota: &dyn Fn(&MemberStatus) -> ByteSize) -> String {
-    let full = view.members.iter().filter_map(|member| {
-        let status = member.status.as_ref().ok()?;
-        let quota = quota(status);
-        let is_full = !has_headroom(status.size, quota);
-        is_full.then(|| describe_usage(member, status, quota))
-    });
-    let usages: Vec<String> = full.collect();
-    if usages.is_empty() {
-        return "the NOSPACE alarm stays: not every member reported its size; see: provision members".to_owned();
-    }
-    format!(
-        "the NOSPACE alarm stays, because the data takes more than {HEADROOM_THRESHOLD_PERCENT} % of the quota: {}. \
-         Delete keys, or raise storage.quota, and run this again. To raise the quota, change the cluster's file and \
-         run {}; without such a file, run provision apply --now on each host",
-        usages.join("; "),
-        shell_command!["provision", "deploy", "FILE"]
-    )
-}
-
-fn show_plan(job: &ClusterDefrag<'_>, view: &ClusterView, compaction: Option<i64>) -> Exit {
-    report_full_members(job, view);
-    let mut steps = Vec::new();
-    if let Some(to) = compaction {
-        steps.push(format!("compact to revision {to}, or further if necessary"));
-    }
+fn show_plan(job: &ClusterDefrag<'_>, state: &SpaceState, mut blockers: Vec<String>) -> Result<Exit, CommandError> {
+    let view = &state.view;
     let names: Vec<String> = view.members.iter().map(MemberView::name).collect();
-    steps.push(format!(
-        "reclaim space on {}, without pauses between the members",
-        names.join(", ")
-    ));
-    steps.push("clear the NOSPACE alarm if every member is below its quota again".to_owned());
+    let mut steps = vec![
+        format!(
+            "reclaim space on {}, without pauses between the members",
+            names.join(", ")
+        ),
+        "end the refusals if every member has enough space again".to_owned(),
+    ];
+    let forecast = state.forecast()?;
+    match reason_to_keep_history(job, &forecast, true) {
+        Some(why) => job.log(StepStatus::Skipped, &format!("at the present sizes, {why}")),
+        None => steps.push(format!("otherwise discard history, because {forecast}")),
+    }
 
-    let mut blockers = find_blockers(view, GateStep::HealthCheck);
-    if view.leader().is_some_and(|it| it.listed.id != view.local_id) {
-        let text = format!("not on this host: {}", no_space_advice(view));
-        blockers.push(text);
+    if view.has_alarm(Alarm::NoSpace) && !view.is_local_leader() && !job.recovers_in_place(view) {
+        blockers.push(format!("not on this host: {}", no_space_advice(view)));
     }
     let steps: Vec<&str> = steps.iter().map(String::as_str).collect();
-    show_steps_and_blockers(PHASE, &steps, &blockers, job.output)
+    Ok(show_steps_and_blockers(PHASE, &steps, &blockers, job.output))
 }
 
 #[cfg(test)]
