@@ -171,6 +171,10 @@ pub(super) fn advice_for(status: u16, code: &str, message: &str) -> &'static str
         (_, "PermanentRedirect" | "AuthorizationHeaderMalformed") | (301 | 307, _) => {
             "the bucket is in another region: correct backup.remote.region and endpoint"
         }
+        (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => {
+            "the object is in an archive tier: retrieve it with the store's own tools, and exclude the prefix from the \
+             bucket's lifecycle rule"
+        }
         (403, _) => "the key needs permission to put, get, list and delete objects with the prefix",
         _ => "",
     }

@@ -7,6 +7,7 @@ mod credentials;
 mod error;
 mod open;
 mod signer;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod transport;

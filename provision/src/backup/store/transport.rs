@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use certificates::TrustStore;
 use futures_util::StreamExt;
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -16,9 +17,8 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use url::Url;
@@ -26,6 +26,7 @@ use url::Url;
 use super::StoreError;
 use super::error::{RequestFailure, is_error, is_transient, parse_error_body};
 use super::signer::Md5Signer;
+use super::stall::unless_stalled;
 use crate::client::net::{HttpEndpoint, root_cause, send};
 use crate::command::CommandError;
 use crate::config::{AbsolutePath, Remote};
@@ -34,10 +35,17 @@ use crate::config::{AbsolutePath, Remote};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Connect timeout for the instance metadata service. Short, because the service may not exist.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout from the start of a request until its response begins. It is long because uploading a part may take a while.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// How many seconds each attempt of a request may go without progress, until its response begins. A lost request is
+/// repeated soon, and a slow store gets more time.
+const STALL_SECONDS: [u64; 3] = [10, 20, 40];
+/// Linux buffers up to this many bytes of a socket. Their progress is not visible, so they get extra time.
+const SEND_BUFFER_BYTES: usize = 4 << 20;
+/// The slowest upload for which that extra time is enough, in bytes per second.
+const UPLOAD_RATE_MIN: usize = 64 << 10;
+/// The extra time in which a store may join the parts of an upload.
+const COMPLETION_TIME: Duration = Duration::from_secs(120);
 /// Longest pause in the middle of a download.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum size of a response that is read into memory as a whole. It is enough for a listing of a thousand names.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
@@ -164,28 +172,42 @@ impl HttpTransport {
             CONNECT_TIMEOUT
         };
         let connect_error = |why: String| (HttpErrorKind::Connect, why);
-        let stream = endpoint
-            .connect(limit)
-            .await
-            .map_err(|error| connect_error(root_cause(&error)))?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-        let mut request = endpoint.request(&head.method, path);
         let body = body
             .collect()
             .await
             .map_err(|error| connect_error(error.to_string()))?
             .to_bytes();
-        if let Some(headers) = request.headers_mut() {
-            headers.extend(head.headers);
-            if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
-                // Google rejects a request that starts an upload without `Content-Length`.
-                headers.insert(header::CONTENT_LENGTH, 0.into());
+        let draining = Duration::from_secs((body.len().min(SEND_BUFFER_BYTES) / UPLOAD_RATE_MIN) as u64);
+        let extra_time = draining + processing_time(&head.method, &head.uri);
+
+        // All our requests can be repeated, including the deletes, which the library would give up after a timeout.
+        for seconds in STALL_SECONDS {
+            let stream = endpoint
+                .connect(limit)
+                .await
+                .map_err(|error| connect_error(root_cause(&error)))?;
+            let mut request = endpoint.request(&head.method, path);
+            if let Some(headers) = request.headers_mut() {
+                headers.extend(head.headers.clone());
+                if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
+                    // Google rejects a request that starts an upload without `Content-Length`.
+                    headers.insert(header::CONTENT_LENGTH, 0.into());
+                }
+            }
+            let stall_limit = Duration::from_secs(seconds) + extra_time;
+            if let Some(response) =
+                unless_stalled(stream, stall_limit, |stream| send(stream, request, body.clone())).await
+            {
+                return response.map_err(|error| (HttpErrorKind::Interrupted, root_cause(&*error)));
             }
         }
-        let response = timeout(REQUEST_TIMEOUT, send(stream, request, body)).await;
-        response
-            .map_err(|_| (HttpErrorKind::Timeout, "no response in time".to_owned()))?
-            .map_err(|error| (HttpErrorKind::Interrupted, root_cause(&*error)))
+
+        // The library does not retry this kind of error.
+        Err((
+            HttpErrorKind::Unknown,
+            format!("{} attempts timed out", STALL_SECONDS.len()),
+        ))
     }
 
     /// Records an error response, and rewrites its status so that the library retries transient errors.
@@ -266,6 +288,7 @@ impl HttpTransport {
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         // Amazon may send status 200 and then report an error in the body.
         let may_hide_errors = request.method() == Method::POST;
+        let body_timeout = IDLE_TIMEOUT + processing_time(request.method(), request.uri());
         let response = self.exchange(request).await.map_err(|(kind, cause)| {
             let error = HttpError::new(kind, std::io::Error::other(cause.clone()));
             self.record_failure(Some(if server == self.0.authority {
@@ -284,7 +307,7 @@ impl HttpTransport {
         }
         if !head.status.is_success() || may_hide_errors {
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect();
-            let body = timeout(IDLE_TIMEOUT, body)
+            let body = timeout(body_timeout, body)
                 .await
                 .map_err(|_| self.interrupted("no complete response in time".to_owned()))?
                 .map_err(|error| self.interrupted(root_cause(&*error)))?;
@@ -302,35 +325,25 @@ impl HttpTransport {
     }
 }
 
-fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, StoreError> {
-    let mut roots = RootCertStore::empty();
-    match ca_file {
-        Some(path) => {
-            let setup = |error: &dyn std::fmt::Display| {
-                StoreError::Setup(format!("backup.remote.ca_file {}: {error}", path.display()))
-            };
-            let certificates = CertificateDer::pem_file_iter(path).map_err(|error| setup(&error))?;
-            for certificate in certificates {
-                let certificate = certificate.map_err(|error| setup(&error))?;
-                roots.add(certificate).map_err(|error| setup(&error))?;
-            }
-            if roots.is_empty() {
-                return Err(setup(&"it contains no certificate"));
-            }
-        }
-        None => {
-            let found = rustls_native_certs::load_native_certs();
-            // Certificates that rustls cannot parse are skipped.
-            roots.add_parsable_certificates(found.certs);
-            if roots.is_empty() {
-                let text = "this host has no system CA store; install the Debian package ca-certificates, or set backup.remote.ca_file";
-                return Err(StoreError::Setup(text.to_owned()));
-            }
-        }
+/// How long the store may work on a request in silence, beyond the usual timeouts.
+fn processing_time(method: &Method, uri: &Uri) -> Duration {
+    let query = uri.query().unwrap_or_default();
+    let completes_upload = (method == Method::POST && query.contains("uploadId=")) || query.contains("comp=blocklist");
+    if completes_upload {
+        COMPLETION_TIME
+    } else {
+        Duration::ZERO
     }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| StoreError::Setup(error.to_string()))?;
-    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
+}
+
+fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, StoreError> {
+    let trusted = match ca_file {
+        Some(path) => TrustStore::from_file(path).map_err(|error| format!("backup.remote.ca_file: {error}")),
+        None => TrustStore::from_system().map_err(|_| {
+            "this host has no system CA store; install the Debian package ca-certificates, or set backup.remote.ca_file"
+                .to_owned()
+        }),
+    };
+    certificates::client_config(trusted.map_err(StoreError::Setup)?, None)
+        .map_err(|error| StoreError::Setup(error.to_string()))
 }
