@@ -28,6 +28,13 @@ pub(crate) enum BackupError {
     Tool(#[from] ToolError),
     #[error("{backup} is damaged: {damage}; it no longer counts as a backup")]
     Damaged { backup: String, damage: String },
+    #[error("{backup} cannot be read: {why}")]
+    Unreadable { backup: String, why: String },
+    #[error(
+        "the backup was saved, but a restore would prefer the earlier backup {0} in the bucket, which is ahead of this \
+         cluster. A copy of the data directory uses the same bucket, or the data directory was rolled back"
+    )]
+    OtherHistory(String),
     #[error("{0} has a wrong checksum: it is damaged, or from another cluster")]
     SegmentChecksum(String),
     #[error("{0} was removed meanwhile")]
@@ -58,9 +65,10 @@ impl Failure for BackupError {
     fn kind(&self) -> ErrorKind {
         match self {
             BackupError::Member(MemberError::Unreachable { .. }) => ErrorKind::Unhealthy,
-            BackupError::InvalidSnapshot(_) | BackupError::SuspectSource { .. } | BackupError::Damaged { .. } => {
-                ErrorKind::VerificationFailed
-            }
+            BackupError::InvalidSnapshot(_)
+            | BackupError::SuspectSource { .. }
+            | BackupError::Damaged { .. }
+            | BackupError::OtherHistory(_) => ErrorKind::VerificationFailed,
             BackupError::SegmentChecksum(_)
             | BackupError::SegmentRemoved(_)
             | BackupError::NoTimestamps
@@ -71,6 +79,7 @@ impl Failure for BackupError {
             | BackupError::CompactedMeanwhile
             | BackupError::Tool(_)
             | BackupError::NoBackup(_)
+            | BackupError::Unreadable { .. }
             | BackupError::Remote(_)
             | BackupError::Encryption(_)
             | BackupError::Segment { .. }
@@ -98,6 +107,10 @@ impl Failure for BackupError {
             BackupError::Damaged { .. } => vec![Hint::run(
                 "create another one",
                 shell_command!["provision", "backup", "create"],
+            )],
+            BackupError::OtherHistory(_) => vec![Hint::text(
+                "give this cluster another prefix in backup.remote, and make a backup; see \"Copies of a data \
+                 directory\" in the manual",
             )],
             BackupError::SegmentChecksum(_) => vec![Hint::run(
                 "move it away; this then shows what can be restored without it",

@@ -26,6 +26,7 @@ use super::snapshot::{
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
 use crate::clock::{self, Deadline};
+use crate::command::Failure;
 use crate::config::{ClusterId, KeySource, Remote, Retention, StoragePrefix};
 use crate::host::state::Sha256Hex;
 use crate::host::{ServerTool, file_error, read_secret, remove_if_present};
@@ -67,6 +68,13 @@ pub(crate) struct RemoteBackupInfo {
     /// Why `meta.json` cannot be read or parsed. Such a backup is not verified, but it may be intact.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unreadable: Option<String>,
+}
+
+impl RemoteBackupInfo {
+    /// Whether the backup is verified, or might be if it could be read.
+    pub(crate) fn may_be_valid(&self) -> bool {
+        self.verified || (self.is_complete && self.unreadable.is_some())
+    }
 }
 
 /// Opens the store of a remote.
@@ -290,7 +298,7 @@ impl<'a> RemoteBackups<'a> {
     }
 
     fn read_meta(&self, key: &str) -> Result<BackupMeta, String> {
-        let content = self.store.read_small(key).map_err(|error| error.to_string())?;
+        let content = self.store.read_small(key).map_err(|error| error.with_advice())?;
         serde_json::from_slice(&content).map_err(|error| format!("{key} cannot be parsed: {error}"))
     }
 
@@ -304,6 +312,12 @@ impl<'a> RemoteBackups<'a> {
         to: &Path,
         deadline: Deadline,
     ) -> Result<BackupMeta, BackupError> {
+        if let Some(why) = &backup.unreadable {
+            return Err(BackupError::Unreadable {
+                backup: backup.name.clone(),
+                why: why.clone(),
+            });
+        }
         match self.fetch_once(backup, to, deadline) {
             // The damage may have occurred on the way.
             Err(BackupError::Damaged { .. }) => {
@@ -429,8 +443,10 @@ impl<'a> RemoteBackups<'a> {
         dry_run: bool,
     ) -> Result<Vec<String>, BackupError> {
         let existing = self.list(Some(cluster))?;
+        // An unreadable backup may be the best one, or a base of the log archive. It stays, and replaces no other.
         let backups = existing
             .iter()
+            .filter(|backup| backup.verified || !backup.may_be_valid())
             .filter_map(|backup| {
                 Some((
                     BackupName::parse(&backup.name)?,

@@ -5,7 +5,9 @@ use std::process::Command;
 use std::sync::Arc;
 
 use holdfast_tests::tools::holdfast;
+use nix::sys::signal::Signal;
 
+use crate::archive::next_second;
 use crate::host::{Host, KEEP_ONE, flip_bit, peak_memory};
 use crate::member::{Member, follower, single_member};
 use crate::s3_server::{S3Options, S3Server, SECRET, credentials, failing_proxy, section};
@@ -197,6 +199,10 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
     let key = rcgen::KeyPair::generate().expect("a key");
     let params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
     let certificate = params.signed_by(&key, &issuer).expect("a certificate");
+    (server_config(&certificate, &key), authority.pem())
+}
+
+fn server_config(certificate: &rcgen::Certificate, key: &rcgen::KeyPair) -> Arc<rustls::ServerConfig> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -207,7 +213,7 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
             rustls::pki_types::PrivateKeyDer::try_from(key.serialize_der()).expect("a key"),
         )
         .expect("a server");
-    (Arc::new(config), authority.pem())
+    Arc::new(config)
 }
 
 #[test]
@@ -305,4 +311,120 @@ fn backup_that_was_damaged_only_in_transit_counts_again_once_it_is_verified() {
         host.backup("verify", &["--remote"]).expect(exit);
         assert_eq!(store.objects("DAMAGED").len(), marks);
     }
+}
+
+#[test]
+fn self_signed_store_certificate_is_accepted_for_its_name() {
+    let (dir, member) = follower(1, 10);
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let mut params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let certificate = params.self_signed(&key).expect("a certificate");
+    let store = S3Server::start(S3Options {
+        tls: Some(server_config(&certificate, &key)),
+        ..S3Options::default()
+    });
+    let ca = dir.path().join("ca.crt");
+    std::fs::write(&ca, certificate.pem()).expect("written");
+
+    for (name, code) in [("localhost", 0), ("127.0.0.1", 1)] {
+        let endpoint = format!("https://{name}:{}", store.address.port());
+        let more = format!("ca_file = \"{}\"", ca.display());
+        let host = Host::for_member(&member, &section(&endpoint, &credentials(dir.path(), SECRET), &more));
+        host.backup("list", &["--remote"]).expect(code);
+    }
+}
+
+#[test]
+fn hung_request_is_repeated() {
+    let (dir, member) = follower(1, 10);
+    let store = S3Server::start(S3Options {
+        hangs_once: true,
+        ..S3Options::default()
+    });
+    host(dir.path(), &member, &store, "")
+        .backup("list", &["--remote"])
+        .expect(0);
+    let requests = store.requests("GET");
+    assert_eq!(requests[0], requests[1]);
+}
+
+#[test]
+fn unreadable_backup_is_reported_and_kept_and_hides_no_other() {
+    let (dir, member) = follower(5, 10);
+    let store = S3Server::plain();
+    let section = store.section(&credentials(dir.path(), SECRET), "");
+    let host = Host::for_member(&member, &format!("{KEEP_ONE}{section}"));
+    for _ in 0..2 {
+        member.fill(1, 10);
+        host.backup("create", &[]).expect(0);
+    }
+
+    // Only the newest backup matters to the drill.
+    for (name, drill_code) in host.names().iter().zip([0, 1]) {
+        store.archive(Some(name));
+        let listed = host.backup("list", &["--remote"]).expect(0);
+        assert_eq!(listed.result()["count"], 2);
+        assert!(listed.result()["read_errors"][0].to_string().contains("archive tier"));
+        host.backup("verify", &["--remote", "--all"])
+            .expect(1)
+            .expect_text("is intact");
+        host.backup("drill", &[]).expect(drill_code);
+        host.backup("prune", &[]).expect(0).expect_text("cannot be read");
+        assert_eq!(store.objects("SHA256SUMS").len(), 2);
+        assert!(store.objects("DAMAGED").is_empty());
+    }
+
+    store.archive(None);
+    host.backup("prune", &[]).expect(0);
+    assert_eq!(store.objects("SHA256SUMS").len(), 1);
+}
+
+#[test]
+fn backup_fails_if_a_copy_of_the_data_directory_is_ahead_in_the_bucket() {
+    let (dir, mut member) = single_member(1, 10);
+    let store = S3Server::plain();
+    let host = host(dir.path(), &member, &store, "");
+    let original = dir.path().join("original");
+    member.stop(Signal::SIGTERM);
+    let copied = Command::new("cp").arg("-a").arg(&member.data).arg(&original).status();
+    assert!(copied.expect("cp runs").success());
+    member.restart();
+    member.leader();
+    member.fill(5, 10);
+    host.backup("create", &[]).expect(0);
+
+    member.stop(Signal::SIGTERM);
+    std::fs::remove_dir_all(&member.data).expect("removed");
+    std::fs::rename(&original, &member.data).expect("moved");
+    member.restart();
+    member.leader();
+    member.fill(1, 10);
+    host.backup("create", &[])
+        .expect(9)
+        .expect_text("A copy of the data directory");
+    assert_eq!(store.objects("SHA256SUMS").len(), 2);
+}
+
+#[test]
+fn segments_after_an_unreadable_backup_are_kept() {
+    let (dir, member) = single_member(1, 10);
+    let store = S3Server::plain();
+    let section = store.section(&credentials(dir.path(), SECRET), "");
+    let keeping = |keep: &str| {
+        let archive = format!("[backup]\narchive = {{ enabled = true, interval = \"1s\", keep = \"{keep}\" }}\n");
+        Host::for_member(&member, &format!("{archive}{section}"))
+    };
+    let host = keeping("1d");
+    for _ in 0..3 {
+        member.fill(1, 10);
+        host.backup("archive", &["--once"]).expect(0);
+        next_second();
+        next_second();
+    }
+
+    // The backups that the next run makes are unreadable too, so none can take the place of the first.
+    store.archive(Some("meta.json"));
+    keeping("2s").backup("archive", &["--once"]).expect(1);
+    assert_eq!(store.requests("DELETE"), Vec::<String>::new());
 }

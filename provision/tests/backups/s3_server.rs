@@ -39,6 +39,8 @@ pub(crate) struct S3Server {
 #[derive(Default)]
 struct State {
     refuses_deletes: AtomicBool,
+    /// Objects with this text in their keys are in an archive tier.
+    archived: Mutex<Option<String>>,
     /// The method, path and query of each request received so far.
     requests: Mutex<Vec<(Method, String)>>,
 }
@@ -58,6 +60,8 @@ pub(crate) struct S3Options {
     pub(crate) download_limit: Option<usize>,
     /// The first requests fail with these statuses.
     pub(crate) first_failures: Vec<StatusCode>,
+    /// Whether the first request never gets a response.
+    pub(crate) hangs_once: bool,
     /// Whether deletes report a delete marker, as they do in a bucket with versioning.
     pub(crate) is_versioned: bool,
 }
@@ -100,6 +104,11 @@ impl S3Server {
     /// Sets whether the server denies deletes from now on, as it would for an access key without the delete permission.
     pub(crate) fn refuse_deletes(&self, refuse: bool) {
         self.state.refuses_deletes.store(refuse, Ordering::SeqCst);
+    }
+
+    /// Refuses downloads of the objects with `text` in their keys, as for an archive tier. All others become readable.
+    pub(crate) fn archive(&self, text: Option<&str>) {
+        *self.state.archived.lock().expect("no panic") = text.map(str::to_owned);
     }
 
     /// The path and query of each request with this method so far, including refused ones. A listing is a `GET` with
@@ -204,6 +213,9 @@ async fn respond(
         requests.push(logged);
         requests.len() - 1
     };
+    if options.hangs_once && number == 0 {
+        return std::future::pending().await;
+    }
     if let Some(status) = options.first_failures.get(number) {
         return Ok(error_response(*status, "TryAgain", "Please try again"));
     }
@@ -223,6 +235,11 @@ async fn respond(
     }
     let query = head.uri.query().unwrap_or_default().to_owned();
     let is_download = head.method == Method::GET && query.is_empty();
+    let archived = state.archived.lock().expect("no panic").clone();
+    if is_download && archived.is_some_and(|text| head.uri.path().contains(&text)) {
+        let message = "The operation is not valid for the object's storage class";
+        return Ok(error_response(StatusCode::FORBIDDEN, "InvalidObjectState", message));
+    }
     let leaves_marker = options.is_versioned && head.method == Method::DELETE;
     let mut response = service.call(Request::from_parts(head, body.into())).await?;
     if leaves_marker {

@@ -16,7 +16,7 @@ use crate::backup::{
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
-use crate::config::{ByteSize, HttpUrl, Remote, Spec, StoragePrefix};
+use crate::config::{ByteSize, HttpUrl, Remote, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
@@ -53,6 +53,9 @@ pub(crate) struct SavedBackup {
     pub(crate) path: PathBuf,
     pub(crate) backup: BackupMeta,
     remote: Option<String>,
+    /// An earlier backup in the bucket that this cluster cannot have made.
+    #[serde(skip)]
+    rival: Option<String>,
 }
 
 pub(super) fn run(
@@ -72,6 +75,9 @@ fn create(configuration: &Configuration, arguments: &CreateArguments, output: &O
     };
     let endpoint = MemberAddress::local(&configuration.spec);
     let result = save(configuration, arguments, &endpoint, output)?;
+    if let Some(rival) = result.rival {
+        return Err(BackupError::OtherHistory(rival).into());
+    }
     output.result(json!(result));
     Ok(Exit::Done)
 }
@@ -177,10 +183,12 @@ fn save(
     let bar = output.bar(PHASE);
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let mut incarnations = catalog::recorded_incarnations(&arguments.test_paths.state_dir);
-    if let Some(remote) = remote {
-        // If the bucket fails, the upload reports it.
-        incarnations.extend(predecessors_in(remote, &mut client, output).unwrap_or_default());
-    }
+    // If the bucket fails, the upload reports it.
+    let earlier = remote
+        .and_then(|remote| backups_in(remote, &mut client, output).ok())
+        .unwrap_or_default();
+    // Only the host that has restored the cluster knows the predecessors by itself, and its backups may be pruned.
+    incarnations.extend(earlier.iter().flat_map(|meta| &meta.predecessors));
     let backup_job = BackupOptions {
         dir: arguments.backup_dir.dir(spec),
         tool: &arguments.test_paths.tool(),
@@ -256,24 +264,27 @@ fn save(
     let uploaded = uploaded.transpose()?;
     Ok(SavedBackup {
         path,
+        rival: find_rival(&meta, &earlier),
         backup: meta,
         remote: uploaded,
     })
 }
 
-/// The predecessors that other backups of the member's incarnation name. Only the host that has restored the cluster
-/// knows them by itself, and its backups may be pruned.
-fn predecessors_in(
-    remote: &Remote,
-    client: &mut MemberClient,
-    output: &Output,
-) -> Result<Vec<StoragePrefix>, BackupError> {
+/// The backups of the member's incarnation in the bucket.
+fn backups_in(remote: &Remote, client: &mut MemberClient, output: &Output) -> Result<Vec<BackupMeta>, BackupError> {
     let backups = RemoteBackups::open(remote, output.bar(PHASE))?.list(Some(client.position()?.storage_prefix()))?;
-    Ok(backups
-        .into_iter()
-        .filter_map(|backup| backup.meta)
-        .flat_map(|meta| meta.predecessors)
-        .collect())
+    Ok(backups.into_iter().filter_map(|backup| backup.meta).collect())
+}
+
+/// A backup with a quorum has every revision that was committed before it began. So if an earlier backup is ahead of it,
+/// the incarnation has two histories.
+fn find_rival(new: &BackupMeta, earlier: &[BackupMeta]) -> Option<String> {
+    if new.lacks_quorum() || new.incarnation.is_none() {
+        return None;
+    }
+    let is_ahead =
+        |other: &&BackupMeta| other.storage_prefix() == new.storage_prefix() && other.revision > new.revision;
+    earlier.iter().rfind(is_ahead).map(|other| other.name.clone())
 }
 
 fn upload(

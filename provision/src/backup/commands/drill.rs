@@ -128,10 +128,11 @@ fn test_newest_backup(
             let mut backups = remote.list(running.or(newest.map(BackupMeta::storage_prefix)))?;
             // Just after a restore, the present incarnation has no backup yet, so fall back to the incarnation of the
             // newest local backup.
-            if let Some(newest) = newest.filter(|_| !backups.iter().any(|backup| backup.verified)) {
+            if let Some(newest) = newest.filter(|_| !backups.iter().any(RemoteBackupInfo::may_be_valid)) {
                 backups = remote.list(Some(newest.storage_prefix()))?;
             }
-            let Some(backup) = backups.iter().rev().find(|backup| backup.verified) else {
+            // An unreadable newest backup fails the drill, because a restore would need it.
+            let Some(backup) = backups.iter().rfind(|backup| backup.may_be_valid()) else {
                 return Err(BackupError::NoBackup(remote.display_url()));
             };
             drill.backup.clone_from(&backup.name);

@@ -49,6 +49,7 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         let note = if is_verified { "" } else { "  NOT VERIFIED" };
         output.line(&format!("{time}  {size:>10}  {rest}{note}"));
     };
+    let mut unreadable = Vec::new();
     let (count, key, location) = if arguments.remote {
         let remote = RemoteBackups::open(remote_of(spec)?, output.bar("backup"))?;
         let backups = remote.list(None)?;
@@ -56,6 +57,13 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
             output.event(json!({ "backup": backup }));
             let rest = format!("cluster {} {}", backup.directory, backup.name);
             row(&backup.time, backup.size, rest, backup.verified);
+            if backup.is_complete
+                && let Some(why) = &backup.unreadable
+            {
+                let text = format!("{} cannot be read: {why}", backup.name);
+                output.log(StepStatus::Warning, "backup", &text, json!({}));
+                unreadable.push(text);
+            }
         }
         if let Some(text) = remote.versioning_warning() {
             output.log(StepStatus::Warning, "backup", text, json!({}));
@@ -83,7 +91,11 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         }
     }
     let newest = spans.last().map(|span| json!([span["from"], span["until"]]));
-    output.result(json!({ "count": count, key: location, "archive": newest, "spans": spans }));
+    let mut result = json!({ "count": count, key: location, "archive": newest, "spans": spans });
+    if !unreadable.is_empty() {
+        result["read_errors"] = json!(unreadable);
+    }
+    output.result(result);
     Ok(Exit::Done)
 }
 

@@ -127,7 +127,14 @@ pub(super) fn prune_remote(
     let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
     let needed = needed_by_archive(spec, dir, Some(id), output)?;
     // List the backups first, so that a refused delete cannot be due to invalid credentials.
-    remote.list(Some(id))?;
+    for backup in remote.list(Some(id))? {
+        if backup.is_complete
+            && let Some(why) = backup.unreadable
+        {
+            let text = format!("{} stays in the remote, because it cannot be read: {why}", backup.name);
+            output.log(StepStatus::Warning, PHASE, &text, json!({ "name": backup.name }));
+        }
+    }
     match remote.prune(id, spec.backup.retention, &needed, dry_run) {
         // A bucket may refuse deletes by design, so a refusal is only a warning.
         Err(error @ BackupError::Remote(StoreError::Refused { status: 400..500, .. })) => {

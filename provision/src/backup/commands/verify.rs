@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::common::{PHASE, SCRATCH, remote_of};
 use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Failure, Hint, shell_command};
@@ -103,7 +104,7 @@ fn report_verification(
     results: Vec<(String, Result<BackupMeta, BackupError>)>,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let (mut intact, mut damaged) = (0, Vec::new());
+    let (mut intact, mut damaged, mut unreadable) = (0, Vec::new(), Vec::new());
     for (name, verdict) in results {
         let (status, text) = match verdict {
             Ok(meta) => {
@@ -119,11 +120,21 @@ fn report_verification(
                 damaged.push(name.clone());
                 (StepStatus::Failed, error.with_advice())
             }
+            Err(error @ (BackupError::Unreadable { .. } | BackupError::Remote(StoreError::Refused { .. }))) => {
+                unreadable.push(name.clone());
+                (StepStatus::Failed, error.with_advice())
+            }
             Err(error) => return Err(error.into()),
         };
         output.log(status, PHASE, &text, json!({ "name": name }));
     }
-    output.result(json!({ "verified": intact, "damaged": damaged }));
+    output.result(json!({ "verified": intact, "damaged": damaged, "unreadable": unreadable }));
+    if damaged.is_empty() && !unreadable.is_empty() {
+        return Err(CommandError::failed(format!(
+            "could not read {}",
+            unreadable.join(", ")
+        )));
+    }
     Ok(if damaged.is_empty() {
         Exit::Done
     } else {

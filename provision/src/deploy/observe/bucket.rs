@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use serde::Deserialize;
+
 use crate::backup::BackupMeta;
 use crate::clock;
 use crate::config::{KeySource, StoragePrefix};
@@ -15,7 +17,7 @@ pub(crate) enum Backups {
     /// The file names no bucket, or it has no backup with the cluster's name.
     #[default]
     None,
-    /// Why the bucket cannot be listed.
+    /// Why the bucket cannot be listed, or why a backup that may be the only one of the cluster cannot be read.
     Unknown(String),
     Newest(NewestBackup),
 }
@@ -26,6 +28,13 @@ pub(crate) struct NewestBackup {
     pub(crate) time: u64,
     pub(crate) ca_fingerprint: Option<String>,
     pub(crate) is_encrypted: bool,
+}
+
+/// A part of the result of `backup list`.
+#[derive(Deserialize)]
+struct ListResult {
+    #[serde(default)]
+    read_errors: Vec<String>,
 }
 
 /// Lists the bucket from `host`. With `origin`, only that incarnation and its successors count, if they have backups.
@@ -51,6 +60,12 @@ pub(crate) fn find_backups(host: &Remote, origin: Option<StoragePrefix>) -> Resu
     }
     let mut backups = outcome.verified_backups()?;
     backups.retain(|backup| backup.cluster_name.as_deref() == Some(host.entry.spec.token.as_str()));
+    // The name of a backup's cluster is in the file that cannot be read.
+    if backups.is_empty()
+        && let Some(error) = outcome.result::<ListResult>()?.read_errors.pop()
+    {
+        return Ok(Backups::Unknown(error));
+    }
     let newest = newest(&backups, origin).or(backups.last());
     Ok(newest.map_or(Backups::None, |backup| {
         Backups::Newest(NewestBackup {

@@ -7,10 +7,10 @@ use serde_json::json;
 
 use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::backup::archive::{self, ArchiveStore, Segment, SegmentChain, SegmentWriter};
-use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage};
+use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
 use crate::backup::commands::create::base_for_archive;
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupMeta};
+use crate::backup::{self, BackupError, BackupMeta, BackupName};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
 use crate::command::{CommandError, Failure};
@@ -389,9 +389,10 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         lineage.retain_bases(|base| base.remote.is_some() == spec.backup.remote.is_some());
 
         let own = position.storage_prefix();
-        let since = lineage
-            .get(own)
-            .map_or(0, |own| own.retained_since(&spec.backup.archive, position.now));
+        let since = match lineage.get(own) {
+            Some(own) => keep_segments_since(&repository, own, position.now)?,
+            None => 0,
+        };
         self.obsolete.clear();
         // In a bucket, a predecessor may be the source of a clone, which still runs and has its own retention.
         for incarnation in lineage
@@ -433,6 +434,26 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             }
         }
     }
+}
+
+/// The Unix time from which on all segments stay. That is the start of the retention period, unless the backup before
+/// that start could not be read: the segments that continue it are needed once it is readable again.
+fn keep_segments_since(repository: &BackupRepository<'_>, own: &Incarnation, now: u64) -> Result<u64, BackupError> {
+    let since = own.retained_since(&repository.settings.archive, now);
+    let Some(remote) = &repository.remote else {
+        return Ok(since);
+    };
+
+    // A read may fail only once, so this listing is compared with the one from which `own` was built.
+    for backup in remote.list(Some(own.id))?.iter().rev() {
+        let time = BackupName::parse(&backup.name).map_or(0, |name| name.unix_seconds);
+        match own.bases.iter().find(|base| base.meta.name == backup.name) {
+            Some(base) if base.meta.usable_from() <= since => break,
+            None if backup.may_be_valid() && time <= since => return Ok(time.saturating_sub(IDLE_INTERVAL.as_secs())),
+            _ => {}
+        }
+    }
+    Ok(since)
 }
 
 /// The failed call, if a backup or the archive has failed because of a member.
