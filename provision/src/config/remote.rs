@@ -110,6 +110,15 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
+    /// The credentials and the decryption key, as far as a host stores them.
+    pub(crate) fn secrets(&self) -> impl Iterator<Item = &SecretSource> {
+        let credentials = match &self.credentials {
+            KeySource::Instance => None,
+            KeySource::Secret(source) => Some(source),
+        };
+        credentials.into_iter().chain(&self.identity)
+    }
+
     /// The systemd credentials for units that only write backups.
     pub(crate) fn writing_credentials(&self) -> Vec<&str> {
         match &self.credentials {

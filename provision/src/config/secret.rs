@@ -28,6 +28,14 @@ impl SecretSource {
         }
     }
 
+    /// Where a host stores the secret permanently.
+    pub(crate) fn stored_path(&self) -> String {
+        match self {
+            SecretSource::Credential(name) => format!("/etc/credstore/{name}"),
+            SecretSource::File(path) => path.to_string(),
+        }
+    }
+
     /// The path of the file, or `None` if the secret is a systemd credential.
     pub(crate) fn file(&self) -> Option<&AbsolutePath> {
         match self {

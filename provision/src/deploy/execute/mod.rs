@@ -17,7 +17,7 @@ pub(crate) use finish::{
     write_and_read_key,
 };
 pub(crate) use record::{record_deployment, recorded};
-pub(crate) use retirement::retire;
+pub(crate) use retirement::{BucketSecret, delete_bucket_secrets, retire};
 
 use std::time::Duration;
 

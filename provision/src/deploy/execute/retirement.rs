@@ -1,11 +1,12 @@
-//! Stops the units of a host whose member was removed, and deletes its keys. Its data and backups stay.
+//! Stops the units of a host whose member was removed, and deletes its keys and its secrets for the bucket. Its data
+//! and backups stay.
 
 use crate::command::shell_command;
-use crate::config::{LeafRole, MemberName};
+use crate::config::{LeafRole, MemberName, Spec};
 use crate::deploy::context::Context;
 use crate::deploy::history::History;
 use crate::deploy::observe::{Host, PresentConfig, inspect};
-use crate::deploy::remote::Script;
+use crate::deploy::remote::{Remote, Script};
 use crate::deploy::{DeployError, HostEntry};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
@@ -25,8 +26,9 @@ pub(crate) fn retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: 
         Err(error) => (
             StepStatus::Warning,
             format!(
-                "its keys are still on its host, and so is the CA's key if that host had it. Repeat --remove when \
-                 the host is reachable, destroy its disk, or run {}. The cause: {error}",
+                "its keys are still on its host, and so are the CA's key and the bucket's credentials if that host had \
+                 them. Repeat --remove when the host is reachable, or destroy its disk. Otherwise replace those \
+                 credentials, and run {}. The cause: {error}",
                 shell_command!["provision", "pki", "rotate-ca", "--cluster", context.file_argument()]
             ),
         ),
@@ -72,5 +74,79 @@ fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -
         remote.run(&Script::Remove(&[pairs.as_flattened(), &others].concat()))?;
         remote.run(&Script::SyncFileSystem(dir))?;
     }
+
+    // The store can issue new credentials, but nothing replaces the last copy of a decryption key.
+    let may_delete = |secret: &BucketSecret| {
+        !secret.is_identity || secret.has_local_copy || hosts.iter().any(|host| has_identity(host, &secret.hash))
+    };
+    for path in delete_bucket_secrets(context, &remote, &spec, "members", may_delete)? {
+        let text =
+            format!("{path} stays, because it may be the last copy of a secret of the bucket. Save it, then delete it");
+        context.show(StepStatus::Warning, remote.name(), "members", &text);
+    }
     Ok(())
+}
+
+/// A file on a host with the credentials of the bucket, or with the key that decrypts its backups.
+pub(crate) struct BucketSecret {
+    /// The output of [`Script::HashFile`].
+    hash: String,
+    is_identity: bool,
+    /// Whether this machine has the same file, so that `deploy` can copy it again.
+    pub(crate) has_local_copy: bool,
+}
+
+/// Deletes the secrets of `spec` that `may_delete` accepts, and returns the paths of those that stay.
+pub(crate) fn delete_bucket_secrets(
+    context: &Context<'_>,
+    remote: &Remote,
+    spec: &Spec,
+    phase: &str,
+    may_delete: impl Fn(&BucketSecret) -> bool,
+) -> Result<Vec<String>, DeployError> {
+    let Some(bucket) = &spec.backup.remote else {
+        return Ok(Vec::new());
+    };
+    let local_files = &remote.entry.secret_files;
+    let mut kept = Vec::new();
+    for source in bucket.secrets() {
+        let path = source.stored_path();
+        let hash = remote.run(&Script::HashFile(&path))?;
+        if hash.is_empty() {
+            continue;
+        }
+
+        // If the operator works on this host, the copy and its original can be one file.
+        let is_original = std::fs::canonicalize(&path).is_ok_and(|path| {
+            local_files
+                .iter()
+                .any(|file| file.from.canonicalize().is_ok_and(|from| from == path))
+        });
+        let secret = BucketSecret {
+            is_identity: bucket.identity.as_ref() == Some(source),
+            has_local_copy: local_files
+                .iter()
+                .any(|file| file.hash().is_ok_and(|own| hash.starts_with(own.as_str()))),
+            hash,
+        };
+        if is_original || !may_delete(&secret) {
+            kept.push(path);
+            continue;
+        }
+
+        remote.run(&Script::Remove(std::slice::from_ref(&path)))?;
+        remote.run(&Script::SyncFileSystem(path.trim_end_matches(|c| c != '/')))?;
+        context.show(StepStatus::Changed, remote.name(), phase, &format!("deleted {path}"));
+    }
+    Ok(kept)
+}
+
+fn has_identity(host: &Host, hash: &str) -> bool {
+    let bucket = host.spec().backup.remote.as_ref();
+    bucket
+        .and_then(|bucket| bucket.identity.as_ref())
+        .is_some_and(|identity| {
+            let found = host.remote.run(&Script::HashFile(&identity.stored_path()));
+            found.is_ok_and(|found| found == hash)
+        })
 }

@@ -12,7 +12,7 @@ use crate::client::{
 };
 use crate::command::confirm::{finish_plan_only, prompt_yes_no, show_steps};
 use crate::command::{CommandError, ErrorKind};
-use crate::config::{Spec, TlsMode, size_warning};
+use crate::config::{Remote, SecretSource, Spec, TlsMode, size_warning};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
@@ -100,6 +100,15 @@ pub(crate) fn run(
     ));
     if spec.tls.mode == TlsMode::ClusterCa {
         output.line(&format!("Its keys in {} work until their certificates expire, or until provision pki rotate-ca. If the CA is there, move it to a member.", spec.tls.dir));
+    }
+    // This command leaves the host set up, so that `replace` can add it again.
+    let secrets = spec.backup.remote.iter().flat_map(Remote::secrets);
+    let files: Vec<String> = secrets.map(SecretSource::stored_path).collect();
+    if !files.is_empty() {
+        output.line(&format!(
+            "Its host can still use the bucket. To retire it, make sure that you have a copy, and delete there: {}",
+            files.join(", ")
+        ));
     }
     Ok(Exit::Done)
 }
