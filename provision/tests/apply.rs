@@ -231,3 +231,17 @@ fn quota_is_not_lowered_below_the_database() {
     assert_eq!(apply_with("64MiB", 70 * MIB).0, 0);
     assert_eq!(apply_with("65MiB", 70 * MIB).0, 0);
 }
+
+#[test]
+fn schedule_that_never_fires_is_refused() {
+    require!("systemctl", "systemd-sysusers", "systemd-analyze");
+    for (schedule, is_refused) in [("2020-01-01 02:00", true), ("*-02-30", true), ("*-02-29", false)] {
+        let tree = tree();
+        let config = tree.path().join("given.toml");
+        std::fs::write(&config, format!("backup.on_calendar = \"{schedule}\"\n")).expect("configuration");
+        let path = config.display().to_string();
+        let (code, output) = apply(&["sh", "-c", "exec \"$@\" --config \"$0\"", &path], tree.path());
+        assert_eq!(code != 0, is_refused, "{output}");
+        assert_eq!(output.contains("no time in the future"), is_refused, "{output}");
+    }
+}

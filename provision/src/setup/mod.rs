@@ -21,6 +21,7 @@ pub(crate) mod repair;
 pub(crate) mod retention;
 mod rolling_apply;
 mod sandbox;
+mod schedules;
 pub(crate) mod server_check;
 pub(crate) mod store;
 pub(crate) mod unit_overrides;

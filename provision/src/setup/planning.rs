@@ -17,7 +17,9 @@ use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
-use crate::setup::{drop_ins, final_steps, hidden_files, lowered_quota, retention, sandbox, store, unit_overrides};
+use crate::setup::{
+    drop_ins, final_steps, hidden_files, lowered_quota, retention, sandbox, schedules, store, unit_overrides,
+};
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
@@ -109,6 +111,7 @@ pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
     let (spec, target) = (&prepared.configuration.spec, &prepared.facts.target);
     plan.conflicts.extend(sandbox::conflicts(spec, target));
     plan.conflicts.extend(hidden_files::conflicts(spec, target));
+    plan.conflicts.extend(schedules::conflicts(prepared));
     plan.conflicts.extend(lowered_quota::conflict(spec, &prepared.facts));
     if prepared.facts.is_live() {
         plan.disk = disk_steps(spec);

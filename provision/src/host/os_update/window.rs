@@ -25,7 +25,7 @@ pub(crate) fn remaining(settings: &OsUpdates, now: u64) -> Result<Duration, OsUp
 }
 
 /// The first time of the schedule after `base`, if there is one.
-fn next_start(schedule: &Calendar, base: u64) -> Result<Option<u64>, OsUpdateError> {
+pub(crate) fn next_start(schedule: &Calendar, base: u64) -> Result<Option<u64>, OsUpdateError> {
     let output = Subprocess::new("systemd-analyze")
         .args(["calendar", &format!("--base-time=@{base}"), schedule.as_str()])
         .run()?

@@ -49,6 +49,8 @@ pub(crate) enum ConflictKind {
     OutsideSandbox(String),
     /// The quota would be lowered so far that the database fills it.
     AboveQuota { size: ByteSize, quota: ByteSize },
+    /// The `on_calendar` of this section has no time in the future.
+    NeverFires { section: &'static str, schedule: String },
 }
 
 /// The keys of a conflict in the JSON output, which `provision deploy` reads.
@@ -95,6 +97,11 @@ impl fmt::Display for Conflict {
                 "storage.quota = \"{quota}\" is too low for the database of {}, so the cluster would reject writes. \
                  Choose a higher quota, or first delete keys, compact, and run: provision defrag --now",
                 size.rounded()
+            ),
+            ConflictKind::NeverFires { section, schedule } => write!(
+                formatter,
+                "{section}.on_calendar = \"{schedule}\" has no time in the future, so its timer would never run. \
+                 Choose a schedule that repeats, such as \"Sun 03:00\""
             ),
             ConflictKind::NotAFile(kind) => {
                 write!(
