@@ -77,6 +77,8 @@ pub(crate) enum Request<'a> {
     ReplaceKeys,
     StartRotation,
     AdvanceRotation,
+    /// Backs up the member at this client URL.
+    CreateBackupOf(&'a str),
     CreateBackup {
         is_local: bool,
     },
@@ -124,6 +126,7 @@ impl<'a> Request<'a> {
                 | Request::ReplaceKeys
                 | Request::StartRotation
                 | Request::AdvanceRotation
+                | Request::CreateBackupOf(_)
                 | Request::CreateBackup { .. }
                 | Request::ListBucket
         )
@@ -192,6 +195,7 @@ impl<'a> Request<'a> {
             Request::ReplaceKeys => Line::new("pki renew --new-keys"),
             Request::StartRotation => Line::new("pki rotate-ca --start-with-new-keys"),
             Request::AdvanceRotation => Line::new("pki rotate-ca --wait=0s"),
+            Request::CreateBackupOf(url) => Line::new("backup create").values("--endpoint", [url]),
             Request::CreateBackup { is_local } => Line::new("backup create").switch("--local", is_local),
             Request::ListLocalBackups => Line::new("backup list"),
             Request::ListBucket => Line::new("backup list --remote"),

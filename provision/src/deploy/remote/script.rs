@@ -17,6 +17,7 @@ const WRITE_FILE: &str = include_str!("scripts/write-file.sh");
 const READ_FILE: &str = include_str!("scripts/read-file.sh");
 const SET_ASIDE: &str = include_str!("scripts/set-aside.sh");
 const UNITS: &str = include_str!("scripts/units.sh");
+const FENCED_MEMBER: &str = include_str!("scripts/fenced-member.sh");
 const ISSUE: &str = include_str!("scripts/issue.sh");
 
 /// Who besides root may read a file.
@@ -65,6 +66,13 @@ pub(crate) enum Script<'a> {
     DisableUnits,
     RestartArchiver,
     RunBackupUnit,
+    /// Starts the stopped member with `url` as its only client listener, and waits for its quorum. The member stops when
+    /// the run ends, which must have taken the locks.
+    StartFencedMember {
+        url: &'a str,
+        seconds: u64,
+    },
+    StopFencedMember,
     /// Runs `holdfast` as a client of the host's member.
     Client(&'a [&'a str]),
     Issue {
@@ -108,6 +116,10 @@ impl<'a> Script<'a> {
             Script::DisableUnits => Call::script(UNITS, ["disable-all"]),
             Script::RestartArchiver => Call::script(UNITS, ["restart-archiver"]),
             Script::RunBackupUnit => Call::program(["systemctl", "start", "holdfast-backup.service"]),
+            Script::StartFencedMember { url, seconds } => {
+                Call::script(FENCED_MEMBER, ["start", url, &seconds.to_string()])
+            }
+            Script::StopFencedMember => Call::script(FENCED_MEMBER, ["stop"]),
             Script::Client(arguments) => Call::program(["holdfast"]).with_arguments(arguments),
             Script::Issue { program, roles, flags } => {
                 let names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
