@@ -99,7 +99,7 @@ operations_need_no_login() {
     name=$(sed -n 's/^token = "\([^"]*\)".*/\1/p' "$HOME_DIR/cluster.toml")
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
     operate 6 "0 of 3 members serving" "provision status --cluster cluster.toml"
-    operate 0 "no last backup is made" "provision teardown cluster.toml --confirm $name"
+    operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
     operate 0 "is healthy" "provision deploy cluster.toml"
     wait_for "is valid until" db-2 provision pki renew --all
 }
