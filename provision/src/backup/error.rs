@@ -45,8 +45,6 @@ pub(crate) enum BackupError {
     NoTimestamps,
     #[error("the member belongs to a new incarnation of the cluster")]
     NewIncarnation,
-    #[error("the member could not continue alone: {0}")]
-    CannotContinueAlone(String),
     #[error("{store} already has objects at {key}, from another host of this cluster")]
     NameTaken { store: String, key: String },
     #[error(transparent)]
@@ -73,7 +71,6 @@ impl Failure for BackupError {
             | BackupError::SegmentRemoved(_)
             | BackupError::NoTimestamps
             | BackupError::NewIncarnation
-            | BackupError::CannotContinueAlone(_)
             | BackupError::NameTaken { .. } => ErrorKind::RefusedForSafety,
             BackupError::Member(_)
             | BackupError::CompactedMeanwhile

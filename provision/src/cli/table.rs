@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("grow-data", Hosts).reads(Applied),
 
     row("deploy", HostsAndCallerFiles).cluster(Own).plan(Pending).locks(&[Deploy]),
-    row("teardown", Hosts).plan(Pending).locks(&[Deploy]),
+    row("teardown", Hosts).cluster(Own).plan(Pending).locks(&[Deploy]),
     row("inspect", Nothing).reads(Edited),
     row("set-clients", Hosts).reads(Applied),
 

@@ -31,8 +31,7 @@ pub(crate) struct Health {
 }
 
 /// What the NOSPACE alarm means, and how to clear it.
-pub(crate) const OUT_OF_SPACE: &str =
-    "the cluster rejects writes; to discard its history and recover: provision defrag --recover-space";
+pub(crate) const OUT_OF_SPACE: &str = "the cluster rejects writes; to make room: provision defrag --recover-space";
 
 /// Why the health is unknown.
 #[derive(Debug, thiserror::Error)]

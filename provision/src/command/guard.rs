@@ -7,8 +7,7 @@ use std::str::FromStr;
 
 use serde_json::json;
 
-use super::confirm::confirm;
-use super::confirm::prompt_for_name;
+use super::confirm::{confirm, prompt_for_name};
 use crate::command::{CommandError, Hint, ShellCommand, rerun};
 use crate::output::{Output, StepStatus};
 

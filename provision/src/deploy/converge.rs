@@ -187,7 +187,9 @@ fn finish(
         execute::set_clients(context, hosts, &access)
     });
     let is_first = is_new || awaits_first_deployment(context, hosts);
-    if context.changes() > 0 || is_first {
+    // A full store would refuse the test key. The result reports it, with its remedy.
+    let is_full = hosts.iter().any(|host| !host.state.observation().refusals.is_empty());
+    if (context.changes() > 0 || is_first) && !is_full {
         execute::write_and_read_key(context, hosts)?;
     }
     // A recovered cluster gets its backup even if its clients are refused.

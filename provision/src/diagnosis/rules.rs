@@ -236,7 +236,16 @@ impl Situation {
             .flat_map(|observation| &observation.refusals)
             .collect();
         let causes: Vec<String> = refusals.iter().map(ToString::to_string).collect();
-        let command = self.with_file(shell_command!["provision", "defrag", "--recover-space"]);
+
+        // Space is freed only while all members serve.
+        let is_down = |member: &Member| {
+            member.observation.is_some() && !member.is_serving() && !self.deployed.new_hosts.contains(&member.name)
+        };
+        let command = if self.select(is_down).is_empty() {
+            self.with_file(shell_command!["provision", "defrag", "--recover-space"])
+        } else {
+            self.recover()
+        };
         (!causes.is_empty()).then(|| Finding::new(State::WritesRefused, causes.join(", and "), command))
     }
 

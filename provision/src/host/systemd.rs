@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use provision_base::subprocess::Subprocess;
 
-use super::dependents;
-use super::{HostError, Target, UnitAction, UnitFacts, file_error};
+use super::{HostError, Target, UnitAction, UnitFacts, dependents, file_error};
 use crate::clock;
 
 /// This directory exists if the machine was booted with systemd.

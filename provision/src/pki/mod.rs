@@ -61,8 +61,7 @@ pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 
 use std::path::PathBuf;
 
-use crate::command::rerun;
-use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind, Failure, Hint, rerun, shell_command};
 use crate::host::HostError;
 
 /// Why certificates cannot be created, read or used.

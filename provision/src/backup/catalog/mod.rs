@@ -19,8 +19,7 @@ pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
 pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan, UnusableBackup, start_of};
 
 use super::archive::{self, ArchiveStore, SegmentChain};
-use super::{BackupError, BackupInfo, RemoteBackups};
-use super::{BackupName, RemoteBackupInfo};
+use super::{BackupError, BackupInfo, BackupName, RemoteBackupInfo, RemoteBackups};
 use crate::config::{Backup, StoragePrefix};
 use crate::progress::ProgressLine;
 

@@ -8,11 +8,10 @@ use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::common::PHASE;
-use crate::backup::BackupMeta;
 use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::commands::common::BackupDirArguments;
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupInfo, RemoteBackups};
+use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackups};
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;

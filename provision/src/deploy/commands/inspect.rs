@@ -12,7 +12,6 @@ use crate::command::CommandError;
 use crate::config::{self, MemberId, Spec};
 use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, SeenClient};
 use crate::deploy::remote::PROTOCOL;
-use crate::diagnosis;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
@@ -23,7 +22,7 @@ use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
 use crate::setup::commands::adopt;
 use crate::setup::server_check;
-use crate::{clock, paths};
+use crate::{clock, diagnosis, paths};
 
 /// How long a running member may take to find its leader: it may have just started, or an election may be under way.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);

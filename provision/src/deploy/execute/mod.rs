@@ -28,10 +28,8 @@ use super::plan::{Action, Step};
 use super::remote::{Input, Outcome, Package, Progress, Readers, Remote, Request, Script};
 use crate::client::parallel_map;
 use crate::clock::{self, Deadline};
-use crate::command::Hint;
-use crate::command::shell_command;
+use crate::command::{Hint, shell_command};
 use crate::config::SecretSource;
-use crate::deploy::file::secret_path;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::{paths, version};
@@ -261,7 +259,7 @@ impl Task<'_> {
             })?;
         }
         for (source, other) in &self.host.secrets.borrowed {
-            let path = secret_path(source);
+            let path = source.stored_path();
             self.host
                 .remote
                 .write_file(&path, &other.run(&Script::ReadFile(&path))?, readers(source))?;

@@ -176,17 +176,9 @@ fn first_url(urls: &[AdvertisedUrl]) -> Option<HttpUrl> {
         .cloned()
 }
 
-/// Where a host keeps a secret.
-pub(crate) fn secret_path(source: &SecretSource) -> String {
-    match source {
-        SecretSource::Credential(name) => format!("/etc/credstore/{name}"),
-        SecretSource::File(path) => path.to_string(),
-    }
-}
-
 impl SecretFile {
     pub(crate) fn destination(&self) -> String {
-        secret_path(&self.to)
+        self.to.stored_path()
     }
 
     pub(crate) fn hash(&self) -> Result<Sha256Hex, DeployError> {

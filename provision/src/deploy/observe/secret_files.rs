@@ -2,16 +2,12 @@
 
 use std::sync::Arc;
 
-use super::Host;
-use super::{Backups, find_backups};
+use super::{Backups, Host, find_backups};
 use crate::backup::encryption;
 use crate::command::guard::{Consent, Loss};
-use crate::config::KeySource;
-use crate::config::SecretSource;
+use crate::config::{KeySource, SecretSource};
 use crate::deploy::DeployError;
-use crate::deploy::HostEntry;
 use crate::deploy::file::SecretFile;
-use crate::deploy::file::secret_path;
 use crate::deploy::remote::{Remote, Script};
 
 #[derive(Clone, Debug, Default)]
@@ -36,8 +32,8 @@ pub(super) fn find_on_other_hosts(hosts: &mut [Host]) -> Result<(), DeployError>
         .filter(|host| !host.state.has_data || !host.secrets.unavailable.is_empty())
     {
         let entry = &host.remote.entry;
-        for source in bucket_secrets(entry) {
-            let path = secret_path(source);
+        for source in entry.spec.backup.remote.iter().flat_map(|bucket| bucket.secrets()) {
+            let path = source.stored_path();
             let own = entry.secret_files.iter().find(|file| file.to == *source);
             if own.is_some_and(|file| file.from.exists()) || !host.remote.run(&Script::HashFile(&path))?.is_empty() {
                 continue;
@@ -58,17 +54,6 @@ pub(super) fn find_on_other_hosts(hosts: &mut [Host]) -> Result<(), DeployError>
         }
     }
     Ok(())
-}
-
-fn bucket_secrets(entry: &HostEntry) -> Vec<&SecretSource> {
-    let Some(bucket) = &entry.spec.backup.remote else {
-        return Vec::new();
-    };
-    let credentials = match &bucket.credentials {
-        KeySource::Secret(source) => Some(source),
-        KeySource::Instance => None,
-    };
-    credentials.into_iter().chain(&bucket.identity).collect()
 }
 
 fn unavailable(remote: &Remote, error: &DeployError) -> DeployError {

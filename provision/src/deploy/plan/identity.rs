@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Intent, Plan};
-use crate::command::Hint;
-use crate::command::{rerun, shell_command};
+use crate::command::{Hint, rerun, shell_command};
 use crate::config::{self, CheckId, ClusterId};
 use crate::deploy::DeployError;
 use crate::deploy::observe::Host;

@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 
 use super::certificates::LostCa;
 use super::{Action, Intent, Plan, certificates, identity, leader_last, running_cluster, select};
-use crate::command::ShellCommand;
 use crate::command::guard::Consent;
-use crate::command::rerun;
-use crate::command::{Hint, shell_command};
+use crate::command::{Hint, ShellCommand, rerun, shell_command};
 use crate::config::{Stage, quorum};
 use crate::deploy::observe::{Backups, ClusterMember, Host};
 

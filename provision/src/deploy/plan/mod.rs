@@ -22,9 +22,8 @@ pub(crate) use identity::refuse_foreign;
 use self::certificates::LostCa;
 use super::DeployError;
 use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};
-use crate::command::Hint;
 use crate::command::guard::{Consent, Loss};
-use crate::command::{ShellCommand, shell_command};
+use crate::command::{Hint, ShellCommand, shell_command};
 use crate::config::ClusterId;
 
 /// What the operator has allowed, and what earlier runs have recorded.

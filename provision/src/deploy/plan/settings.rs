@@ -1,8 +1,7 @@
 //! Refuses settings and packages that a host cannot take, or that would undo a change made on the host.
 
 use super::{Intent, Plan};
-use crate::command::rerun;
-use crate::command::{Hint, shell_command};
+use crate::command::{Hint, rerun, shell_command};
 use crate::config::{self, Spec};
 use crate::deploy::observe::{Host, SettingChange};
 use crate::paths;

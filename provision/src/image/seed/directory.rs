@@ -11,8 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::disk::make_disk;
 use super::user_data::{Secrets, SeededHost, check_hosts, render_all};
-use crate::command::rerun;
-use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::MemberName;
 use crate::deploy::HostEntry;
 use crate::host::{Ownership, file_error, lock, remove_if_present, replace_file};

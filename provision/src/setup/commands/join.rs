@@ -15,8 +15,7 @@ use crate::client::{
 };
 use crate::clock;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
-use crate::command::rerun;
-use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, RecordedMember, Stage, size_warning};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;

@@ -9,18 +9,17 @@ use crate::client::contact::{ContactError, contact, own_peer};
 use crate::client::{
     ClusterLock, ClusterView, MembershipClient, acquire_lock_unless_full, ensure_held, inspect_cluster,
 };
-use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::server_damage;
 use crate::output::{Output, StepStatus};
-use crate::paths;
 use crate::setup::membership::check_removal;
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 use crate::setup::repair::{LastRepair, require_agreeing_majority};
+use crate::{clock, paths};
 
 const REMOVED: &str = "this member has been removed from its cluster";
 

@@ -7,8 +7,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::command::CommandError;
-use crate::config::ByteSize;
-use crate::config::{Cluster, Spec};
+use crate::config::{ByteSize, Cluster, Spec};
 use crate::diagnosis::{self, Observation, Situation};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;

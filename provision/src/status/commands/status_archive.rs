@@ -9,9 +9,8 @@ use crate::backup::{self, BackupError};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
-use crate::host::maintenance;
 use crate::host::render::ARCHIVE_UNIT;
-use crate::host::unit_state;
+use crate::host::{maintenance, unit_state};
 use crate::output::Output;
 use crate::{clock, paths};
 

@@ -501,7 +501,7 @@ certificate     server: 90 days left";
         check(&n2_follows(None), "no leader");
         check(
             &|overview| overview.alarms = Ok(vec![Alarm::NoSpace]),
-            "alarms          NOSPACE: the cluster rejects writes; to discard its history and\n                recover: provision defrag --recover-space",
+            "alarms          NOSPACE: the cluster rejects writes; to make room: provision\n                defrag --recover-space",
         );
         check(
             &|overview| overview.units[0].is_active = false,

@@ -477,6 +477,7 @@ pub(super) mod tests {
             prefix: "/b/".into(),
             bytes: 1,
             budget: 4,
+            is_full: None,
         });
         fixture.spec.backup.archive.enabled = true;
         let collected = fixture.collect();

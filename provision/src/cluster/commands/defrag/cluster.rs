@@ -11,8 +11,8 @@ use serde_json::json;
 use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip};
 use crate::client::{
     self, AcquireResult, Alarm, ClusterLock, ClusterView, MemberAddress, MemberClient, MemberStatus, MemberView,
+    acquire_lock, inspect_cluster,
 };
-use crate::client::{acquire_lock, inspect_cluster};
 use crate::cluster::defrag_policy::{DefragDecision, DefragInputs, decide_defrag};
 use crate::cluster::rolling::turn::no_space_message;
 use crate::cluster::rolling::{
