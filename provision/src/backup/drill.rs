@@ -163,10 +163,8 @@ pub(crate) fn drill(
     let mut member = ScratchMember::start(&ScratchOptions {
         tool,
         data_dir: &data_dir,
-        wal_dir: None,
         name: NAME,
         log: &log,
-        ids: None,
         peer_port: None,
     })?;
     let timeout = STARTUP_TIMEOUT.min(deadline.remaining());

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::net::Ipv4Addr;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child as Process, Command, Stdio};
 use std::time::Duration;
@@ -27,12 +26,9 @@ const LOG_LINES_SHOWN: usize = 5;
 pub(crate) struct ScratchOptions<'a> {
     pub(crate) tool: &'a ServerTool,
     pub(crate) data_dir: &'a Path,
-    pub(crate) wal_dir: Option<&'a Path>,
     pub(crate) name: &'a str,
     /// The file to which the server's log is written.
     pub(crate) log: &'a Path,
-    /// The user and group to run as; `None` for the user and group of this process.
-    pub(crate) ids: Option<(u32, u32)>,
     /// The peer port on loopback; `None` for any free port.
     pub(crate) peer_port: Option<u16>,
 }
@@ -62,9 +58,9 @@ impl ScratchMember {
         let peer = HttpUrl::on_loopback(options.peer_port.unwrap_or(peer_port.number));
         let (client_url, peer_url) = (client.to_string(), peer.to_string());
         let data_dir = options.data_dir.display().to_string();
-        let wal_dir = options.wal_dir.map(|dir| dir.display().to_string());
+
         let members = format!("{}={peer_url}", options.name);
-        let mut flags = vec![
+        let flags = [
             ("name", options.name),
             ("data-dir", &data_dir),
             ("listen-client-urls", &client_url),
@@ -76,17 +72,11 @@ impl ScratchMember {
             ("auto-compaction-retention", "0"),
             ("log-format", "text"),
         ];
-        if let Some(wal_dir) = &wal_dir {
-            flags.push(("wal-dir", wal_dir));
-        }
         let mut command = Command::new(program);
         hide_variables(&mut command, "ETCD");
         // This process may be part of a systemd service. The temporary server must not report readiness on behalf of
         // that service.
         command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");
-        if let Some((user, group)) = options.ids {
-            command.uid(user).gid(group);
-        }
         let process = command
             .args(server_arguments(&flags))
             .stdin(Stdio::null())
