@@ -130,6 +130,14 @@ member_recovers_on_its_own_host() {
     expect 6 "Next: provision recover" db-3 provision status
     expect 0 "Healthy: 3 of 3 members serving" db-3 provision recover
     expect 0 "nothing to recover" db-3 provision recover
+
+    # A disk that was rolled back has intact files, so a start is not enough.
+    expect 0 "" db-3 sh -c 'systemctl stop holdfast && cp -a /var/lib/holdfast/member /root && systemctl start holdfast'
+    expect 0 OK db-3 holdfast put after-the-copy x
+    lead_from db-1
+    expect 0 "" db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member && mv /root/member /var/lib/holdfast'
+    expect 1 "" db-3 systemctl start holdfast
+    follow_status "db-3 has damaged data"
 }
 
 single_host_loses_its_disk() {

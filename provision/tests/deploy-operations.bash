@@ -46,6 +46,9 @@ mistakes_do_not_hurt_the_cluster() {
     deploy_with_line 8 "an address of db-1" "listen.metrics = [\"http://$NETWORK.1:2381\"]"
     deploy_with_line 7 "were rolled back" 'server.flags.client-crl-file = "/etc/passwd"'
     wait_for "3 of 3 voting members are healthy" db-1 provision members
+    # The failed run is recorded, because other hosts may have taken its file.
+    operate 8 "provision deploy cluster.toml --allow undo:2" "provision deploy cluster.toml"
+    operate 0 "is healthy" "provision deploy cluster.toml --allow undo:2"
     operate 8 "--accept-cluster" "sed 's/^token = .*/token = \"staging\"/' cluster.toml >staging.toml && provision deploy staging.toml"
     operate 8 "this file is for staging" "provision teardown staging.toml --confirm staging"
     operate 8 "this file is for staging" "provision pki issue --cluster staging.toml --out staging --role client"
@@ -60,7 +63,7 @@ mistakes_do_not_hurt_the_cluster() {
     operate 1 "--skip" "provision deploy cluster.toml"
     operate 0 "Skipped: db-3" "provision deploy cluster.toml --skip db-3"
     operate 0 "db-3" "cat cluster.secrets/client/client.env"
-    operate 0 "db-3: it is unreachable" "provision pki issue --cluster cluster.toml --out db-9 db-9.$DOMAIN $NETWORK.9"
+    operate 0 "db-3: it responds, but sshd does not listen" "provision pki issue --cluster cluster.toml --out db-9 db-9.$DOMAIN $NETWORK.9"
     operate 0 "" "cd db-9 && ls ca.crt {server,peer,client}.{crt,key}"
     on db-3 systemctl start ssh
 }
@@ -98,7 +101,7 @@ operations_need_no_login() {
     wait "$hung" || fail "status did not give up on a host that hangs"
     name=$(sed -n 's/^token = "\([^"]*\)".*/\1/p' "$HOME_DIR/cluster.toml")
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
-    operate 6 "0 of 3 members serving" "provision status --cluster cluster.toml"
+    operate 6 "the server is stopped on db-1, db-2 and db-3" "provision status --cluster cluster.toml"
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
     operate 0 "is healthy" "provision deploy cluster.toml"
     wait_for "is valid until" db-2 provision pki renew --all

@@ -86,3 +86,15 @@ previous_release_needs_downgrade_flag() {
     operate 0 "is healthy" "provision deploy cluster.toml --downgrade"
     expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
 }
+
+# The operator's machine is often upgraded before the hosts.
+hosts_of_the_previous_release_are_recovered() {
+    verify_writes
+    wait_for "3 of 3 members serving" operator provision status --cluster /root/cluster.toml
+    discard db-3
+    wait_for OK db-1 holdfast put precious kept
+    expect 0 kept db-1 holdfast get precious
+    reinstall db-2 db-3
+    follow_status "the quorum is lost"
+    expect 0 kept db-3 holdfast get precious
+}

@@ -314,8 +314,20 @@ impl HelpCache {
             }
         };
         let output = command.arg("--help").output().expect("it can be run");
-        let text = String::from_utf8(output.stdout).expect("text");
+        let mut text = String::from_utf8(output.stdout).expect("text");
         assert!(output.status.success(), "{called:?} --help: {text}");
+
+        // The help of provision has only its main commands.
+        if called == ["provision"] {
+            let further = Command::new(tools::provision())
+                .arg("commands")
+                .output()
+                .expect("it can be run");
+            text += &format!(
+                "\nFurther commands:\n{}",
+                String::from_utf8_lossy(&further.stdout).replace("\n\n", "\n")
+            );
+        }
         self.texts.borrow_mut().insert(called.to_owned(), text.clone());
         text
     }

@@ -15,13 +15,13 @@ type Group = (&'static str, &'static [&'static str]);
 
 /// All that an operator needs to learn.
 const MAIN: [Group; 4] = [
-    ("When something is wrong", &["status", "recover", "explain", "report"]),
+    ("Troubleshooting commands", &["status", "recover", "explain", "report"]),
     (
-        "Setup",
+        "Setup commands",
         &["init-config", "bootstrap", "deploy", "adopt", "image", "teardown"],
     ),
-    ("Changes and maintenance", &["plan", "apply", "check", "defrag"]),
-    ("Backups", &["backup", "restore"]),
+    ("Maintenance commands", &["plan", "apply", "check", "defrag"]),
+    ("Backup commands", &["backup", "restore"]),
 ];
 
 /// The list of `provision commands`.
@@ -118,7 +118,7 @@ mod tests {
     fn help_has_the_groups_the_options_and_the_exit_codes() {
         let help = definition().render_long_help().to_string();
         for part in [
-            "\n\nWhen something is wrong:\n  status  ",
+            "\n\nTroubleshooting commands:\n  status  ",
             "--config <FILE>",
             "\n\nExit codes:",
         ] {

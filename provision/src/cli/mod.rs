@@ -66,7 +66,7 @@ enum Command {
     InitConfig(starter::StarterArguments),
     /// Set up or change a whole cluster over ssh, from one file
     Deploy(deploy::DeployArguments),
-    /// Stop and disable a whole cluster over ssh, after a last backup
+    /// Stop and disable a whole cluster over ssh, and make a last backup with every acknowledged write
     Teardown(teardown::TeardownArguments),
     /// Print this host's state for provision deploy
     #[command(hide = true)]
@@ -323,7 +323,7 @@ mod tests {
                 "{command}"
             );
         }
-        assert!(!is_explained("provision teardown --cluster cluster.toml"));
+        assert!(!is_explained("provision plan --cluster cluster.toml"));
         assert!(!is_explained("provision restore --cluster no-id"));
         assert!(!is_explained("provision backup drill --clutter"));
     }

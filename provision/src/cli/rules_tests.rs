@@ -115,8 +115,8 @@ fn global_flag_is_refused_unless_declared() {
             };
             assert_eq!(exit(flag, ""), expected, "{flag} {}", row.name);
             assert_eq!(exit("", flag), expected, "{} {flag}", row.name);
-            // For `deploy`, the flag replaces the positional file.
-            if row.cluster.is_some() && row.name != "deploy" {
+            // For these two, the flag replaces the positional file.
+            if row.cluster.is_some() && !["deploy", "teardown"].contains(&row.name) {
                 assert_eq!(
                     exit(flag, "--cluster c.toml"),
                     Exit::BadConfiguration,

@@ -19,10 +19,10 @@ pub(crate) enum State {
     Stopped,
     NoLeader,
     WritesRefused,
-    /// It precedes the states of single members, because an outdated list of hosts can cause those.
-    FileOutdated,
     /// The data of a member is damaged, or is that of a former cluster.
     MemberUnusable,
+    /// An outdated list of hosts can cause the states below, and their commands need the current file.
+    FileOutdated,
     /// It precedes the members that are down, because the deployment was about to start them.
     DeploymentUnfinished,
     MemberDown,

@@ -14,7 +14,7 @@ use crate::client::{
 use crate::clock;
 use crate::config::{ClusterId, ClusterRecord, MemberId, Spec, Stage};
 use crate::host::facts::recorded_state;
-use crate::host::{RealHost, is_data_disk_unmounted, main_pid, server_damage};
+use crate::host::{RealHost, is_data_disk_unmounted, main_pid, server_damage, unit_failure};
 use crate::paths::SERVER_UNIT;
 
 /// The timeout of each request. A login waits for the greeting, so it is short.
@@ -117,8 +117,18 @@ fn condition_without_response(spec: &Spec, dirs: MemberDirs<'_>, error: &MemberE
         DataState::Empty | DataState::Foreign(_) => Condition::Empty,
         DataState::Incomplete(part) => Condition::Damaged(format!("{part} is missing")),
         DataState::NotADatabase => Condition::Damaged("another file is in place of the database".to_owned()),
-        DataState::Member | DataState::Unreadable => server_damage().map_or(Condition::Stopped, Condition::Damaged),
+        DataState::Member | DataState::Unreadable => server_damage()
+            .or_else(lost_entries)
+            .map_or(Condition::Stopped, Condition::Damaged),
     }
+}
+
+/// The files of a member whose disk was rolled back are intact. Only its server finds out, from the leader.
+fn lost_entries() -> Option<String> {
+    const LOSS: &str = "lost entries that it had acknowledged";
+    unit_failure(SERVER_UNIT)?
+        .contains(LOSS)
+        .then(|| format!("it has {LOSS}"))
 }
 
 /// What responds at a peer URL.

@@ -266,7 +266,7 @@ impl Situation {
             ));
         }
         if let Some(unfinished) = &self.deployed.unfinished {
-            let summary = format!("the deployment {unfinished} was interrupted, or is still running");
+            let summary = format!("the deployment {unfinished} was interrupted, has failed, or still runs");
             findings.push(Finding::new(
                 State::DeploymentUnfinished,
                 summary,

@@ -150,7 +150,9 @@ impl Situation {
     /// Whether enough voters of `cluster` have their data to elect a leader.
     pub(crate) fn can_have_quorum(&self, cluster: Option<ClusterId>, voters: &[String]) -> bool {
         let votes = |member: &Member| {
-            member.condition.has_usable_data() && member.cluster == cluster && voters.contains(&member.name)
+            // A single host records no ID.
+            let is_of_cluster = member.cluster == cluster || member.cluster.is_none();
+            member.condition.has_usable_data() && is_of_cluster && voters.contains(&member.name)
         };
         self.select(votes).len() >= quorum(voters.len())
     }

@@ -137,8 +137,7 @@ fn serving_cluster_can_need_a_deployment_a_current_file_or_a_backup() {
     );
 
     situation.deployed.unfinished = Some("by ann".to_owned());
-    let sentence =
-        "Needs attention: 3 of 3 members serving, but the deployment by ann was interrupted, or is still running.";
+    let sentence = "Needs attention: 3 of 3 members serving, but the deployment by ann was interrupted, has failed, or still runs.";
     check(
         &situation,
         Exit::ChangesPending,

@@ -5,6 +5,7 @@ use crate::command::guard::Loss;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix};
 use crate::diagnosis::{Condition, Member, Situation, State};
+use crate::output::Output;
 
 /// What the hosts must read before a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +37,13 @@ pub(crate) struct Decision {
 }
 
 impl Decision {
+    /// Prints the comparison, unless a serving cluster leaves nothing to choose.
+    pub(crate) fn show(&self, output: &Output) {
+        if self.way != Way::Keep || self.replaces_data() {
+            self.comparison.show(&self.newest, output);
+        }
+    }
+
     /// Whether any data is replaced, so that the operator must confirm it.
     pub(crate) fn replaces_data(&self) -> bool {
         self.way == Way::Rebuild || !self.given_up.is_empty()
@@ -86,7 +94,9 @@ pub(crate) fn decide(
     // A quorum has every acknowledged write. If a backup or the archive is ahead all the same, its disks were rolled back.
     // If the host has recorded another cluster than its data has, a rebuild was interrupted there.
     let recorded = situation.member(&newest.host).and_then(|member| member.cluster);
-    let can_start = newest.source.kind == SourceKind::Member
+    // A member that could not be copied, for example for lack of space, is no reason to fall back on a backup.
+    let is_any_unread = comparison.unread().any(|(_, unread)| unread.kind == UnreadKind::Member);
+    let can_start = (newest.source.kind == SourceKind::Member || is_any_unread)
         && recorded.is_none_or(|recorded| recorded == cluster)
         && surveyed.can_have_quorum(Some(cluster), &voters);
     let way = if is_serving {
@@ -112,7 +122,7 @@ pub(crate) fn decide(
         let is_foreign = |host: &str| {
             surveyed
                 .member(host)
-                .is_some_and(|member| member.cluster != Some(cluster))
+                .is_some_and(|member| member.cluster.is_some_and(|own| own != cluster))
         };
         for (host, survey) in &mut discarded.surveys {
             let is_discarded = given_up.contains(host) && is_foreign(host);

@@ -124,7 +124,10 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
 fn revision_of_16_digits_keeps_rising_from_older_data() {
     let (dir, member) = single_member(3, 10);
     let host = Host::for_member(&member, "");
-    host.backup("create", &[]).expect(0);
+    let created = host.backup("create", &[]).expect(0);
+    let [cluster, incarnation] =
+        ["cluster_id", "incarnation"].map(|key| created.result()["backup"][key].as_str().expect("an ID"));
+    let keep_stale = format!("--from-cluster={cluster}-{incarnation}");
     let low = host.names().remove(0);
     let port = member.port();
     let data = member.kill();
@@ -141,9 +144,12 @@ fn revision_of_16_digits_keeps_rising_from_older_data() {
     std::fs::create_dir(&stale).expect("a directory");
     std::fs::rename(&removed(&data)[0], stale.join("member")).expect("moved");
     std::fs::remove_dir_all(data.join("member")).expect("removed");
+    run(&host, "recover", &stale, &["--plan"])
+        .expect(4)
+        .expect_text("start a cluster of one from the local backup");
     let outputs = [
         run_restore(&host, &data, &[&low]),
-        run(&host, "recover-quorum", &stale, &CONFIRM),
+        run(&host, "recover-quorum", &stale, &[&keep_stale, CONFIRM[0], CONFIRM[1]]),
     ];
     for output in outputs {
         let revision = output.expect(0).result()["revision"].as_i64();

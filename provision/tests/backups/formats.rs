@@ -80,8 +80,10 @@ fn format_v3_backup_and_archive_restore() {
     assert!(unpacked.expect("tar runs").success());
     let data = host.path("data");
     std::fs::create_dir(&data).expect("a directory");
+    let backup = host.names().remove(0);
     for (argument, value) in [
-        (None, None),
+        (Some(backup.as_str()), None),
+        (None, Some("3")),
         (Some("--at=2026-12-27T15:32:47Z"), Some("2")),
         (Some("--at=latest"), Some("3")),
     ] {

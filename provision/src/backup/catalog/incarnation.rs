@@ -227,7 +227,8 @@ impl Incarnation {
             // The backup's time says nothing about its data.
             backup.meta.log_index > Some(head.last)
         } else {
-            head.end() < backup.meta.unix_seconds()
+            // Within one second, the log decides.
+            (head.end(), Some(head.last)) < (backup.meta.unix_seconds(), backup.meta.log_index)
         };
         Some(match base {
             _ if is_older && !has_backup => Ok(backup_alone),

@@ -184,8 +184,9 @@ impl<'a> HostReader<'a> {
         };
         let description = match &base {
             Some(base) if source.kind == SourceKind::Backup => base.name.clone(),
-            Some(base) => format!("{} and {ARCHIVE}", base.name),
-            None => source.description.replacen("its member", "the member's data", 1),
+            Some(base) => format!("{} with {ARCHIVE}", base.name),
+            None if source.kind == SourceKind::Member => "the member's data".to_owned(),
+            None => format!("the member's data with {ARCHIVE}"),
         };
         Ok(SelectedSnapshot {
             snapshot: self.scratch.path().join(NEWEST),

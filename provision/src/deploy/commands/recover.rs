@@ -97,7 +97,7 @@ impl ClusterRecovery<'_> {
         }
 
         let decision = self.decide(&hosts)?;
-        decision.comparison.show(&decision.newest, context.output);
+        decision.show(context.output);
         if self.mode == Mode::Look {
             context.output.result(json!({ "best": decision.newest.host }));
             return Ok(Exit::Done);

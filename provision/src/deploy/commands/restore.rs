@@ -12,7 +12,7 @@ use crate::clock;
 use crate::command::confirm::finish_plan_only;
 use crate::command::guard::{Confirmation, Consent, Loss};
 use crate::command::{CommandError, Hint, rerun, shell_command};
-use crate::config::StoragePrefix;
+use crate::config::{ClusterId, StoragePrefix};
 use crate::deploy::context::{Context, STAGING_DIR};
 use crate::deploy::converge::{Run, converge};
 use crate::deploy::execute::new_cluster::{continue_alone, send, survey_hosts};
@@ -203,13 +203,16 @@ fn show_undone(context: &Context<'_>, hosts: &[Host], source: &Source, preview: 
         context.warn(RESTORE, text);
     }
 
+    // A snapshot file does not say where it is from.
+    let restored = |present| {
+        newest::Source::member(
+            preview.origin.unwrap_or(present),
+            Position::committed(0, 0, preview.revision),
+        )
+    };
     let (mut losses, mut lines) = (Vec::new(), Vec::new());
     for (host, member) in members.sources() {
-        let restored = newest::Source::member(
-            preview.origin.unwrap_or(member.origin),
-            Position::committed(0, 0, preview.revision),
-        );
-        let Some(amount) = member.lead_over(&restored) else {
+        let Some(amount) = member.lead_over(&restored(member.origin)) else {
             continue;
         };
         let subject = if is_serving {
@@ -226,6 +229,13 @@ fn show_undone(context: &Context<'_>, hosts: &[Host], source: &Source, preview: 
             });
         }
         lines.push((host, text));
+    }
+    if *source == Source::Latest && !is_serving {
+        let origin = StoragePrefix {
+            cluster: ClusterId::default(),
+            incarnation: None,
+        };
+        losses.extend(members.unread_losses(&restored(origin)));
     }
     let unread = members.unread().map(|(host, unread)| {
         (

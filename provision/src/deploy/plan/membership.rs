@@ -219,6 +219,9 @@ impl<'a> Planner<'a, '_> {
             ));
         }
         self.install(&stopped);
+        // A teardown deletes them, and an overdue backup runs as soon as its timer starts.
+        let lacking = select(stopped.iter().copied(), |host| host.secrets.are_outdated);
+        self.plan.together(Action::InstallSecrets, &lacking);
         certificates::provide(
             self.plan,
             hosts,

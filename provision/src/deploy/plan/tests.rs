@@ -193,7 +193,7 @@ fn cluster_is_created_only_if_the_bucket_has_none_of_its_name() {
         backups,
         ..Intent::default()
     };
-    check_refused(&hosts, &with(backup(None, 0)), "--restore latest");
+    check_refused(&hosts, &with(backup(None, 0)), "provision recover");
     check_refused(
         &hosts,
         &with(Backups::Unknown("403".to_owned())),
@@ -265,7 +265,7 @@ fn turning_a_protection_off_needs_its_flag() {
 fn damaged_member_is_not_started() {
     let mut hosts = cluster(&file("abc"), "abC", "");
     hosts[2].state.damage = Some("page 2".to_owned());
-    check_refused(&hosts, &Intent::default(), "--replace c");
+    check_refused(&hosts, &Intent::default(), "provision recover");
 }
 
 #[test]
@@ -417,7 +417,7 @@ fn stopped_members_are_started_and_never_replaced_without_flag() {
 #[test]
 fn no_new_cluster_is_created_in_place_of_a_lost_one() {
     let (file, default) = (file("abc"), Intent::default());
-    check_refused(&cluster(&file, "aBC", "bc"), &default, "recover-quorum");
+    check_refused(&cluster(&file, "aBC", "bc"), &default, "provision recover");
     let mut hosts = cluster(&file, "ABC", "");
     for host in &mut hosts {
         host.state.has_data = false;

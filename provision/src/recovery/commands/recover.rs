@@ -80,6 +80,11 @@ pub(crate) fn run(
         return Ok(show_result(&recovery.situation, None, output));
     }
     let must_join = way != Way::Rebuild && (replaces_data || own.condition == Condition::Empty);
+    if must_join && !rebuild.member.has_service() {
+        return Err(CommandError::usage(
+            "a member can join its cluster only under holdfast.service",
+        ));
+    }
     if must_join && way != Way::Keep {
         return Err(recovery.situation.no_leader().error(ErrorKind::Unhealthy));
     }
@@ -105,11 +110,6 @@ pub(crate) fn run(
     let cluster = recovery.decision.newest.source.origin.cluster;
     drop(recovery);
     if !rebuild.member.has_service() {
-        if must_join {
-            return Err(CommandError::usage(
-                "a member can join its cluster only under holdfast.service",
-            ));
-        }
         output.line("Start the server, then restart the clients that watch.");
         output.result(json!({ "revision": rebuilt.map(|rebuilt| rebuilt.data.revision) }));
         return Ok(Exit::Done);
@@ -228,7 +228,7 @@ impl<'a> HostRecovery<'a> {
             output,
             ..
         } = self;
-        decision.comparison.show(&decision.newest, output);
+        decision.show(output);
         if decision.way == Way::Rebuild && self.situation.members.len() > 1 {
             let text = format!(
                 "the data on the other hosts was not read. Make sure that their members stay down. To compare all hosts: {}",

@@ -24,6 +24,7 @@ use crate::host::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, METRICS_TIMER,
     OS_UPDATE_TIMER, PKI_UNIT, REPAIR_TIMER,
 };
+use crate::host::systemd::unit_property;
 use crate::host::{Host, ServerBinary, maintenance, unit_failure};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
@@ -309,7 +310,7 @@ fn add_units(prepared: &PreparedTarget, rows: &mut Rows) -> Result<bool, Command
         let next = next_elapse(name)
             .map(|next| format!(", next {next}"))
             .unwrap_or_default();
-        let problem = unit_failure(name);
+        let problem = unit_failure(name).or_else(|| expired_schedule(name));
         // The server has its own row for this.
         let is_outdated = unit.is_outdated && name != SERVER_UNIT;
         let outdated = if is_outdated {
@@ -340,7 +341,7 @@ fn add_units(prepared: &PreparedTarget, rows: &mut Rows) -> Result<bool, Command
             rows.add_symptom(
                 State::Degraded,
                 &format!("{name} has failed"),
-                shell_command!["journalctl", "-u", name],
+                shell_command!["systemctl", "status", name],
             );
         } else if !as_wanted {
             rows.add_symptom(
@@ -351,6 +352,13 @@ fn add_units(prepared: &PreparedTarget, rows: &mut Rows) -> Result<bool, Command
         }
     }
     Ok(good)
+}
+
+/// A timer whose last date has passed stays active.
+fn expired_schedule(name: &str) -> Option<String> {
+    let has_own_schedule = [BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, OS_UPDATE_TIMER].contains(&name);
+    let has_expired = has_own_schedule && unit_property(name, "SubState").is_ok_and(|state| state == "elapsed");
+    has_expired.then(|| "its schedule never fires again".to_owned())
 }
 
 pub(super) fn next_elapse(name: &str) -> Option<String> {
