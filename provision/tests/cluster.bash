@@ -114,6 +114,16 @@ enable_authentication() {
     ok "authentication is enabled"
 }
 
+# boot_without_quorum NODE: connects its network, but does not wait for the end of the boot, which needs other members.
+boot_without_quorum() {
+    local deadline=$((SECONDS + BOOT_SECONDS))
+    boot "$1"
+    until find_leader "$1" "${NSPAWN[$1]}" && connect "$1" 2>/dev/null; do
+        [ "$SECONDS" -lt "$deadline" ] || fail "$1 does not boot"
+        sleep 0.5
+    done
+}
+
 # boot_all NODE...
 boot_all() {
     local node

@@ -115,7 +115,8 @@ former_members_return_as_a_second_cluster() {
     kill_container db-3
     operate 7 "Still missing: db-2, db-3" "$recover"
     expect 0 OK db-1 holdfast put side recovered
-    boot_all db-2 db-3
+    boot_without_quorum db-2
+    boot_all db-3
     wait_for OK db-2 holdfast put side former
     operate 6 "two clusters are serving" "provision members --cluster cluster.toml"
     expect 0 "two clusters are serving" db-3 provision greet

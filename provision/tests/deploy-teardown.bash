@@ -13,7 +13,7 @@ last_backup_has_all_writes() {
 }
 
 teardown_with_a_host_down_saves_every_write() {
-    local recipient teardown deadline
+    local recipient teardown
     write_file_with_bucket /etc/holdfast/s3.keys
     operate 0 "" "provision backup keygen --out backup.key"
     recipient=$(grep -o 'age1[a-z0-9]*' <<<"$OUTPUT")
@@ -42,12 +42,7 @@ teardown_with_a_host_down_saves_every_write() {
     expect 0 "" db-1 test ! -e /etc/holdfast/s3.keys -a -s /etc/credstore/key
 
     # The host returns. Its boot does not finish, because its member waits for a quorum.
-    boot db-3
-    deadline=$((SECONDS + BOOT_SECONDS))
-    until find_leader db-3 "${NSPAWN[db-3]}" && connect db-3 2>/dev/null; do
-        [ "$SECONDS" -lt "$deadline" ] || fail "db-3 does not boot"
-        sleep 0.5
-    done
+    boot_without_quorum db-3
     wait_for uid= operator ssh "admin@db-3.$DOMAIN" id
     on operator mv /srv/s3/backups /srv/s3/away
     operate 7 "NoSuchBucket" "$teardown"

@@ -10,6 +10,7 @@ use crate::command::rerun::same_command;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
+use crate::recovery::commands::recover::RESTART_CLIENTS;
 
 /// How often the hosts are inspected and changed in one run. The longest run starts or adopts members, changes
 /// them, upgrades those that it started, and finds nothing more to do.
@@ -203,6 +204,9 @@ fn finish(
         execute::finish_recovery_of_another_run(context, hosts)?;
     }
     let exit = execute::show_result(context, hosts, issued);
+    if RecoveryRecord::find(hosts).is_some() {
+        context.output.line(RESTART_CLIENTS);
+    }
     if !context.absent.is_empty() {
         let advice = if RecoveryRecord::find(hosts).is_some() {
             "With their old data these hosts may form a second cluster, so do not boot them. Reinstall or replace them"

@@ -30,7 +30,10 @@ pub(crate) enum State {
     /// Any other failure, such as that of a timer or of the log archive.
     Degraded,
     ChangesPending,
+    /// The member is alone, although its configuration lists others.
+    MembersMissing,
     MixedVersions,
+    BackupFailed,
     NoRecentBackup,
     FileChanged,
 }
@@ -38,7 +41,12 @@ pub(crate) enum State {
 impl State {
     pub(crate) fn exit(self) -> Exit {
         match self {
-            State::FileOutdated | State::FileChanged | State::MixedVersions | State::NoRecentBackup => Exit::Done,
+            State::FileOutdated
+            | State::FileChanged
+            | State::MembersMissing
+            | State::BackupFailed
+            | State::MixedVersions
+            | State::NoRecentBackup => Exit::Done,
             State::DeploymentUnfinished | State::ChangesPending => Exit::ChangesPending,
             _ => Exit::Unhealthy,
         }

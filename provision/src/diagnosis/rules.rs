@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use provision_base::text::pluralize;
 
-use super::{BackupAge, Condition, Diagnosis, Finding, Member, Situation, State};
+use super::{BackupAge, Condition, Deployed, Diagnosis, Finding, Member, Situation, State};
 use crate::command::{ShellCommand, shell_command};
 use crate::config::ClusterId;
 
@@ -241,10 +241,16 @@ impl Situation {
         let is_down = |member: &Member| {
             member.observation.is_some() && !member.is_serving() && !self.deployed.new_hosts.contains(&member.name)
         };
-        let command = if self.select(is_down).is_empty() {
-            self.with_file(shell_command!["provision", "defrag", "--recover-space"])
-        } else {
-            self.recover()
+        let Deployed {
+            unfinished,
+            has_changes,
+            ..
+        } = &self.deployed;
+        let command = match &self.file {
+            _ if !self.select(is_down).is_empty() => self.recover(),
+            // The file may already have the larger limit.
+            Some(file) if unfinished.is_some() && !has_changes => shell_command!["provision", "deploy", file],
+            _ => self.with_file(shell_command!["provision", "defrag", "--recover-space"]),
         };
         (!causes.is_empty()).then(|| Finding::new(State::WritesRefused, causes.join(", and "), command))
     }

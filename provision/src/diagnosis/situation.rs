@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Condition, Finding, Observation, Peer};
-use crate::command::ShellCommand;
+use super::{Condition, Finding, Observation, Peer, State};
+use crate::command::{ShellCommand, shell_command};
 use crate::config::{ClusterId, Spec, quorum};
 use crate::pki;
 
@@ -82,7 +82,17 @@ impl Situation {
     /// The cluster as the host with this configuration sees it.
     pub(crate) fn of_host(spec: &Spec, observation: Observation) -> Situation {
         let name = spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
-        Situation::new(None, vec![Member::observed(&name, observation)])
+        let mut situation = Situation::new(None, vec![Member::observed(&name, observation)]);
+
+        // That is how a recovery on one host ends.
+        let configured = spec.cluster.listed().iter().map(|member| member.name.as_str());
+        let missing = configured.filter(|other| *other != name).collect::<Vec<_>>().join(", ");
+        if situation.members.len() == 1 && !missing.is_empty() {
+            let summary = format!("the configuration also lists {missing}");
+            let finding = Finding::new(State::MembersMissing, summary, shell_command!["provision", "recover"]);
+            situation.symptoms.push(finding.when(format!("on {missing}")));
+        }
+        situation
     }
 
     /// Completes `members` with what the observed hosts know about the others.

@@ -45,6 +45,7 @@ pub(crate) fn collect(path: &Path, limit: Duration, output: &Output) -> Result<C
 
     let history = History::newest(copies.iter().flatten(), &context.file);
     let deployed = match history.last_finished() {
+        Some(_) if history.unfinished().is_some() => None,
         Some(last) if last.entries == context.file.entries => Some(format!("Last deployed {last}, from this file.")),
         Some(last) => Some(format!("Last deployed {last}, from another version of the file.")),
         None if replies.iter().all(|(_, reply)| reply.is_ok()) => Some(format!(

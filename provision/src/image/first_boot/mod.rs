@@ -226,6 +226,7 @@ fn become_member(
                 checked: false,
                 recreate: None,
                 is_first_boot: true,
+                is_recovery: false,
             };
             bootstrap::run(global, &arguments, output)
         }

@@ -12,7 +12,7 @@ use crate::command::confirm::finish_plan_only;
 use crate::command::guard::{self, Confirmation, Consent};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
-use crate::diagnosis::{self, Condition, Situation};
+use crate::diagnosis::{self, Condition, Situation, State};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::is_data_disk_unmounted;
@@ -27,6 +27,7 @@ use crate::setup::plan::Goal;
 use crate::setup::planning;
 
 pub(crate) const PHASE: &str = "recover";
+pub(crate) const RESTART_CLIENTS: &str = "The cluster continues at a new revision, so restart the clients that watch.";
 /// How long the recovery waits for a running backup, and for the other members.
 const WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
 
@@ -136,6 +137,7 @@ pub(crate) fn run(
     }
     if rebuilt.is_some() {
         back_up(&rebuild, output);
+        output.line(RESTART_CLIENTS);
     }
     Ok(show_result(
         &Situation::of_host(&spec, diagnosis::observe(&spec)),
@@ -280,6 +282,7 @@ fn start_other_units(global: &GlobalArguments, output: &Output) -> Result<(), Co
         recreate: None,
         checked: true,
         is_first_boot: false,
+        is_recovery: true,
     };
     if bootstrap::run(global, &arguments, output)? == Exit::Done {
         return Ok(());
@@ -312,5 +315,13 @@ fn show_result(situation: &Situation, rebuilt: Option<&Rebuilt>, output: &Output
     let diagnosis = situation.diagnose();
     output.line(&diagnosis.headline());
     output.result(json!({ "diagnosis": diagnosis.json(), "revision": rebuilt.map(|rebuilt| rebuilt.data.revision) }));
-    diagnosis.exit()
+    let lacks_members = diagnosis
+        .findings
+        .iter()
+        .any(|finding| finding.state == State::MembersMissing);
+    if lacks_members {
+        Exit::PartlyDone
+    } else {
+        diagnosis.exit()
+    }
 }

@@ -42,6 +42,9 @@ pub(crate) struct BootstrapArguments {
     /// The first boot has further work after this command, and marks itself as done.
     #[arg(skip)]
     pub(crate) is_first_boot: bool,
+    /// A recovery prints its own result.
+    #[arg(skip)]
+    pub(crate) is_recovery: bool,
 }
 
 /// On a host from an image, this also takes the place of a first boot that has not made the host a member.
@@ -114,7 +117,11 @@ pub(crate) fn run(
             .final_steps
             .retain(|step| *step != FinalStep::FinishFirstBoot);
     }
-    verify_serving(&mut ready.prepared, &ready.plan, output)
+    let status = verify_serving(&mut ready.prepared, &ready.plan, output)?;
+    if !arguments.is_recovery {
+        show_result(&ready.prepared.configuration.spec, &ready.plan, &status, output);
+    }
+    Ok(Exit::Done)
 }
 
 /// A change of settings on a serving host is the same as `apply`, and probes no disk.
@@ -205,7 +212,11 @@ pub(crate) fn client_usage_hint(url: &MemberAddress) -> String {
 }
 
 /// Verifies that the server is healthy, even if nothing was changed.
-fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<Exit, CommandError> {
+fn verify_serving(
+    prepared: &mut PreparedTarget,
+    plan: &Plan,
+    output: &Output,
+) -> Result<client::MemberStatus, CommandError> {
     let url = MemberAddress::local(&prepared.configuration.spec);
     let health = client::health(&url).map_err(|error| {
         CommandError::new(ErrorKind::Unhealthy, format!("everything is installed, but {error}"))
@@ -234,8 +245,11 @@ fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -
     // A server of an earlier release leaves the request.
     remove_if_present(&store::request_path(prepared))?;
     final_steps::execute(prepared, plan, &status, output)?;
+    Ok(status)
+}
 
-    let spec = &prepared.configuration.spec;
+fn show_result(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, output: &Output) {
+    let url = MemberAddress::local(spec);
     output.result(json!({
         "changed": plan.step_count(),
         "in_sync": true,
@@ -263,5 +277,4 @@ fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -
     ));
     output.line("Next: provision status");
     output.line(&client_usage_hint(&url));
-    Ok(Exit::Done)
 }

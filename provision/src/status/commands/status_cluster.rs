@@ -81,9 +81,12 @@ fn symptoms(status: &ClusterStatus, file: &Path) -> Vec<Finding> {
             .and_then(|line| line.parse().ok())
             .unwrap_or_default();
         let findings = Vec::<Finding>::deserialize(&last["result"]["diagnosis"]["findings"]).unwrap_or_default();
-        let own = findings
-            .into_iter()
-            .find(|finding| matches!(finding.state, State::Degraded | State::ChangesPending));
+        let own = findings.into_iter().find(|finding| {
+            matches!(
+                finding.state,
+                State::Degraded | State::ChangesPending | State::BackupFailed
+            )
+        });
         let details = shell_command!["provision", "status", "--cluster", file.display(), "--all"];
         symptoms.extend(match (own, exit_of(reply)) {
             (Some(own), _) => Some(

@@ -527,12 +527,20 @@ fn add_database(spec: &Spec, status: &MemberStatus, rows: &mut Rows) {
 }
 
 fn add_backups(spec: &Spec, rows: &mut Rows) {
-    let mut report = |good: bool, text: &str, facts| rows.add(good, "backup", text, facts);
     if !spec.backup.enabled {
-        return report(true, "disabled in the configuration", json!({}));
+        return rows.add(true, "backup", "disabled in the configuration", json!({}));
     }
     let runs = maintenance::last_runs(Path::new(paths::BACKUP_RUNS)).ok().flatten();
     let has_failed = runs.and_then(|runs| runs.result).is_some_and(|code| code != 0);
+    if has_failed {
+        rows.add_symptom(
+            State::BackupFailed,
+            "the last backup has failed",
+            shell_command!["journalctl", "-u", "holdfast-backup"],
+        );
+    }
+
+    let mut report = |good: bool, text: &str, facts| rows.add(good, "backup", text, facts);
     let failed = if has_failed {
         "; the last run failed, see: journalctl -u holdfast-backup"
     } else {
