@@ -55,6 +55,11 @@ cluster_with_archive_serves_a_writer() {
     wait_for_writes
 }
 
+# A scenario belongs to one chain.
+cluster_for_returning_hosts_serves() {
+    cluster_with_archive_serves_a_writer
+}
+
 # The colleague has neither the package nor the credentials of the bucket.
 one_lost_host_needs_only_the_file() {
     check_out colleague
@@ -141,12 +146,21 @@ member_recovers_on_its_own_host() {
     follow_status "db-3 has damaged data"
 }
 
-single_host_loses_its_disk() {
-    local lost
+# A fresh db-4 with the package, and with the settings and the credentials for the cluster's bucket.
+install_single_host() {
     reinstall db-4
     cp "$HOME_DIR"/holdfast_*.deb "$WORK/db-4/root/holdfast.deb"
     expect 0 "" db-4 dpkg --install /root/holdfast.deb
-    printf 'profile = "dev"\nbackup.archive = { enabled = true, interval = "2s" }\n' >"$WORK/db-4/etc/holdfast/provision.toml"
+    install -D -m 0600 "$HOME_DIR/s3.keys" "$WORK/db-4/etc/credstore/s3"
+    {
+        printf 'profile = "dev"\n[backup]\n'
+        grep -E '^(archive|remote) = ' "$HOME_DIR/cluster.toml"
+    } >"$WORK/db-4/etc/holdfast/provision.toml"
+}
+
+single_host_loses_its_disk() {
+    local lost
+    install_single_host
     expect 0 "" db-4 provision bootstrap
     echo 'for n in $(seq 9999); do holdfast put /load/$n x && echo /load/$n >>/root/acknowledged; sleep 0.5; done' >"$WORK/db-4/root/writer"
     on db-4 systemd-run --quiet --unit=writer sh /root/writer
@@ -161,6 +175,14 @@ single_host_loses_its_disk() {
     lost=$(comm -23 <(sort "$WORK/db-4/root/acknowledged") <(on db-4 holdfast get --prefix --keys-only /load/ | sort))
     echo "figure: a single host lost $(wc -w <<<"$lost") of $(wc -l <"$WORK/db-4/root/acknowledged") acknowledged writes"
     ! grep -xFf "$WORK/safe" <<<"$lost" || fail "these writes could have been kept"
+    wait_for "Healthy: 1 of 1" db-4 provision status
+
+    # After a reinstallation, only the bucket remembers.
+    install_single_host
+    expect 8 "the bucket has backups" db-4 provision bootstrap
+    expect 6 "Next: provision recover" db-4 provision status
+    expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster
+    expect 0 x db-4 holdfast get /load/12
     wait_for "Healthy: 1 of 1" db-4 provision status
     discard db-4
 }

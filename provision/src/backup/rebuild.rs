@@ -178,6 +178,7 @@ impl<'a> Rebuild<'a> {
         if let Err(error) = reader.add_stored(&mut survey) {
             survey.add_failure("the list of backups", &error);
         }
+        reader.add_log_of_damaged_member(&mut survey);
 
         // A member that has started empty leaves an empty backup, which is not the data that an operator wants back.
         let snapshot = reader.into_snapshot();

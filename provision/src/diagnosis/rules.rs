@@ -97,11 +97,13 @@ impl Situation {
         // One host cannot tell whether the others are lost or only stopped, so it first starts its own member.
         let stopped = self.select(|member| member.condition == Condition::Stopped);
         if self.file.is_none() && !stopped.is_empty() {
-            return Finding::new(
-                State::Stopped,
-                "the server is stopped",
-                shell_command!["systemctl", "start", "holdfast"],
-            );
+            // No other member would notice that the disk of a single one was rolled back. A recovery compares it first.
+            let command = if self.members.len() == 1 {
+                self.recover()
+            } else {
+                shell_command!["systemctl", "start", "holdfast"]
+            };
+            return Finding::new(State::Stopped, "the server is stopped", command);
         }
 
         let can_elect = with_data

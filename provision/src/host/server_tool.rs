@@ -61,6 +61,16 @@ pub(crate) struct CheckSummary {
     pub(crate) revision: u64,
 }
 
+/// What an export combines with the member's files.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ExportWith<'a> {
+    Nothing,
+    /// A directory with the archived segments that follow its log.
+    Archive(&'a Path),
+    /// A snapshot in place of its damaged database.
+    Database(&'a Path),
+}
+
 /// The output of `holdfast snapshot export`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct ExportSummary {
@@ -371,12 +381,12 @@ impl ServerTool {
         Ok(status.pairs)
     }
 
-    /// Saves a member's database with its whole log applied, and with the archived segments in the directory `log`.
+    /// Saves a member's database with its whole log applied.
     pub(crate) fn export(
         &self,
         data_dir: &Path,
         wal_dir: Option<&Path>,
-        log: Option<&Path>,
+        with: ExportWith<'_>,
         output: &Path,
         timeout: Duration,
     ) -> Result<ExportSummary, ToolError> {
@@ -384,10 +394,20 @@ impl ServerTool {
             .child(timeout)
             .args(["snapshot", "export", "--data-dir"])
             .arg(data_dir);
-        for (flag, path) in [("--wal-dir", wal_dir), ("--log", log), ("--output", Some(output))] {
-            if let Some(path) = path {
-                child = child.arg(flag).arg(path);
-            }
+        let addition = match with {
+            ExportWith::Nothing => None,
+            ExportWith::Archive(dir) => Some(("--log", dir)),
+            ExportWith::Database(file) => Some(("--database", file)),
+        };
+        for (flag, path) in [
+            wal_dir.map(|dir| ("--wal-dir", dir)),
+            addition,
+            Some(("--output", output)),
+        ]
+        .into_iter()
+        .flatten()
+        {
+            child = child.arg(flag).arg(path);
         }
         parse_json("holdfast snapshot export", child.run()?.stdout_text())
     }

@@ -81,7 +81,16 @@ pub(crate) fn decide(
                 .push((member.name.clone(), survey_from_outside(member)));
         }
     }
-    let newest = comparison.newest()?;
+    let newest = match comparison.newest() {
+        Err(_) if comparison.wanted.is_some() && !situation.serving_clusters().is_empty() => {
+            let stop = shell_command!["systemctl", "stop", "holdfast"];
+            return Err(
+                CommandError::refused("another cluster serves, and no backup replaces a serving one")
+                    .hint(Hint::run("to give its data up, first run on its hosts", stop)),
+            );
+        }
+        newest => newest?,
+    };
     let cluster = newest.source.origin.cluster;
     let surveyed = with_surveys(situation, &comparison);
 

@@ -3,10 +3,14 @@
 
 use std::path::PathBuf;
 
-use crate::command::{CommandError, Hint, shell_command};
+use serde_json::json;
+
+use crate::backup::{BackupError, RemoteBackups};
+use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{Cluster, Stage};
 use crate::host::prepare::PreparedTarget;
 use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
+use crate::output::{Output, StepStatus};
 use crate::paths;
 
 /// Whether the host has a database or a log. The server itself refuses to start with only one of them.
@@ -113,6 +117,50 @@ pub(crate) fn check_start(prepared: &PreparedTarget, recreate: Option<&str>) -> 
             )
         }
         Some(_) => Ok(()),
+    }
+}
+
+/// The time of the newest backup with this single host's name in its bucket, if the host has never had a store. After a
+/// reinstallation, only the bucket remembers.
+pub(crate) fn backup_of_lost_host(prepared: &PreparedTarget, output: &Output) -> Result<Option<String>, BackupError> {
+    let spec = &prepared.configuration.spec;
+    let is_new = spec.cluster == Cluster::Single && !has_existed(prepared) && !request_path(prepared).exists();
+    let (Some(bucket), true) = (&spec.backup.remote, is_new) else {
+        return Ok(None);
+    };
+    let backups = RemoteBackups::open(bucket, output.bar("backup"))?.list(None)?;
+    let mut metas = backups.into_iter().filter_map(|backup| backup.meta);
+    Ok(metas
+        .rfind(|meta| meta.cluster_name.as_deref() == Some(spec.token.as_str()))
+        .map(|meta| meta.time))
+}
+
+/// Fails if an empty store would take the place of one that the bucket can bring back.
+pub(crate) fn check_bucket(prepared: &PreparedTarget, output: &Output) -> Result<(), CommandError> {
+    let name = prepared.configuration.spec.token.as_str();
+    match backup_of_lost_host(prepared, output) {
+        Ok(None) => Ok(()),
+        Ok(Some(time)) => Err(CommandError::refused(format!(
+            "this host has no data, but the bucket has backups of {name} up to {time}"
+        ))
+        .hint(Hint::run(
+            "to bring that data back",
+            shell_command!["provision", "recover"],
+        ))
+        .hint(Hint::text("if this is another cluster, give it its own cluster.token"))
+        .hint(Hint::run(
+            "to start empty on purpose",
+            shell_command!["provision", "bootstrap", "--recreate", name],
+        ))),
+        // A new host may get its credentials only later.
+        Err(error) => {
+            let text = format!(
+                "it is unknown whether the bucket has backups of {name}: {}",
+                error.with_advice()
+            );
+            output.log(StepStatus::Warning, "backup", &text, json!({}));
+            Ok(())
+        }
     }
 }
 

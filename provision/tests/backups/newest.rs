@@ -161,3 +161,18 @@ fn damaged_segment_costs_only_the_writes_from_there_on() {
     member.restart();
     assert!(member.get("before").is_some() && member.get("damaged").is_none());
 }
+
+#[test]
+fn intact_log_of_a_damaged_member_continues_the_backup() {
+    let (_dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    member.put("only in the log", "x");
+    member.stop(Signal::SIGTERM);
+    std::fs::write(member.data.join("member/snap/db"), vec![b'x'; 1 << 16]).expect("overwritten");
+
+    let recovered = run(&host, "recover", &member.data, &[CONFIRM]).expect(0);
+    assert_eq!(chosen_kind(&recovered), "backup-and-member-log");
+    member.restart();
+    assert!(member.get("key-0").is_some() && member.get("only in the log").is_some());
+}

@@ -15,7 +15,7 @@ use crate::backup::{BackupError, BackupMeta, ScratchDir, check_free_space};
 use crate::clock::Deadline;
 use crate::command::{CommandError, ErrorKind, Failure};
 use crate::config::{ByteSize, ClusterId, StoragePrefix};
-use crate::host::server_tool::ExportSummary;
+use crate::host::server_tool::{ExportSummary, ExportWith};
 use crate::host::{LogSources, file_error, server_damage, tree_bytes};
 
 const PHASE: &str = "compare";
@@ -185,6 +185,7 @@ impl<'a> HostReader<'a> {
         let description = match &base {
             Some(base) if source.kind == SourceKind::Backup => base.name.clone(),
             Some(base) => format!("{} with {ARCHIVE}", base.name),
+            None if source.kind == SourceKind::BackupAndMemberLog => source.description.clone(),
             None if source.kind == SourceKind::Member => "the member's data".to_owned(),
             None => format!("the member's data with {ARCHIVE}"),
         };
@@ -219,11 +220,38 @@ impl<'a> HostReader<'a> {
 
     fn read_member_alone(&mut self) -> Result<(Source, ExportSummary), BackupError> {
         let attempt = ScratchDir::create(self.attempt_dir(), ByteSize::from_bytes(0))?;
-        self.export(&attempt, None)
+        self.export(&attempt, ExportWith::Nothing)
     }
 
-    /// `log` has the segments that continue the member.
-    fn export(&mut self, attempt: &ScratchDir, log: Option<&Path>) -> Result<(Source, ExportSummary), BackupError> {
+    /// Adds the best backup with the log of the damaged member. That log is often intact, and has the last writes.
+    pub(crate) fn add_log_of_damaged_member(&mut self, survey: &mut Survey) {
+        let is_damaged = survey
+            .unread
+            .iter()
+            .any(|unread| unread.kind == UnreadKind::DamagedMember);
+        let (Some((stored, _)), true) = (self.newest.clone(), is_damaged) else {
+            return;
+        };
+        if !self.recovery.host.is_member_of(stored.origin) {
+            return;
+        }
+
+        // If the log is damaged too, or does not reach back to the backup, the member is still listed as unread.
+        let snapshot = self.scratch.path().join(NEWEST);
+        let attempt = ScratchDir::create(self.attempt_dir(), ByteSize::from_bytes(0));
+        if let Ok((source, _)) = attempt.and_then(|attempt| self.export(&attempt, ExportWith::Database(&snapshot))) {
+            for unread in survey
+                .unread
+                .iter_mut()
+                .filter(|unread| unread.kind == UnreadKind::DamagedMember)
+            {
+                unread.extent = Extent::Index(source.origin, source.position.index);
+            }
+            survey.sources.push(source);
+        }
+    }
+
+    fn export(&mut self, attempt: &ScratchDir, with: ExportWith<'_>) -> Result<(Source, ExportSummary), BackupError> {
         // The tool makes a copy of the data, and a snapshot of that copy.
         let dirs = self.member.dirs();
         let database = dirs.database().metadata().map_or(0, |file| file.len());
@@ -236,7 +264,7 @@ impl<'a> HostReader<'a> {
         let summary = self
             .recovery
             .tool
-            .export(dirs.data, dirs.wal, log, &snapshot, self.deadline.remaining());
+            .export(dirs.data, dirs.wal, with, &snapshot, self.deadline.remaining());
         bar.clear();
         let summary = summary?;
 
@@ -248,9 +276,17 @@ impl<'a> HostReader<'a> {
             committed_revision: summary.committed_revision,
         };
         let mut source = Source::member(self.origin(summary.cluster_id), position);
-        if log.is_some() {
-            source.kind = SourceKind::MemberAndArchive;
-            source.description += &format!(" and {ARCHIVE}");
+        match with {
+            ExportWith::Nothing => {}
+            ExportWith::Archive(_) => {
+                (source.kind, source.description) = (SourceKind::MemberAndArchive, format!("its member and {ARCHIVE}"));
+            }
+            ExportWith::Database(_) => {
+                (source.kind, source.description) = (
+                    SourceKind::BackupAndMemberLog,
+                    "the newest backup with the member's own log".to_owned(),
+                );
+            }
         }
         if self.is_wanted(&source) {
             self.keep_if_newest(&snapshot, &source, None)?;
@@ -285,7 +321,9 @@ impl SourceReader for HostReader<'_> {
         self.recovery
             .fetch_log(member.origin, segments, &[], &log)
             .map_err(archive_error)?;
-        let (source, _) = self.export(&attempt, Some(&log)).map_err(archive_error)?;
+        let (source, _) = self
+            .export(&attempt, ExportWith::Archive(&log))
+            .map_err(archive_error)?;
         Ok(source)
     }
 

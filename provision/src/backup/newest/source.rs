@@ -41,6 +41,8 @@ pub(crate) enum SourceKind {
     MemberAndArchive,
     Backup,
     BackupAndArchive,
+    /// The member's database is damaged, but its log continues the backup and the archive.
+    BackupAndMemberLog,
 }
 
 /// Where data ends.

@@ -1,6 +1,6 @@
 //! `provision recover` on one host.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use provision_base::subprocess::Subprocess;
@@ -20,6 +20,7 @@ use crate::host::lock::FileLock;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, configuration, prepare};
 use crate::output::{Output, StepStatus};
+use crate::paths;
 use crate::recovery::decision::{Decision, Reading, Way, decide, required_reading};
 use crate::setup::commands::bootstrap::{self, BootstrapArguments};
 use crate::setup::commands::join::{self, MembershipArguments, ReplaceArguments};
@@ -168,14 +169,14 @@ pub(super) fn prepare_host(
     output: &Output,
 ) -> Result<Locks, CommandError> {
     let host_lock = rebuild.member.lock(global)?;
-    let is_new_host = rebuild.member.has_service() && !rebuild.state_dir().exists();
-    if is_plan && (is_new_host || is_data_disk_unmounted(rebuild.spec)) {
+    let is_new_host = rebuild.member.has_service() && !Path::new(paths::UNIT_DIR).join(paths::SERVER_UNIT).exists();
+    if is_plan && (!rebuild.state_dir().exists() || is_data_disk_unmounted(rebuild.spec)) {
         let cause = "the comparison needs this host's directories and its data disk, which --plan does not set up";
         return Err(CommandError::usage(cause).hint(Hint::text(
             "without --plan, the command still asks before it replaces data",
         )));
     }
-    if is_new_host {
+    if is_new_host && !is_plan {
         planning::apply(&mut prepare(global, WhenMissing::Refuse)?, Goal::Configured, output)?;
     }
     if !is_plan {

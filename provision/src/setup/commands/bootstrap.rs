@@ -12,7 +12,7 @@ use crate::config::{self, TimeSpan, TlsMode};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing};
-use crate::host::{Entry, Host, HostError, UnitAction, remove_if_present};
+use crate::host::{Entry, Host, HostError, UnitAction, is_data_disk_unmounted, remove_if_present};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::pki::commands::token;
@@ -62,11 +62,16 @@ pub(crate) fn run(
     let next = request
         .command(global)
         .args(recreate.map(|name| format!("--recreate={name}")));
+    // `deploy` asks the bucket itself.
+    let asks_bucket = recreate.is_none() && !arguments.checked;
     if arguments.plan {
         let (prepared, plan) = request.plan(global)?;
         show_notes(&prepared, output);
         if plan.conflicts.is_empty() {
             store::check_start(&prepared, recreate)?;
+            if asks_bucket && !is_data_disk_unmounted(&prepared.configuration.spec) {
+                store::check_bucket(&prepared, output)?;
+            }
         }
         show_check(&prepared, &plan, output);
         return Ok(planning::preview(&prepared, &plan, output, &next));
@@ -85,6 +90,9 @@ pub(crate) fn run(
     store::check_start(&ready.prepared, recreate)?;
     ready.mount_disk(output)?;
     store::check_start(&ready.prepared, recreate)?;
+    if asks_bucket {
+        store::check_bucket(&ready.prepared, output)?;
+    }
 
     let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
     if changes_host(&ready.plan) {

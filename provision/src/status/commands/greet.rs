@@ -208,6 +208,6 @@ mod tests {
             member: None,
             ..healthy
         };
-        assert_eq!(first_command(stopped), "systemctl start holdfast");
+        assert_eq!(first_command(stopped), "provision recover");
     }
 }

@@ -16,7 +16,7 @@ use crate::host::HostError;
 use crate::host::arguments::{ClusterArgument, GlobalArguments};
 use crate::host::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use crate::output::Output;
-use crate::setup::{drop_ins, unit_overrides};
+use crate::setup::{drop_ins, store, unit_overrides};
 use crate::status::live::{self, ClusterQuery};
 
 #[derive(Debug, Args)]
@@ -73,7 +73,11 @@ pub(crate) fn run(
 /// Prints the diagnosis, and then the rows.
 fn show(global: &GlobalArguments, prepared: Option<&PreparedTarget>, output: &Output) -> Result<Exit, CommandError> {
     let (spec, record) = spec_and_record(global)?;
-    let observation = diagnosis::observe(&spec);
+    let mut observation = diagnosis::observe(&spec);
+    // The greeting cannot wait for the bucket, so the observation does not ask it. A failure has its own row.
+    let is_reinstalled = |prepared| store::backup_of_lost_host(prepared, output).is_ok_and(|time| time.is_some());
+    observation.has_served |= prepared.is_some_and(is_reinstalled);
+
     let mut rows = Rows::default();
     let verdicts = status_rows::gather(global, &spec, record.as_ref(), prepared, &mut rows)?;
 

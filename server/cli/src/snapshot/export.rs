@@ -20,8 +20,9 @@ use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 
 use super::archive::LogArchive;
-use super::file::{SnapshotWriter, with_suffix};
+use super::file::{SnapshotFile, SnapshotWriter, with_suffix};
 use super::log::{Replay, SETTINGS};
+use super::rebuild::copy_database;
 use super::save;
 use crate::CommandError;
 
@@ -38,6 +39,9 @@ pub(super) struct Arguments {
     /// Also apply these segments of the log archive, which must continue the member's committed entries.
     #[arg(long, value_name = "DIR")]
     log: Option<PathBuf>,
+    /// Use this backup of the same incarnation in place of the member's damaged database.
+    #[arg(long, value_name = "FILE")]
+    database: Option<PathBuf>,
     /// The new backup.
     #[arg(long, value_name = "FILE")]
     output: PathBuf,
@@ -49,10 +53,18 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let new = SnapshotWriter::create(&arguments.output)?;
 
     // 1. Open a copy as the server does at its start. A server that waits for a quorum locks the original.
-    DamageMarker::in_dir(&original.data)
-        .require_absent(&*disk)
-        .map_err(unusable)?;
     let copy = WorkingCopy::create(&original, &arguments.output)?;
+    match &arguments.database {
+        Some(backup) => {
+            if copy.0.db.exists() {
+                fs::remove_file(&copy.0.db).map_err(StorageError::io("remove", &copy.0.db))?;
+            }
+            copy_database(&*disk, &SnapshotFile::open(&*disk, backup)?, &copy.0.db)?;
+        }
+        None => DamageMarker::in_dir(&original.data)
+            .require_absent(&*disk)
+            .map_err(unusable)?,
+    }
     let opened = member::reopen(&disk, &copy.0, SETTINGS, ETCD_VERSION, |_| ()).map_err(unusable)?;
     storage::check(opened.store.committed())?;
     let log = opened.initial();
