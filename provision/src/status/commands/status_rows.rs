@@ -356,7 +356,7 @@ fn add_units(prepared: &PreparedTarget, rows: &mut Rows) -> Result<bool, Command
 
 /// A timer whose last date has passed stays active.
 fn expired_schedule(name: &str) -> Option<String> {
-    let has_own_schedule = [BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, OS_UPDATE_TIMER].contains(&name);
+    let has_own_schedule = [BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER].contains(&name);
     let has_expired = has_own_schedule && unit_property(name, "SubState").is_ok_and(|state| state == "elapsed");
     has_expired.then(|| "its schedule never fires again".to_owned())
 }

@@ -42,7 +42,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }}: quorum lost, only {{ $value }} members are up'
           description: 'Without a quorum all writes and linearizable reads fail.'
-          runbook: 'First try to restart the members: provision status on each host. Only if the quorum is lost for good: provision recover-quorum --look on each remaining host.'
+          runbook: 'First try to restart the members: provision status on each host. Only if the quorum is lost for good: provision recover, with --cluster FILE if the cluster has a file.'
       - alert: etcdNoLeader
         expr: |-
           etcd_server_has_leader{job=~"(.*etcd.*|holdfast)"} == 0
@@ -432,7 +432,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the member is damaged and has not been rebuilt'
           description: 'It has stopped, so the cluster tolerates one failure less.'
-          runbook: 'provision status shows the damage, and what prevents the repair. By hand: provision replace NAME.'
+          runbook: 'provision status shows the damage, and what prevents the repair. By hand: provision recover.'
       - alert: EtcdMemberRepaired
         expr: |-
           time() - holdfast_repair_last_success_seconds < 86400
