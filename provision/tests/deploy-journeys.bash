@@ -2,12 +2,13 @@
 # The scenarios of deploy-in-containers that compare the whole output of each command with a file in snapshots/.
 # UPDATE_SNAPSHOTS=yes writes those files instead.
 
-# record CODE COMMAND-LINE: adds the command to the transcript. Progress and the warnings about this machine are left out.
+# record CODE COMMAND-LINE: adds the command to the transcript. Progress and the warnings about this machine are left out,
+# and so are the rows that depend on when the archiver has run.
 record() {
     operate "$1" "" "$2"
     {
         echo "\$ $2"
-        grep -vE '^(\.\.\. |warn +check )' <<<"$OUTPUT" | sed -E 's/(port 22): [A-Za-z ]+/\1/'
+        grep -vE '^(\.\.\. |warn +check |db-[0-9]  the |warn +restore .* undoes )' <<<"$OUTPUT" | sed -E 's/(port 22): [A-Za-z ]+/\1/'
     } | mask_output >>"$WORK/transcript"
     printf '[exit code %s]\n\n' "$1" >>"$WORK/transcript"
 }

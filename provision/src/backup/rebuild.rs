@@ -8,14 +8,14 @@ use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::json;
 
-use super::commands::common::BackupDirArguments;
-use super::commands::point_in_time::{BackupSelection, Recovery};
-use super::commands::selection::SelectedSnapshot;
 use super::local_member::{LocalMember, OwnUrls, ServiceArguments};
+use super::locations::BackupDirArguments;
 use super::newest::reader::HostReader;
 use super::newest::{Ancestor, Survey, UnreadKind};
+use super::point_in_time::{BackupSelection, Recovery};
 use super::recovery::RestoreOutcome;
 use super::revision::{BUMP_MIN, highest_saved_revision, next_revision};
+use super::selection::SelectedSnapshot;
 use super::{BackupError, NewMember, RemoteBackups, catalog, split_brain_check};
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure, Hint, rerun};

@@ -13,7 +13,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::backup::archive::{self, Segment, SegmentChain};
-use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::locations::BackupDirArguments;
 use crate::backup::{self, BackupError, catalog};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::command::{CommandError, Failure};

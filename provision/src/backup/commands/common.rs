@@ -1,33 +1,4 @@
 //! Definitions that several backup commands use.
 
-use std::path::{Path, PathBuf};
-
-use clap::Args;
-
-use crate::command::CommandError;
-use crate::config::{Remote, Spec};
-
 /// The phase label of the backup commands' log lines in the journal.
 pub(super) const PHASE: &str = "backup";
-/// Scratch directory inside the backup directory, which has enough space and is writable by the unit.
-pub(crate) const SCRATCH: &str = "trial.scratch";
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct BackupDirArguments {
-    /// The backup directory; defaults to backup.dir
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: Option<PathBuf>,
-}
-
-impl BackupDirArguments {
-    pub(crate) fn dir<'a>(&'a self, spec: &'a Spec) -> &'a Path {
-        self.dir.as_deref().unwrap_or(spec.backup.dir.as_path())
-    }
-}
-
-pub(super) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
-    spec.backup
-        .remote
-        .as_ref()
-        .ok_or_else(|| CommandError::usage("--remote needs backup.remote, which is not configured".to_owned()))
-}

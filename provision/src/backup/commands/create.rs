@@ -6,9 +6,9 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::common::{PHASE, SCRATCH};
+use super::common::PHASE;
 use super::prune::{prune_remote, remove_old};
-use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::locations::{BackupDirArguments, SCRATCH};
 use crate::backup::store::StoreError;
 use crate::backup::{
     self, BackupError, BackupMeta, BackupOptions, CreatedBackup, RemoteBackups, ScratchDir, SnapshotSource, catalog,

@@ -3,9 +3,8 @@
 use clap::Args;
 use serde_json::json;
 
-use super::common::SCRATCH;
-use super::point_in_time::{Recovery, RestoreTarget};
-use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::locations::{BackupDirArguments, SCRATCH};
+use crate::backup::point_in_time::{Recovery, RestoreTarget};
 use crate::backup::{self, BackupError, BackupMeta, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};

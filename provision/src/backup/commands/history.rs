@@ -3,11 +3,11 @@
 
 use clap::Args;
 
-use super::point_in_time::{BackupSelection, Recovery, parse_time};
 use crate::backup::BackupError;
 use crate::backup::archive::Segment;
 use crate::backup::catalog::{Lineage, RestorePlan};
-use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::locations::BackupDirArguments;
+use crate::backup::point_in_time::{BackupSelection, Recovery, parse_time};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;

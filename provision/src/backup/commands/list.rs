@@ -4,10 +4,9 @@ use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::{Value, json};
 
-use super::common::remote_of;
-use super::point_in_time::{BackupSelection, Recovery};
 use crate::backup::catalog::{Incarnation, Lineage};
-use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::locations::{BackupDirArguments, remote_of};
+use crate::backup::point_in_time::{BackupSelection, Recovery};
 use crate::backup::{self, RemoteBackups};
 use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec};

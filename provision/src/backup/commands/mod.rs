@@ -2,16 +2,14 @@
 //! restored.
 
 mod archiver;
-pub(super) mod common;
+mod common;
 pub(crate) mod create;
 mod drill;
 mod history;
 mod keygen;
 mod list;
-pub(super) mod point_in_time;
 mod prune;
 pub(crate) mod restore;
-pub(super) mod selection;
 mod undo;
 mod verify;
 

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::backup::catalog::{BackupRepository, HostIdentity};
-use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::locations::BackupDirArguments;
 use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackups};
 use crate::command::{CommandError, Failure, Hint, shell_command};

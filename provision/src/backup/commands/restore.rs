@@ -5,11 +5,11 @@ use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::point_in_time::Recovery;
-use super::selection::{SelectedSnapshot, SourceArguments};
 use crate::backup::newest::search::listed_source;
 use crate::backup::newest::{Comparison, Survey};
+use crate::backup::point_in_time::Recovery;
 use crate::backup::rebuild::{LocationArguments, OTHER_HOSTS_ADVICE, Rebuild};
+use crate::backup::selection::{SelectedSnapshot, SourceArguments};
 use crate::command::guard::{self, Confirmation, Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};

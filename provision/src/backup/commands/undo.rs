@@ -2,9 +2,9 @@
 
 use clap::Args;
 
-use super::point_in_time::{BackupSelection, Recovery, RestoreTarget, parse_time};
 use crate::backup::BackupError;
-use crate::backup::commands::common::BackupDirArguments;
+use crate::backup::locations::BackupDirArguments;
+use crate::backup::point_in_time::{BackupSelection, Recovery, RestoreTarget, parse_time};
 use crate::client::MemberAddress;
 use crate::clock::Deadline;
 use crate::command::CommandError;

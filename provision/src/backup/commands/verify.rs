@@ -3,8 +3,8 @@
 use clap::Args;
 use serde_json::json;
 
-use super::common::{PHASE, SCRATCH, remote_of};
-use crate::backup::commands::common::BackupDirArguments;
+use super::common::PHASE;
+use crate::backup::locations::{BackupDirArguments, SCRATCH, remote_of};
 use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::clock::Deadline;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::common::SCRATCH;
 use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage, RestorePlan};
+use crate::backup::locations::SCRATCH;
 use crate::backup::{self, BackupError, BackupMeta, ScratchDir, archive, catalog};
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Hint, shell_command};

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::common::remote_of;
-use super::point_in_time::{BackupSelection, Recovery, RestoreTarget};
+use crate::backup::locations::remote_of;
 use crate::backup::newest::reader::HostReader;
 use crate::backup::newest::{Position, Source, SourceKind, Survey};
+use crate::backup::point_in_time::{BackupSelection, Recovery, RestoreTarget};
 use crate::backup::rebuild::Rebuild;
 use crate::backup::{self, BackupError, BackupMeta, ScratchDir};
 use crate::clock::Deadline;
