@@ -64,6 +64,7 @@ teardown_with_a_host_down_saves_every_write() {
 removed_hosts_keep_no_secrets_of_the_bucket() {
     delete_host db-2
     delete_host db-3
+    # shellcheck disable=SC2034 # The functions of deploy-in-containers read it.
     NODES=(db-1)
     operate 0 "db-3: deleted /etc/holdfast/s3.keys" "provision deploy cluster.toml --remove db-2 --remove db-3"
     expect 0 "" db-3 test ! -e /etc/holdfast/s3.keys -a ! -e /etc/credstore/key
