@@ -4,6 +4,7 @@ use std::process::Command;
 
 use holdfast_tests::pki;
 use holdfast_tests::ports::free_port;
+use holdfast_tests::tools::holdfast;
 
 use crate::host::Host;
 use crate::member::single_member;
@@ -35,6 +36,9 @@ fn commands_for_a_member_match_their_transcript() {
     let data = member.data.display().to_string();
     let (url, dir) = (member.url.clone(), host.path("").display().to_string());
 
+    // A hint repeats the command line, with these paths of the checkout.
+    let (server, tls_flag) = (holdfast().display().to_string(), pki::provision_flag());
+
     let mut text = String::new();
     let mut run = |line: &str, flags: &[String]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
@@ -46,6 +50,8 @@ fn commands_for_a_member_match_their_transcript() {
         text += &transcript::record(line, &mut command, |printed| {
             mask(
                 &printed
+                    .replace(&tls_flag, "--tls-dir=PKI")
+                    .replace(&server, "SERVER")
                     .replace(&dir, "DIR/")
                     .replace(&url, "URL")
                     .replace(&data, "DATA"),
