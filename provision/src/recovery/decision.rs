@@ -17,7 +17,7 @@ pub(crate) enum Reading {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// The cluster serves. Its other members start, or join anew.
+    /// The cluster serves. Its other members start, or rejoin.
     Keep,
     /// A quorum of this many voters has its data, so starting them loses nothing.
     Start { voters: usize },
@@ -29,7 +29,7 @@ pub(crate) enum Way {
 pub(crate) struct Decision {
     pub(crate) way: Way,
     pub(crate) newest: Found,
-    /// The hosts that move their data aside, and join anew.
+    /// The hosts that move their data aside, and rejoin.
     pub(crate) given_up: Vec<String>,
     pub(crate) losses: Vec<Loss>,
     /// Also has the members whose hosts have made no survey.

@@ -276,7 +276,7 @@ impl ClusterRecovery<'_> {
         let step = |host: &&'h Host| {
             (
                 host.name(),
-                "stop the member, move its data aside, and join anew".to_owned(),
+                "stop the member, move its data aside, and rejoin".to_owned(),
             )
         };
         self.context

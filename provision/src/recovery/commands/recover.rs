@@ -93,8 +93,8 @@ pub(crate) fn run(
 
     let step = match way {
         Way::Rebuild => recovery.describe_rebuild()?,
-        _ if replaces_data => "stop the member, move its data aside, and join the cluster anew".to_owned(),
-        _ if must_join => "join the cluster anew".to_owned(),
+        _ if replaces_data => "stop the member, move its data aside, and rejoin the cluster".to_owned(),
+        _ if must_join => "rejoin the cluster".to_owned(),
         _ => "start the member, which has its data".to_owned(),
     };
     if !recovery.confirm(&step)? {
