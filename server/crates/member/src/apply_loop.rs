@@ -406,7 +406,8 @@ impl<W> ApplyLoop<W> {
 
     /// The next commit, if one is due and the disk is idle.
     pub fn next_commit(&mut self, now: Duration, is_disk_busy: bool) -> Option<PendingCommit<W>> {
-        if self.commit_due.is_none() && self.machine.has_batch() {
+        let needs_commit = self.machine.has_batch() || self.machine.store().is_compaction_blocked_by_readers();
+        if self.commit_due.is_none() && needs_commit {
             self.commit_due = Some(now + self.options.commit_interval);
         }
         let is_due = !is_disk_busy && self.is_commit_due(now);
@@ -519,7 +520,8 @@ impl<W> ApplyLoop<W> {
     /// # Errors
     /// When the disk fails. The member must stop.
     pub fn compact(&mut self, now: Duration) -> Result<CompactionAction, StateMachineError> {
-        if self.machine.store().compaction_state() != CompactionState::Runnable {
+        let store = self.machine.store();
+        if store.compaction_state() != CompactionState::Runnable || store.is_compaction_blocked_by_readers() {
             self.pacing.end_pause();
             return Ok(CompactionAction::Idle);
         }

@@ -48,6 +48,10 @@ pub(crate) struct Compaction {
     /// The revision and batch number of the last compaction, while its `finishedCompactRev` mark is not durable yet.
     finishing: Option<(Revision, u64)>,
     finished: Option<Revision>,
+    /// See [`Store::set_quota`].
+    pub(crate) quota: Option<u64>,
+    /// An estimate of the bytes that the deletions of the current batch make its commit copy.
+    pub(crate) copied_bytes: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -82,11 +86,15 @@ pub struct CompactionStep {
     at: Revision,
     from: ChangePosition,
     digest: Option<Digest>,
+    /// The step ends once the records that it keeps have this size.
+    kept_bytes_max: u64,
 }
 
 /// The result of a compaction step.
 pub struct ScanResult {
     deletions: Vec<Bytes>,
+    /// The size of the other records, which may share their pages with the deleted ones.
+    kept_bytes: u64,
     /// Start of the next step; `None` if all records up to the compaction revision were read.
     next: Option<ChangePosition>,
     digest: Option<Digest>,
@@ -157,7 +165,7 @@ impl Store {
             None => CompactionState::Idle,
             Some(job) if matches!(job.progress, CompactionPhase::Reading) => CompactionState::Scanning,
             Some(job) if job.batch > self.batches.durable() => CompactionState::AwaitingCommit,
-            Some(_) if self.wants_commit() => CompactionState::AwaitingCommit,
+            Some(_) if self.wants_commit() || self.copy_allowance() == 0 => CompactionState::AwaitingCommit,
             Some(_) => CompactionState::Runnable,
         }
     }
@@ -211,6 +219,7 @@ impl Store {
                     at: job.at,
                     from,
                     digest,
+                    kept_bytes_max: self.copy_allowance(),
                 })
             }
             CompactionPhase::Reading => unreachable!("checked above"),
@@ -238,6 +247,9 @@ impl Store {
             Some(job.at) <= self.state.compacted,
             "readable revisions are never deleted"
         );
+        if !scanned.deletions.is_empty() {
+            self.compaction.copied_bytes += scanned.kept_bytes;
+        }
         for key in scanned.deletions {
             self.batch.delete(KEY_BUCKET, key);
         }
@@ -298,9 +310,8 @@ impl Compaction {
             });
         Compaction {
             running,
-            waiting: None,
-            finishing: None,
             finished,
+            ..Compaction::default()
         }
     }
 
@@ -348,11 +359,12 @@ impl CompactionStep {
             from,
             mut digest,
             live,
+            kept_bytes_max,
         } = self;
         let live = live.get_or_init(|| live_positions(&state, at));
         let mut deletions = Vec::new();
         let mut next = None;
-        let mut bytes = 0;
+        let (mut bytes, mut kept_bytes) = (0, 0);
         let (start, _) = RecordKey::live(from).encode();
         let records = match &state.records {
             Some(records) => Some(records.range(&start[..RECORD_KEY_BYTES])?),
@@ -365,7 +377,7 @@ impl CompactionStep {
             if position.revision > at {
                 break;
             }
-            if number >= records_max.max(1) || bytes > STEP_BYTES_MAX {
+            if number >= records_max.max(1) || bytes > STEP_BYTES_MAX || kept_bytes >= kept_bytes_max {
                 next = Some(position);
                 break;
             }
@@ -377,7 +389,9 @@ impl CompactionStep {
             if let Some(digest) = &mut digest {
                 digest.add(key, &record, |any_survives| Ok(survives || !any_survives))?;
             }
-            if !survives {
+            if survives {
+                kept_bytes += record.len() as u64;
+            } else {
                 // The index does not know a changed key, so its record would look obsolete.
                 if live.binary_search(&position).is_ok() {
                     return Err(MvccError::ChangedKey { position });
@@ -388,6 +402,7 @@ impl CompactionStep {
         }
         Ok(ScanResult {
             deletions,
+            kept_bytes,
             next,
             digest,
         })

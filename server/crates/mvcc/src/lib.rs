@@ -20,6 +20,7 @@ mod shared_index;
 mod bump;
 mod checkpoint;
 mod compaction;
+mod compaction_space;
 mod hash;
 mod recent;
 mod restore;

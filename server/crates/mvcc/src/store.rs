@@ -222,6 +222,7 @@ impl Store {
         assert!(self.batches.in_flight.is_none(), "another batch is being committed");
         self.batches.in_flight = Some(self.state.revision);
         self.batches.current += 1;
+        self.compaction.copied_bytes = 0;
         self.taken_bytes = self.written_bytes();
         std::mem::take(&mut self.batch)
     }

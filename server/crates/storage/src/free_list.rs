@@ -33,6 +33,8 @@ pub(crate) struct FreeList {
     free: u64,
     /// Number of pages in `pending` and `held_by_readers`.
     waiting: u64,
+    /// Number of pages in `held_by_readers`.
+    held: u64,
 }
 
 /// The pages of a released node.
@@ -50,6 +52,11 @@ impl FreeList {
     /// Number of free pages, including those that may not be reused yet.
     pub(crate) fn pages(&self) -> u64 {
         self.free + self.waiting
+    }
+
+    /// Number of released pages that only open readers keep from being reused.
+    pub(crate) fn held_pages(&self) -> u64 {
+        self.held
     }
 
     /// All free pages as runs of (first page, length), in ascending order. Runs may be adjacent.
@@ -92,6 +99,7 @@ impl FreeList {
         let is_closed = |reader: &u64, _: &mut Vec<FreedPages>| readers.binary_search(reader).is_err();
         let closed = self.held_by_readers.extract_if(.., is_closed);
         let mut candidates: Vec<FreedPages> = closed.flat_map(|(_, pages)| pages).collect();
+        self.held -= candidates.iter().map(|pages| pages.count).sum::<u64>();
         while let Some(pages) = self.pending.pop_front_if(|pages| pages.freed_by + 2 <= transaction) {
             candidates.push(pages);
         }
@@ -99,6 +107,7 @@ impl FreeList {
             let before = readers.partition_point(|reader| *reader < pages.freed_by);
             match readers[..before].last() {
                 Some(reader) if *reader >= pages.allocated_by => {
+                    self.held += pages.count;
                     self.held_by_readers.entry(*reader).or_default().push(pages);
                 }
                 _ => {

@@ -31,6 +31,8 @@ pub(crate) struct FileState {
     pub(crate) meta: Meta,
     /// Number of free pages, including released pages that cannot be reused yet.
     pub(crate) free_pages: u64,
+    /// Those of `free_pages` that readers of older states still use.
+    pub(crate) held_pages: u64,
     /// Unused bytes in single-page leaves.
     pub(crate) slack: u64,
     /// The free pages; set only by [`Store::record_free_pages`](crate::Store::record_free_pages).
@@ -59,6 +61,11 @@ impl Committed {
     /// Size of all pages in use, in bytes.
     pub fn size_in_use(&self) -> u64 {
         self.size() - self.state.free_pages * u64::from(self.state.meta.page_size)
+    }
+
+    /// Size of the free pages that readers of older states still used when this state was committed.
+    pub fn size_held_by_readers(&self) -> u64 {
+        self.state.held_pages * u64::from(self.state.meta.page_size)
     }
 
     /// Number of unused bytes in leaves that could be packed more densely.

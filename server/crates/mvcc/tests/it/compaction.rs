@@ -427,3 +427,32 @@ fn record_with_a_changed_key_is_neither_returned_nor_deleted() {
         assert!(error.contains("has changed on disk"), "{error}");
     }
 }
+
+/// Each page has a large current value beside a small old one, so the compaction copies nearly the whole file.
+#[test]
+fn compaction_stays_within_the_quota_also_beside_a_long_reader() {
+    for has_reader in [false, true] {
+        let mut member = Fixture::new();
+        for number in 0..2000 {
+            member.put(&format!("job-{number}"), &"x".repeat(3000));
+            member.put("node", &"x".repeat(200));
+        }
+        member.commit();
+        let quota = member.store.committed().size() * 11 / 10;
+        member.store.set_quota(Some(quota));
+        let mut reader = has_reader.then(|| member.store.view());
+
+        member.store.schedule_compaction(member.store.revision()).unwrap();
+        while member.store.compaction_state() != CompactionState::Idle {
+            if member.store.is_compaction_blocked_by_readers() {
+                assert!(reader.take().is_some(), "blocked without a reader");
+                member.commit();
+            } else if member.store.compact_step(500).unwrap() != CompactionState::Runnable {
+                member.commit();
+            }
+            assert!(member.store.committed().size() <= quota, "has_reader: {has_reader}");
+        }
+        assert!(reader.is_none());
+        assert_eq!(member.stored_positions().len(), 2001);
+    }
+}

@@ -315,6 +315,7 @@ impl Store {
             map,
             meta,
             free_pages,
+            held_pages: self.free.held_pages(),
             slack,
             gaps: OnceLock::new(),
         };

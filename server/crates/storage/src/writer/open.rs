@@ -198,6 +198,7 @@ fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, StorageError> 
         map,
         meta,
         free_pages: 0,
+        held_pages: 0,
         slack: 0,
         gaps: OnceLock::new(),
     };
