@@ -5,6 +5,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry, retry_delete};
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::quota::wait_for_guard;
 use holdfast_tests::requests::{get, op, op_put, txn};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -33,19 +34,16 @@ pub(crate) async fn accepts(client: &Client, key: &str, bytes: usize) -> bool {
     .await
 }
 
-/// Puts until one is refused. With so small a quota, a client could outrun the scans on a busy machine, so near the
-/// quota it writes no faster than the leader decides.
+/// Puts until one is refused. Another client then takes some more space, so that the refusal does not depend on a few
+/// pages.
 pub(crate) async fn fill(member: &Member, key: impl Fn(usize) -> String) {
     let client = member.client();
     for number in 0..PUTS_MAX {
         if !accepts(&client, &key(number), VALUE_BYTES).await {
+            assert!(accepts(&client, "/other/large", 4 * VALUE_BYTES).await);
             return;
         }
-        if client.status().await.db_size_in_use > 27 << 20 {
-            member.wait_for_log_line("\"prefix\":", 0).await;
-            // Like the leader's decision, this goes through the log.
-            retry(async || client.maintenance.clone().alarm(AlarmRequest::default()).await).await;
-        }
+        wait_for_guard(&client).await;
     }
     panic!("no put was refused");
 }
@@ -94,8 +92,8 @@ async fn only_the_filling_prefix_is_refused_until_its_keys_are_deleted() {
     })
     .await;
 
-    // The largest prefix may still grow. This also takes the store well beyond the threshold.
-    for number in 0..6 {
+    // The largest prefix may still grow.
+    for number in 0..2 {
         assert!(accepts(&client, &format!("/registry/pods/web/new-{number}"), VALUE_BYTES).await);
     }
     assert!(accepts(&client, "/registry/x.io/reports/ci/0", VALUE_BYTES + 30).await);
@@ -119,6 +117,7 @@ async fn only_the_filling_prefix_is_refused_until_its_keys_are_deleted() {
     let leader = cluster.leader_index().await;
     cluster.members[leader].restart().await;
     for client in cluster.clients() {
+        retry(async || client.range(get("any")).await).await;
         assert_eq!(refused_prefixes(&client).await, ["/registry/x.io/reports/ci/"]);
         assert_eq!(
             client.hash_kv(0).await.compact_revision,

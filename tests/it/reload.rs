@@ -184,7 +184,6 @@ async fn guard_follows_its_switch_and_the_quota_on_a_follower() {
     assert!(accepts(&client, "/jobs/unguarded", 1).await);
     assert_eq!(conditions(&client).await.filling, []);
 
-    // The store stays above 70 % of this quota.
     reload_all(&cluster, &[(QUOTA, "37748736"), guard]).await;
     retry(async || client.put("/jobs/guarded", "").await).await;
     cluster.assert_no_alarm().await;

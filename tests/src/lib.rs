@@ -28,6 +28,7 @@ pub mod offline_tool;
 pub mod pki;
 pub mod ports;
 pub mod proxy;
+pub mod quota;
 pub mod raft_proposal;
 pub mod random;
 pub mod raw_grpc;

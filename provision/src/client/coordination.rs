@@ -41,11 +41,6 @@ impl MemberClient {
         self.alarm_call(action, member, AlarmType::Nospace).map(drop)
     }
 
-    /// Makes the quota guard forget its refusals. This member must be the leader, and report `can_reset_guard`.
-    pub(crate) fn reset_quota_guard(&mut self) -> Result<(), MemberError> {
-        self.disarm_no_space(0)
-    }
-
     /// The value of a key.
     pub(crate) fn get(&mut self, key: &str) -> Result<Option<Bytes>, MemberError> {
         let mut keys = KvClient::new(self.channel());

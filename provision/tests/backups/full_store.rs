@@ -4,8 +4,8 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::fixture::block_on;
 use holdfast_tests::member::Product;
+use holdfast_tests::quota::wait_for_guard;
 use holdfast_tests::tools::EtcdVersion;
-use proto::holdfastpb::ConditionsRequest;
 use tempfile::TempDir;
 use tonic::Code;
 
@@ -65,17 +65,16 @@ impl Store {
         );
     }
 
-    /// Fills `/ci/`, and waits until the guard refuses it.
-    fn run_away(&self) {
-        self.fill(|number| format!("/ci/{number}"));
-        wait_for("the refusal of /ci/", || {
-            let conditions = block_on(async { self.client().conditions.get(ConditionsRequest {}).await }).ok()?;
-            conditions
-                .into_inner()
-                .filling
-                .into_iter()
-                .find(|filling| filling.is_refused && filling.prefix == "/ci/")
-        });
+    /// Fills the store until the guard refuses `key`. Another client then takes some more space, so that the refusal
+    /// does not depend on a few pages.
+    fn run_away(&self, key: impl Fn(usize) -> String) {
+        for number in 0.. {
+            if !self.accepts(&key(number)) {
+                break;
+            }
+            block_on(wait_for_guard(&self.client()));
+        }
+        self.put_many("/other/", 2);
     }
 
     fn delete(&self, prefix: &str) {
@@ -137,29 +136,14 @@ fn nospace_of_etcd_costs_the_history_only_where_that_helps() {
 fn guard_accepts_writes_right_after_the_runaway_is_deleted() {
     let store = Store::start(Product::Holdfast, &["--quota-guard"]);
     store.put_many("/app/", 200);
-    store.run_away();
+    store.run_away(|number| format!("/ci/{number}"));
     store.check_recovery_needs_deletion();
-}
-
-#[test]
-fn refusal_that_the_guard_only_remembers_ends_without_a_compaction() {
-    let store = Store::start(Product::Holdfast, &["--quota-guard"]);
-    store.put_many("/old/", 35);
-    store.run_away();
-    store.delete("/old/");
-    store.members[0].compact();
-    let revision = store.members[0].revision();
-    assert!(!store.accepts("/ci/again"));
-
-    store.recover(&[]).expect(0).expect_text("the quota guard is reset");
-    assert!(store.accepts("/ci/again"));
-    assert!(!store.members[0].is_compacted_at(revision));
 }
 
 #[test]
 fn history_of_a_hot_key_is_discarded_unless_compaction_is_off() {
     let store = Store::start(Product::Holdfast, &["--quota-guard"]);
-    store.fill(|_| "/loop/status".to_owned());
+    store.run_away(|_| "/loop/status".to_owned());
     store.host.configure("[storage]\ncompaction = { mode = \"off\" }");
     store.recover(&[]).expect(STILL_REFUSED).expect_text("holdfast compact");
     assert!(store.has_history());

@@ -9,7 +9,7 @@ use proto::holdfastpb::{
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::handle::local_member::LocalMember;
-use crate::space::{rule, used_bytes};
+use crate::space::rule;
 use crate::sys::clock;
 
 pub(super) struct ConditionsService {
@@ -18,10 +18,9 @@ pub(super) struct ConditionsService {
 
 /// The prefixes that the quota guard reports or refuses at this member.
 pub(super) fn filling_prefixes(member: &LocalMember) -> Vec<FillingPrefix> {
-    let state = member.state();
-    let (used, second) = (used_bytes(&state.view), member.transport.cluster_time().as_secs());
-    let report = |quota| rule::report(quota, &state.quota_record, used, second);
-    member.space.guarded_quota().map(report).unwrap_or_default()
+    member
+        .space
+        .report(&member.state().view, member.transport.cluster_time().as_secs())
 }
 
 #[async_trait]
@@ -62,7 +61,7 @@ impl conditions_server::Conditions for ConditionsService {
             certificates: certificates.collect(),
             clients: clients.collect(),
             copy_of: member.scrub.copy_marker.sender(),
-            can_reset_guard: true,
+            guard_mark_percent: Some(rule::MARK_PERCENT),
         }))
     }
 

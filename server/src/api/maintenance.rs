@@ -9,8 +9,8 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::maintenance_server;
 use proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
-    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, InternalRaftRequest,
+    AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo, DowngradeRequest,
+    DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, InternalRaftRequest,
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use proto::membershippb::DowngradeInfoSetRequest;
@@ -103,11 +103,6 @@ impl maintenance_server::Maintenance for MaintenanceService {
         match alarm.action() {
             AlarmAction::Get => caller.require_user(&state)?,
             AlarmAction::Activate | AlarmAction::Deactivate => caller.require_root(&state)?,
-        }
-
-        // No member has the ID 0, so to etcd and to earlier releases this request changes nothing.
-        if (alarm.action(), alarm.alarm(), alarm.member_id) == (AlarmAction::Deactivate, AlarmType::Nospace, 0) {
-            self.member.space.reset_request.notify_one();
         }
 
         let alarm = Some(alarm);

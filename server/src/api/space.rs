@@ -59,7 +59,6 @@ impl space_server::Space for SpaceService {
             let options = ScanOptions {
                 prefix: &prefix,
                 minute_ago,
-                horizon: None,
             };
             let dirs = UsageByPrefix::scan(&state.view, &options, directory, on_recent_change)?;
             Ok((dirs.rows(), writers))

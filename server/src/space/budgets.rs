@@ -1,15 +1,22 @@
 //! The size of the current keys and values under each prefix that has a budget.
 
 use std::collections::HashSet;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use mvcc::{MvccError, RevisionEvents, View};
 
+use super::Refusal;
+use super::put_effect::PutEffect;
 use crate::config::PrefixBudget;
 use crate::telemetry::usage::{ScanOptions, UsageByPrefix};
 
 /// A budget with less room than this, and less than a hundredth of its size, is full even before it refuses a write.
 const ROOM_BYTES_MIN: u64 = 4096;
+/// Small updates may take a prefix to this percentage of its budget.
+const OVERRUN_PERCENT: u64 = 110;
+/// Essential keys and marks for deletion may add this much more.
+const EXEMPT_BYTES_MAX: u64 = 4 << 20;
 
 /// Only `apply_thread` updates the sizes, before it responds to a write. While a reload measures a new prefix, its
 /// size is only the change since the measured view, and can be negative.
@@ -20,11 +27,26 @@ struct Usage {
     bytes: AtomicI64,
     /// What the last refused write would have added; 0 once such a write fits.
     refused_bytes: AtomicU64,
+    /// The size at the first write. A budget may be set far below it, and the exemptions must work then too.
+    initial_bytes: OnceLock<u64>,
 }
 
 impl Usage {
     fn bytes(&self) -> u64 {
         u64::try_from(self.bytes.load(Ordering::Relaxed)).unwrap_or(0)
+    }
+
+    /// The size that this put may take the prefix to.
+    fn limit(&self, budget: &PrefixBudget, put: &PutEffect<'_>) -> u64 {
+        let with_overrun = |bytes: u64| bytes.saturating_mul(OVERRUN_PERCENT) / 100;
+        let initial_bytes = *self.initial_bytes.get_or_init(|| self.bytes());
+        if put.is_essential || put.is_deletion_mark {
+            with_overrun(budget.bytes.max(initial_bytes)) + EXEMPT_BYTES_MAX
+        } else if put.is_small {
+            with_overrun(budget.bytes)
+        } else {
+            budget.bytes
+        }
     }
 
     fn is_full(&self, budget: &PrefixBudget) -> bool {
@@ -50,6 +72,22 @@ impl Budgets {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Decides about puts that may be applied together.
+    pub(super) fn check(&self, puts: &[PutEffect<'_>]) -> Option<Refusal> {
+        self.0.iter().find_map(|(budget, used)| {
+            let growing = || {
+                puts.iter()
+                    .filter(|put| put.added > 0 && put.key.starts_with(budget.prefix.as_bytes()))
+            };
+            let limit = growing().map(|put| used.limit(budget, put)).min()?;
+            let added: u64 = growing().map(|put| put.added).sum();
+            (used.bytes() + added > limit).then(|| Refusal::Budget {
+                budget: budget.clone(),
+                added,
+            })
+        })
     }
 
     fn usage_of(&self, prefix: &str) -> Option<&Usage> {

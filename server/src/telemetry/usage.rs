@@ -1,4 +1,4 @@
-//! Space usage by key prefix. One scan serves `du`, the metrics, the budgets and the quota guard.
+//! Space usage by key prefix. One scan serves `du`, the metrics and the budgets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -7,8 +7,8 @@ use mvcc::{MvccError, RecordAge, Revision, View};
 
 /// Each split copies a prefix and visits all directories, and a key may have a million levels.
 const SPLITS_MAX: usize = 16;
-/// The revision, metadata and page element of a record.
-const RECORD_OVERHEAD: u64 = 50;
+/// Bounds the memory of a scan to a few megabytes, also if each key has a directory of its own.
+const PREFIXES_MAX: usize = 20_000;
 
 /// The combined usage of a set of keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -21,26 +21,6 @@ pub struct KeyUsage {
     /// Number of writes since each key was created.
     pub writes: u64,
     pub writes_last_minute: u64,
-    pub stored: StoredSize,
-}
-
-/// The approximate bytes that records take in the database.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StoredSize {
-    /// The current keys and values.
-    pub(crate) live: u64,
-    /// The past versions that a compaction at the horizon of the scan would keep.
-    pub(crate) history: u64,
-    /// The other past versions.
-    pub(crate) obsolete: u64,
-}
-
-impl StoredSize {
-    pub(crate) fn add(&mut self, other: StoredSize) {
-        self.live += other.live;
-        self.history += other.history;
-        self.obsolete += other.obsolete;
-    }
 }
 
 impl KeyUsage {
@@ -50,7 +30,6 @@ impl KeyUsage {
         self.past_bytes += other.past_bytes;
         self.writes += other.writes;
         self.writes_last_minute += other.writes_last_minute;
-        self.stored.add(other.stored);
     }
 
     fn all_bytes(&self) -> u64 {
@@ -64,8 +43,6 @@ pub(crate) struct ScanOptions<'p> {
     pub(crate) prefix: &'p [u8],
     /// The revision of a minute ago, if known.
     pub(crate) minute_ago: Option<Revision>,
-    /// See [`StoredSize`].
-    pub(crate) horizon: Option<Revision>,
 }
 
 /// The usage of groups of keys. Each key is counted under one prefix only.
@@ -82,7 +59,10 @@ impl UsageByPrefix {
         mut on_recent_change: impl FnMut(Revision),
     ) -> Result<UsageByPrefix, MvccError> {
         let mut groups = UsageByPrefix::default();
-        view.for_each_record(options.prefix, options.horizon, |record| {
+        view.for_each_record(options.prefix, None, |record| {
+            if record.age == RecordAge::Compacted {
+                return;
+            }
             let is_recent = options.minute_ago.is_some_and(|then| record.revision > then);
             if is_recent {
                 on_recent_change(record.revision);
@@ -91,15 +71,12 @@ impl UsageByPrefix {
                 writes_last_minute: u64::from(is_recent),
                 ..KeyUsage::default()
             };
-            let stored = record.bytes + RECORD_OVERHEAD;
-            match record.age {
-                RecordAge::Current => {
-                    usage.keys = 1;
-                    usage.writes = u64::try_from(record.version).unwrap_or_default();
-                    (usage.bytes, usage.stored.live) = (record.bytes, stored);
-                }
-                RecordAge::Past => (usage.past_bytes, usage.stored.history) = (record.bytes, stored),
-                RecordAge::Obsolete => (usage.past_bytes, usage.stored.obsolete) = (record.bytes, stored),
+            if record.age == RecordAge::Current {
+                usage.keys = 1;
+                usage.bytes = record.bytes;
+                usage.writes = u64::try_from(record.version).unwrap_or_default();
+            } else {
+                usage.past_bytes = record.bytes;
             }
             groups.add(prefix_of(record.key), usage);
         })?;
@@ -111,6 +88,23 @@ impl UsageByPrefix {
         match self.0.get_mut(prefix) {
             Some(known) => known.add(usage),
             None => drop(self.0.insert(prefix.to_vec(), usage)),
+        }
+        if self.0.len() > PREFIXES_MAX {
+            self.merge_smallest();
+        }
+    }
+
+    /// Counts the smallest prefixes under their parents instead, until a quarter of the table is free.
+    fn merge_smallest(&mut self) {
+        while self.0.len() > PREFIXES_MAX / 4 * 3 {
+            let rows = std::mem::take(self).largest_first();
+            for (rank, (mut prefix, usage)) in rows.into_iter().enumerate() {
+                if rank >= PREFIXES_MAX / 2 {
+                    prefix.pop();
+                    prefix.truncate(leading_directories(&prefix, SPLITS_MAX).len());
+                }
+                self.0.entry(prefix).or_default().add(usage);
+            }
         }
     }
 
@@ -230,6 +224,27 @@ mod tests {
         assert_eq!(of(&["a//k", "a//b/k"]), ["a//", "a//b/"]);
         assert_eq!(of(&["k"]), [""]);
         assert!(of(&[]).is_empty());
+    }
+
+    #[test]
+    fn directory_for_each_key_needs_bounded_memory_and_keeps_the_sums() {
+        let key = |bytes| KeyUsage {
+            keys: 1,
+            bytes,
+            ..KeyUsage::default()
+        };
+        let mut dirs = UsageByPrefix::default();
+        dirs.add(b"/app/large/", key(30_000));
+        for number in 0..30_000 {
+            dirs.add(format!("/jobs/{number}/spec/").as_bytes(), key(1));
+            assert!(dirs.0.len() <= PREFIXES_MAX);
+        }
+        let rows: Vec<_> = dirs
+            .rows()
+            .into_iter()
+            .map(|(prefix, usage)| (prefix, usage.keys))
+            .collect();
+        assert_eq!(rows, [(b"/app/".to_vec(), 1), (b"/jobs/".to_vec(), 30_000)]);
     }
 
     #[test]

@@ -210,6 +210,7 @@ impl ApplyThread {
     /// Runs the thread's loop until the thread receives [`ApplyInput::Stop`].
     pub(crate) fn run(mut self) -> Result<(), StateMachineError> {
         self.space.budgets().measure(&self.views.load().view)?;
+        self.update_quota_guard()?;
         loop {
             let wait = self.next_wait();
             match self.inbox.recv_timeout(wait) {
@@ -313,7 +314,7 @@ impl ApplyThread {
                 prepared.update(&self.views.load().view, &keys)?;
             }
             self.publish();
-            self.space.observe(&self.views.load().view);
+            self.update_quota_guard()?;
             self.count_put_bytes(&keys);
             self.watches.publish(self.views.load().view.clone(), keys);
             // Update the applied index before responding: consensus accepts one membership change at a time, and a
@@ -340,6 +341,11 @@ impl ApplyThread {
             self.install(&received)?;
         }
         Ok(keep_running)
+    }
+
+    fn update_quota_guard(&self) -> Result<(), mvcc::MvccError> {
+        let state = self.views.load();
+        self.space.observe(&state.view, &state.quota_record)
     }
 
     fn enforce_budgets(&mut self, added: &Budgets) -> bool {
@@ -486,6 +492,7 @@ impl ApplyThread {
         self.alarms.update(self.apply_loop.machine().alarms());
         self.publish();
         self.space.budgets().measure(&self.views.load().view)?;
+        self.update_quota_guard()?;
         self.prepared_budgets = None;
         let current_revision = self.apply_loop.machine().view().revision();
         self.revision_log.record_snapshot(mark.index.0, current_revision.0);
@@ -626,6 +633,7 @@ impl ApplyThread {
         if let Ok(scanned) = self.compaction_results.try_recv() {
             self.finish_compaction_step(scanned?);
         }
+        self.apply_loop.machine_mut().store().set_quota(self.space.quota());
         let started = clock::monotonic();
         match self.apply_loop.compact(self.now())? {
             CompactionAction::Idle => {}

@@ -32,7 +32,7 @@ pub(crate) struct AppliedState {
     pub alarms: Arc<Alarms>,
     /// The downgrade in progress, if any.
     pub downgrade: Arc<Downgrade>,
-    /// The prefixes that the quota guard refuses.
+    /// The last scan of the quota guard.
     pub quota_record: Arc<QuotaRecord>,
     /// Bytes of the database's pages as of its last commit.
     pub size: u64,

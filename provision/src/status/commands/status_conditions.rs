@@ -96,7 +96,8 @@ fn filling(filling: &FillingPrefix) -> Row {
         (_, true) => (format!("the history of {prefix}"), "puts there"),
         (_, false) => (prefix.clone(), "new keys and larger values there"),
     };
-    let usage = shell_command!["holdfast", "du"].args((!prefix.is_empty()).then_some(&prefix));
+    let is_directory = !prefix.is_empty() && !prefix.ends_with('*');
+    let usage = shell_command!["holdfast", "du"].args(is_directory.then_some(&prefix));
     let bytes = size(filling.bytes);
     let (severity, text) = if filling.is_refused {
         let cause = if prefix.is_empty() {

@@ -6,8 +6,9 @@ use std::fmt::Write as _;
 use holdfast_server::for_tools::{KeyUsage, UsageByPrefix, directory, total};
 use proto::etcdserverpb::StatusRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::holdfastpb::conditions_client::ConditionsClient;
 use proto::holdfastpb::space_client::SpaceClient;
-use proto::holdfastpb::{SpaceUsage, SpaceUsageRequest, SpaceWriter};
+use proto::holdfastpb::{ConditionsRequest, SpaceUsage, SpaceUsageRequest, SpaceWriter};
 use proto::mvccpb::KeyValue;
 use serde_json::json;
 use tonic::Code;
@@ -58,6 +59,8 @@ struct DatabaseSize {
     used: i64,
     /// The quota in bytes; 0 if the member does not report it.
     quota: i64,
+    /// The prefixes that the quota guard refuses. An empty one stands for all keys.
+    refused: Vec<Vec<u8>>,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
@@ -83,8 +86,21 @@ async fn fetch_usage(arguments: &Arguments) -> Result<(UsageReport, DatabaseSize
     let database = DatabaseSize {
         used: status.db_size_in_use,
         quota: status.db_size_quota,
+        refused: refused_prefixes(&connection).await?,
     };
     Ok((usage, database))
+}
+
+/// Empty if the member runs etcd, or if the user lacks the role `root`.
+async fn refused_prefixes(connection: &Connection) -> Result<Vec<Vec<u8>>, CommandError> {
+    let mut client = ConditionsClient::new(connection.channel.clone());
+    let filling = match client.get(connection.request(ConditionsRequest {})).await {
+        Ok(response) => response.into_inner().filling,
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => Vec::new(),
+        Err(status) => return Err(connection.call_error("report the refused prefixes", &status)),
+    };
+    let refused = filling.into_iter().filter(|filling| filling.is_refused);
+    Ok(refused.map(|filling| filling.prefix.to_vec()).collect())
 }
 
 /// Queries Holdfast's `Space` service; `None` if the member runs etcd.
@@ -108,7 +124,6 @@ async fn query_space_service(
         past_bytes: row.past_bytes,
         writes: row.writes,
         writes_last_minute: row.writes_last_minute,
-        ..KeyUsage::default()
     };
     let rows = response.prefixes.iter();
     Ok(Some(UsageReport {
@@ -162,7 +177,6 @@ impl UsageReport {
             past_bytes: self.all.past_bytes - listed.past_bytes,
             writes: self.all.writes - listed.writes,
             writes_last_minute: self.all.writes_last_minute - listed.writes_last_minute,
-            ..KeyUsage::default()
         }
     }
 }
@@ -218,6 +232,12 @@ fn format_text(usage: &UsageReport, database: &DatabaseSize) -> String {
         ..=0 => writeln!(text, "database: {used} in use"),
         quota => writeln!(text, "database: {used} of {} in use", size(quota)),
     };
+    for prefix in &database.refused {
+        let _ = match &prefix[..] {
+            [] => writeln!(text, "the quota guard refuses all new keys and larger values"),
+            prefix => writeln!(text, "the quota guard refuses writes below {}", display::key(prefix)),
+        };
+    }
     text
 }
 
@@ -239,12 +259,18 @@ fn format_json(usage: &UsageReport, database: &DatabaseSize) -> String {
         row["prefix"] = String::from_utf8_lossy(prefix).into();
         row
     });
+    let refused: Vec<_> = database
+        .refused
+        .iter()
+        .map(|prefix| String::from_utf8_lossy(prefix))
+        .collect();
     let all = json!({
         "prefixes": prefixes.collect::<Vec<_>>(),
         "all": object(usage.all),
         "writers": writers.collect::<Vec<_>>(),
         "database_bytes_in_use": database.used,
         "quota_bytes": database.quota,
+        "refused_prefixes": refused,
     });
     format!("{all}\n")
 }

@@ -29,6 +29,8 @@ pub enum RecordAge {
     Past,
     /// Like `Past`, and a compaction at the horizon of the scan would remove it.
     Obsolete,
+    /// A running compaction is about to remove it.
+    Compacted,
 }
 
 impl View {
@@ -52,8 +54,8 @@ impl View {
         }))
     }
 
-    /// Calls `visit` for every change of the keys with a prefix, in order. Changes that a running compaction is about to
-    /// remove are left out. This reads every record of the store, so run it on a separate thread.
+    /// Calls `visit` for every change of the keys with a prefix, in order. This reads every record of the store,
+    /// so run it on a separate thread.
     ///
     /// # Errors
     /// When a record cannot be read.
@@ -80,7 +82,7 @@ impl View {
             let age = if is_visible_at(self.revision()) {
                 RecordAge::Current
             } else if self.compact_revision().is_some_and(is_removed_by) {
-                continue;
+                RecordAge::Compacted
             } else if horizon.is_some_and(is_removed_by) {
                 RecordAge::Obsolete
             } else {

@@ -66,7 +66,7 @@ fn check_space(
     caller: &Caller,
     puts: &[&PutRequest],
 ) -> Result<(), Status> {
-    let checked = member.space.check(&state.view, &state.quota_record, puts);
+    let checked = member.space.check(&state.view, puts);
     let Some(refusal) = checked.map_err(|error| member.handle_read_error(error))? else {
         return Ok(());
     };

@@ -86,26 +86,16 @@ pub(crate) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
 /// all history has just been discarded.
 fn release(job: &ClusterDefrag<'_>, compacted_for: &BTreeSet<WriteRefusal>) -> Result<SpaceState, CommandError> {
     let state = SpaceState::observe(job)?;
-    let ending = state.outdated_refusals(compacted_for)?;
+    let mut ending = compacted_for.clone();
+    if state.is_alarm_outdated(ending.remove(&WriteRefusal::NoSpace)) {
+        job.clear_alarm(&state.view)?;
+        ending.insert(WriteRefusal::NoSpace);
+    }
     if ending.is_empty() {
         return Ok(state);
     }
 
-    if ending.contains(&WriteRefusal::NoSpace) {
-        job.clear_alarm(&state.view)?;
-    }
-    if ending
-        .iter()
-        .any(|refusal| matches!(refusal, WriteRefusal::Guard { .. }))
-        && let Some(leader) = state.leader_that_resets_guard()
-    {
-        MemberClient::connect(&leader.address)?.reset_quota_guard()?;
-        job.log(
-            StepStatus::Changed,
-            "the quota guard is reset, and measures growth from the current sizes",
-        );
-    }
-
+    // The guard ends its refusals itself, with its next scan.
     let released = clock::wait_for(RELEASE_TIMEOUT, || {
         SpaceState::observe(job)
             .ok()

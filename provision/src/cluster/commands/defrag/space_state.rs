@@ -14,19 +14,16 @@ use crate::client::{
 use crate::command::CommandError;
 use crate::config::ByteSize;
 
-// These are percentages of the quota. The stages of the guard are defined in the server's `space/rule.rs`.
+// These are percentages of the quota. The guard's rule is in the server's `space/rule.rs`.
 
-/// Below this, the guard of every release refuses nothing.
-const GUARD_IDLE_PERCENT: u64 = 70;
-/// Below this, the guard begins no refusal, and only remembers earlier ones.
-const GUARD_RECORD_PERCENT: u64 = 87;
+/// Below this, the guard of release 0.2.0 forgets its refusals. Later releases report their own mark.
+const EARLIER_GUARD_MARK_PERCENT: u64 = 70;
 /// The last reserve begins at 96 %. With less room than this, it would refuse writes again at once.
 const BELOW_RESERVE_PERCENT: u64 = 94;
 /// A larger file would raise NOSPACE again at once.
 const FILE_PERCENT_MAX: u64 = 98;
-/// The least and the most that a prefix may grow before the guard refuses it.
-const ALLOWANCE_PERCENT_MIN: u64 = 1;
-const ALLOWANCE_PERCENT_MAX: u64 = 3;
+/// The loss of this much history gives a refused prefix room again.
+const USEFUL_HISTORY_PERCENT: u64 = 3;
 
 pub(super) struct SpaceState {
     pub(super) view: ClusterView,
@@ -90,14 +87,6 @@ impl SpaceState {
             .any(|refusal| !matches!(refusal, WriteRefusal::Budget { .. }))
     }
 
-    pub(super) fn leader_that_resets_guard(&self) -> Option<&MemberSpace> {
-        let is_leader = |member: &&MemberSpace| member.status.leader_id == Some(member.status.member_id);
-        self.members
-            .iter()
-            .find(is_leader)
-            .filter(|leader| leader.conditions.can_reset_guard)
-    }
-
     /// Measures the keys below `prefix`, if possible at a member that need not send them for that.
     pub(super) fn usage(&self, prefix: &[u8]) -> Result<StoreUsage, MemberError> {
         let holdfast = self
@@ -108,22 +97,12 @@ impl SpaceState {
         MemberClient::connect(holdfast.unwrap_or(&self.endpoint))?.usage(prefix)
     }
 
-    /// The refusals that are still in force although their cause is gone. All history was discarded for those in
-    /// `compacted_for`, so they end even if that has freed a little less than the forecast said.
-    pub(super) fn outdated_refusals(
-        &self,
-        compacted_for: &BTreeSet<WriteRefusal>,
-    ) -> Result<BTreeSet<WriteRefusal>, MemberError> {
-        let in_use = |status: &MemberStatus| status.in_use;
-        let mut outdated = self.releasable_prefixes(&in_use, |refusal, _| compacted_for.contains(refusal))?;
-
-        let has_headroom =
-            self.all_below(HEADROOM_THRESHOLD_PERCENT, &in_use) || compacted_for.contains(&WriteRefusal::NoSpace);
+    /// Whether NOSPACE is still raised although its cause is gone. If all history `was_discarded` for the alarm, it ends
+    /// even if that has freed a little less than the forecast said.
+    pub(super) fn is_alarm_outdated(&self, was_discarded: bool) -> bool {
+        let has_headroom = was_discarded || self.all_below(HEADROOM_THRESHOLD_PERCENT, &|status| status.in_use);
         let files_fit = self.all_below(FILE_PERCENT_MAX, &|status| status.size);
-        if self.refusals.contains(&WriteRefusal::NoSpace) && has_headroom && files_fit {
-            outdated.insert(WriteRefusal::NoSpace);
-        }
-        Ok(outdated)
+        self.refusals.contains(&WriteRefusal::NoSpace) && has_headroom && files_fit
     }
 
     pub(super) fn forecast(&self) -> Result<Forecast, MemberError> {
@@ -152,59 +131,46 @@ impl SpaceState {
             forecast.ending.insert(last_reserve);
         }
 
-        // A prefix whose refusal is outdated needs a reset of the guard, and no compaction.
-        if self
-            .releasable_prefixes(&|status| status.in_use, |_, _| false)?
-            .is_empty()
-        {
-            let prefixes = self.releasable_prefixes(&remaining, |_, below| {
-                below.past >= below.live || !is_below(below.past, ALLOWANCE_PERCENT_MAX, forecast.quota)
-            })?;
-            forecast.ending.extend(prefixes);
-        }
+        forecast
+            .ending
+            .extend(self.prefixes_released_by_compaction(&remaining)?);
         Ok(forecast)
     }
 
-    /// The guard's refusals of single prefixes, if they can end once the members have `in_use` bytes in use. A reset
-    /// ends all of them, so near the quota it requires that each prefix is nearly empty, or `loses_its_growth`.
-    /// Otherwise a runaway would get the space that the guard keeps for the other clients.
-    fn releasable_prefixes(
+    /// The guard's refusals of single prefixes that would end without the history, when `remaining` bytes are in use.
+    fn prefixes_released_by_compaction(
         &self,
-        in_use: &dyn Fn(&MemberStatus) -> ByteSize,
-        loses_its_growth: impl Fn(&WriteRefusal, &StoreUsage) -> bool,
-    ) -> Result<BTreeSet<WriteRefusal>, MemberError> {
-        let can_reset = self.leader_that_resets_guard().is_some();
-        let limit = if can_reset {
-            BELOW_RESERVE_PERCENT
-        } else {
-            GUARD_IDLE_PERCENT
-        };
-        if !self.all_below(limit, in_use) {
-            return Ok(BTreeSet::new());
-        }
+        remaining: &dyn Fn(&MemberStatus) -> ByteSize,
+    ) -> Result<Vec<WriteRefusal>, MemberError> {
+        // `None` if a member that refuses runs release 0.2.0, whose refusals outlast their cause.
+        let refusing = self
+            .members
+            .iter()
+            .filter(|member| !member.conditions.filling.is_empty());
+        let mark = refusing
+            .map(|member| member.conditions.guard_mark_percent)
+            .min()
+            .flatten();
+        let is_below_mark = self.all_below(mark.unwrap_or(EARLIER_GUARD_MARK_PERCENT), remaining);
+        let has_room = mark.is_some() && self.all_below(BELOW_RESERVE_PERCENT, remaining);
 
         let filling = self.members.iter().flat_map(|member| &member.conditions.filling);
         let refused = filling.filter(|filling| filling.is_refused && !filling.prefix.is_empty());
         let prefixes: BTreeSet<&[u8]> = refused.map(|filling| &filling.prefix[..]).collect();
-        let mut releasable = BTreeSet::new();
+        let mut released = Vec::new();
         for prefix in prefixes {
-            let refusal = WriteRefusal::Guard {
-                prefix: prefix.escape_ascii().to_string(),
-            };
-            if !self.all_below(GUARD_RECORD_PERCENT, in_use) {
-                let below = self.usage(prefix)?;
-                let is_nearly_empty = is_below(
-                    below.live.plus(below.past),
-                    ALLOWANCE_PERCENT_MIN,
-                    self.smallest_quota(),
-                );
-                if !is_nearly_empty && !loses_its_growth(&refusal, &below) {
-                    return Ok(BTreeSet::new());
-                }
+            if is_below_mark || has_room && self.has_much_history(prefix)? {
+                released.push(WriteRefusal::Guard {
+                    prefix: prefix.escape_ascii().to_string(),
+                });
             }
-            releasable.insert(refusal);
         }
-        Ok(releasable)
+        Ok(released)
+    }
+
+    fn has_much_history(&self, prefix: &[u8]) -> Result<bool, MemberError> {
+        let usage = self.usage(prefix.strip_suffix(b"*").unwrap_or(prefix))?;
+        Ok(usage.past >= usage.live || !is_below(usage.past, USEFUL_HISTORY_PERCENT, self.smallest_quota()))
     }
 
     /// Whether every member responds, and has a `size` below `percent` of its quota.

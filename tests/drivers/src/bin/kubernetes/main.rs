@@ -41,8 +41,8 @@ struct Options {
     /// The releases of Kubernetes
     #[arg(long, value_delimiter = ',', default_value = "1.37.3,1.36.8")]
     releases: Vec<String>,
-    /// Sizes of the clusters
-    #[arg(long, value_delimiter = ',', default_value = "1,3")]
+    /// Sizes of the clusters under faults; without a value, only the runaways are tested
+    #[arg(long, num_args = 0.., value_delimiter = ',', default_value = "1,3")]
     members: Vec<usize>,
     /// How long objects are written in each cluster
     #[arg(long, default_value_t = 60)]
@@ -67,7 +67,7 @@ async fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     for release in &options.releases {
-        println!("kube-apiserver {release} with a client that fills the store");
+        println!("kube-apiserver {release} with clients that fill the store");
         failed |= !runaway::run(release).await;
         for members in &options.members {
             println!("kube-apiserver {release} on {members} member(s), seed {}", options.seed);

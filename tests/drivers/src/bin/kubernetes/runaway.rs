@@ -1,110 +1,171 @@
-//! A client creates ConfigMaps until the store refuses them, while a node is updated steadily. Shows what still works
-//! then, on Holdfast and on etcd.
+//! Three runaways fill the store in turn, while a node, its Lease and a second application write steadily.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::ports::free_port;
-use holdfast_tests::tools::{EtcdVersion, checkout};
+use holdfast_tests::tools::checkout;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{KillOnDrop, PLAINTEXT, TOKEN, start_server};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const NAMESPACES: &str = "/api/v1/namespaces";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const NODES: &str = "/api/v1/nodes";
-/// With updates of 200 kB, the node's history varies between 8 and 16 % of the quota.
+/// With updates of 100 kB, the node's history varies between 4 and 8 % of the quota.
 const TICK: Duration = Duration::from_millis(200);
-/// Three of the API server's compactions.
-const TICKS_PER_ROUND: u32 = 75;
+/// Each runaway continues for four of the API server's compactions after its first refusal.
+const TICKS_AFTER_REFUSAL: usize = 100;
+const TICKS_MAX: usize = 1000;
 /// Twelve of the API server's compactions.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns whether only the ConfigMaps were refused on Holdfast, and only until they were deleted.
-pub(crate) async fn run(release: &str) -> bool {
-    let quota = "--quota-backend-bytes=67108864";
-    fill(release, Product::Etcd(EtcdVersion::V3_7), &[quota]).await;
-    fill(release, Product::Holdfast, &[quota, "--quota-guard"]).await
+#[derive(Debug, Clone, Copy)]
+enum Runaway {
+    OneNamespace,
+    ChangingNamespaces,
+    HotLoop,
 }
 
+impl Runaway {
+    /// The client ignores errors, as a controller does.
+    fn write(self, api: &ApiServer, number: usize) -> Result<(), String> {
+        match self {
+            Runaway::OneNamespace => api.call("POST", CONFIG_MAPS, &large_config_map()),
+            Runaway::ChangingNamespaces => {
+                let namespace = format!("ci-{}", number / 3);
+                if number.is_multiple_of(3) {
+                    api.call("POST", NAMESPACES, &named(&namespace))?;
+                }
+                api.call(
+                    "POST",
+                    &format!("{NAMESPACES}/{namespace}/configmaps"),
+                    &large_config_map(),
+                )
+            }
+            Runaway::HotLoop => (0..3).try_for_each(|round| {
+                let text = format!("{number:04}{round}").repeat(180_000);
+                api.call(
+                    "PATCH",
+                    &format!("{SECRETS}/hot"),
+                    &json!({ "stringData": { "text": text } }),
+                )
+            }),
+        }
+    }
+}
+
+fn named(name: &str) -> Value {
+    json!({ "metadata": { "name": name } })
+}
+
+fn large_config_map() -> Value {
+    json!({ "metadata": { "generateName": "report-" }, "data": { "text": "x".repeat(400_000) } })
+}
+
+/// Returns whether only the runaways were refused, and only until their objects were deleted.
 #[expect(clippy::print_stdout, reason = "a program that reports")]
-async fn fill(release: &str, product: Product, flags: &[&str]) -> bool {
-    let mut cluster = PLAINTEXT.cluster(&[product; 3], flags).await;
+pub(crate) async fn run(release: &str) -> bool {
+    let flags = ["--quota-backend-bytes=67108864", "--quota-guard"];
+    let mut cluster = PLAINTEXT.cluster(&[Product::Holdfast; 3], &flags).await;
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let api = ApiServer { port: free_port() };
     let programs = checkout().join("target/kubernetes").join(release);
     let start = || KillOnDrop(start_server(&programs, dir.path(), &urls.join(","), api.port));
-    let mut server = start();
-    let named = |name: &str| json!({ "metadata": { "name": name } });
-    wait_for(|| api.call("POST", LEASES, &named("node")))
-        .await
-        .expect("the API server starts");
-    wait_for(|| api.call("POST", SECRETS, &named("first")))
-        .await
-        .expect("the namespace exists");
 
-    let report = json!({ "metadata": { "generateName": "report-" }, "data": { "text": "x".repeat(400_000) } });
-    let create = || api.call("POST", CONFIG_MAPS, &report);
-    api.call("POST", NODES, &named("node")).expect("a node");
-    let mut updates = 0;
-    let mut update = || {
-        updates += 1;
-        let annotations = json!({ "status": format!("{updates:05}").repeat(40_000) });
-        api.call(
-            "PATCH",
-            &format!("{NODES}/node"),
-            &json!({ "metadata": { "annotations": annotations } }),
-        )
-    };
-    let (mut created, mut failed) = (0, Vec::new());
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The store is full after the third round. Then each member restarts, and the API server.
-    for round in 0..8 {
-        match round {
-            3..=5 => cluster.members[round - 3].restart().await,
-            6 => {
-                drop(server);
-                server = start();
-                wait_for(|| api.call("PATCH", &format!("{LEASES}/node"), &json!({})))
-                    .await
-                    .expect("it starts again");
-            }
-            _ => {}
-        }
-        for _ in 0..TICKS_PER_ROUND {
-            ticks.tick().await;
-            failed.extend(update().err());
-            // The client ignores errors, as a controller does.
-            created += usize::from(create().is_ok());
-        }
+    let server = start();
+    for (collection, name) in [(LEASES, "node"), (NODES, "node"), (SECRETS, "hot")] {
+        wait_for(|| api.call("POST", collection, &named(name)))
+            .await
+            .expect("the API server starts");
     }
-    let refusal = create().expect_err("the store is full");
-    println!("{product:?}: after {created} ConfigMaps: {refusal}");
 
-    let renewal = json!({ "spec": { "renewTime": "2030-01-01T00:00:00.000000Z" } });
-    let updated = failed
-        .first()
-        .map_or(Ok(()), |first| Err(format!("{} failed: {first}", failed.len())));
-    let results = [
-        ("update the node all the time", updated),
+    // Nothing is deleted in between, so each runaway finds less space than the one before.
+    let mut results = Vec::new();
+    for (member, runaway) in [Runaway::OneNamespace, Runaway::ChangingNamespaces, Runaway::HotLoop]
+        .into_iter()
+        .enumerate()
+    {
+        results.push((
+            format!("write beside {runaway:?}"),
+            write_beside(runaway, &api, &cluster).await,
+        ));
+        cluster.members[member].restart().await;
+    }
+
+    drop(server);
+    let _server = start();
+    let steps = [
         (
-            "renew a node's lease",
-            api.call("PATCH", &format!("{LEASES}/node"), &renewal),
+            "start the API server",
+            wait_for(|| api.call("PATCH", &format!("{LEASES}/node"), &json!({}))).await,
         ),
-        ("create a Secret", api.call("POST", SECRETS, &named("second"))),
         ("delete the ConfigMaps", api.call("DELETE", CONFIG_MAPS, &json!({}))),
-        ("create one within a minute", wait_for(create).await),
+        (
+            "create one within a minute",
+            wait_for(|| Runaway::OneNamespace.write(&api, 0)).await,
+        ),
     ];
+    results.extend(steps.map(|(step, result)| (step.to_owned(), result)));
+
+    // Nothing clears an alarm here, so none was ever raised.
+    cluster.assert_no_alarm().await;
     for (step, result) in &results {
         println!("  {step}: {}", result.as_ref().err().map_or("ok", String::as_str));
     }
     results.iter().all(|(_, result)| result.is_ok())
+}
+
+/// Fails if a steady write fails, or if the runaway is never refused.
+#[expect(clippy::print_stdout, reason = "a program that reports")]
+async fn write_beside(runaway: Runaway, api: &ApiServer, cluster: &Cluster) -> Result<(), String> {
+    let application = cluster.members[0].client();
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut first_refusal = None;
+    retry(async || application.put("/application/state", "").await).await;
+
+    for number in 0..TICKS_MAX {
+        ticks.tick().await;
+        let annotated =
+            |count| json!({ "metadata": { "annotations": { "status": format!("{number:05}").repeat(count) } } });
+        api.call("PATCH", &format!("{NODES}/node"), &annotated(20_000))
+            .map_err(|error| format!("the node: {error}"))?;
+        api.call("PATCH", &format!("{LEASES}/node"), &annotated(1))
+            .map_err(|error| format!("the Lease: {error}"))?;
+        for key in [
+            "/application/state".to_owned(),
+            format!("/application/{runaway:?}/{number}"),
+        ] {
+            application
+                .put(key, "value")
+                .await
+                .map_err(|status| format!("the application: {status}"))?;
+        }
+
+        let is_refused = runaway
+            .write(api, number)
+            .is_err_and(|error| error.contains("database space exceeded"));
+        if is_refused && first_refusal.is_none() {
+            first_refusal = Some(number);
+            let status = application.status().await;
+            println!(
+                "  {runaway:?} is refused at {} %",
+                100 * status.db_size_in_use / status.db_size_quota
+            );
+        }
+        if first_refusal.is_some_and(|first| number >= first + TICKS_AFTER_REFUSAL) {
+            return Ok(());
+        }
+    }
+    Err("the runaway was not refused".to_owned())
 }
 
 async fn wait_for(call: impl Fn() -> Result<(), String>) -> Result<(), String> {
