@@ -40,10 +40,14 @@ pub(super) struct Failover {
 impl Node {
     /// Reports that the process of `id` seems to be dead. If `id` is the leader, an election starts at once. Unless
     /// `may_lead` is set, this member only votes in it.
+    ///
+    /// A leader that may run etcd keeps its election timeout, because a firewall gives the same evidence. etcd renews
+    /// leases for up to two election timeouts after it has lost its quorum, and the next leader adds only one to them.
     pub fn report_dead(&mut self, id: NodeId, evidence: DeathEvidence, may_lead: bool) {
         let raft = &self.raw.raft;
         let is_convincing = evidence == DeathEvidence::StreamEnded || raft.election_elapsed >= SILENCE_TICKS;
-        if raft.state == StateRole::Follower && raft.leader_id == id.0 && is_convincing {
+        let runs_holdfast = self.binding_term == self.term();
+        if raft.state == StateRole::Follower && raft.leader_id == id.0 && is_convincing && runs_holdfast {
             self.replace_leader(may_lead);
         }
     }

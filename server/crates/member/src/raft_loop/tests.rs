@@ -4,6 +4,8 @@ use consensus::{ConfState, ConfigurationChangeKind, HardState, InitialState, Opt
 
 use super::*;
 
+mod failover;
+
 const LOCAL_ID: NodeId = NodeId(1);
 
 type Loop = RaftLoop<u32, &'static str>;

@@ -1,0 +1,107 @@
+//! Clusters of raft loops that lose their leader, or remove a member.
+
+use super::*;
+
+/// Members with the IDs from 1. The first of them is elected at the start.
+struct Cluster {
+    members: Vec<Loop>,
+    /// Changes or drops the messages that a member sends at once.
+    network: fn(&mut Vec<Envelope>),
+    /// The entries that the last member has applied, apart from empty ones.
+    applied: Vec<Entry>,
+    failures: Vec<(u64, ProposalFailure)>,
+    now: Duration,
+}
+
+impl Cluster {
+    fn new(voters: &[u64], network: fn(&mut Vec<Envelope>)) -> Cluster {
+        let mut cluster = Cluster {
+            members: voters.iter().map(|id| member_with_id(NodeId(*id), voters)).collect(),
+            network,
+            applied: Vec::new(),
+            failures: Vec::new(),
+            now: Duration::ZERO,
+        };
+        cluster.members[0].node.campaign();
+        cluster.settle();
+        cluster
+    }
+
+    /// Runs all members, without ticks, until they have nothing to do.
+    fn settle(&mut self) {
+        let mut is_busy = true;
+        while std::mem::take(&mut is_busy) {
+            self.now += Duration::from_millis(10);
+            for index in 0..self.members.len() {
+                let effects = drain_work_at(&mut self.members[index], self.now);
+                is_busy |= effects.iter().any(is_visible) || self.members[index].next_round_due().is_some();
+                self.execute(index, effects);
+            }
+        }
+    }
+
+    fn execute(&mut self, index: usize, effects: Effects<u32, &'static str>) {
+        self.failures.extend(rejections(&effects));
+        let mut sent = Vec::new();
+        for effect in effects {
+            match effect {
+                Effect::Send(envelopes) => sent.extend(envelopes),
+                Effect::Apply(entries) => {
+                    self.members[index].applied(entries.last().expect("not empty").index);
+                    if index + 1 == self.members.len() {
+                        self.applied
+                            .extend(entries.into_iter().filter(|entry| !entry.data.is_empty()));
+                    }
+                }
+                _ => {}
+            }
+        }
+
+        (self.network)(&mut sent);
+        for envelope in sent {
+            let receiver = &mut self.members[envelope.to().0 as usize - 1];
+            receiver.step(envelope).expect("a valid message");
+        }
+    }
+
+    /// Cuts off the first member, whose host then refuses connections.
+    fn lose_leader(&mut self) {
+        self.network = |sent| {
+            sent.retain(|envelope| envelope.from() != LOCAL_ID && envelope.to() != LOCAL_ID);
+            // The length of a stream's queue in the server.
+            sent.truncate(4096);
+        };
+        for follower in &mut self.members[1..] {
+            follower.report_dead(LOCAL_ID, DeathEvidence::StreamEnded);
+        }
+        self.settle();
+    }
+}
+
+/// Whether another member or a client can notice the effect.
+fn is_visible(effect: &Effect<u32, &'static str>) -> bool {
+    matches!(effect, Effect::Send(_) | Effect::Apply(_))
+}
+
+#[test]
+fn etcd_leader_is_replaced_only_after_the_election_timeout() {
+    let mut cluster = Cluster::new(&[1, 2, 3], |sent| {
+        // etcd does not set field 11, `reject_hint`, in its appends and heartbeats.
+        for envelope in sent {
+            let message = [&envelope.encode()[..], &[11 << 3, 0]].concat();
+            *envelope = Envelope::decode(message.into()).expect("a message");
+        }
+    });
+    cluster.lose_leader();
+
+    let mut ticks = 0;
+    while !cluster.members[1..].iter().any(Loop::leads) && ticks < 100 {
+        for follower in &mut cluster.members[1..] {
+            follower.report_dead(LOCAL_ID, DeathEvidence::Refused);
+            follower.tick(cluster.now, &|_| true, &mut Vec::new());
+        }
+        cluster.settle();
+        ticks += 1;
+    }
+    assert!((10..20).contains(&ticks), "{ticks}");
+}
