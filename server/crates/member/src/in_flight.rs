@@ -59,6 +59,10 @@ impl<T> InFlightProposals<T> {
         }
     }
 
+    pub(crate) fn is_uncommitted(&self, id: RequestId) -> bool {
+        self.uncommitted.contains_key(&id)
+    }
+
     /// Keeps proposals with an unknown outcome from failing until `time`.
     pub(crate) fn wait_until(&mut self, time: Duration) {
         self.forwarded_until = Some(time);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use consensus::{
     ConfState, ConfigurationChange, ConsensusError, DeathEvidence, Entry, Envelope, EnvelopeError, EnvelopeKind, Index,
-    LogRead, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status, Term,
+    LogRead, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status, Term, UNAPPLIED_ENTRIES_MAX,
 };
 use state_machine::RequestId;
 use storage::raft_snapshot::RaftSnapshot;
@@ -20,6 +20,11 @@ use crate::write_queue::{AfterSync, LogBatch, WriteQueue};
 /// How long after a leadership transfer the proposals that were sent to the previous leader may take to be applied. A
 /// previous leader that runs etcd has dropped them.
 const FORWARDING_TIME: Duration = Duration::from_secs(1);
+
+/// The limits of a batch of held proposals. The queues on the way to the leader's log drop what exceeds 4,096 messages
+/// or 64 MiB, and must have room for the batches of all members and for new requests.
+const HELD_BATCH_PROPOSALS: usize = 512;
+const HELD_BATCH_BYTES: usize = 8 << 20;
 
 /// A proposed log entry. `T` is the request's trace.
 pub struct Proposal<T> {
@@ -120,9 +125,12 @@ pub struct RaftLoop<R, T> {
     next_round: GroupCommit<Pending<T>>,
     writes: WriteQueue,
     disk: DiskMonitor,
-    /// Proposals that wait for a leader, for the end of a leadership transfer, or for the leader's disk.
+    /// Proposals that wait for a leader, for the end of a leadership transfer, for the leader's disk, or for an
+    /// earlier batch of such proposals.
     held: VecDeque<Proposal<T>>,
     held_max: usize,
+    /// The last proposal of the batch for whose commit the rest of `held` waits.
+    held_behind: Option<RequestId>,
     /// The leader in the last published status.
     leader: Option<NodeId>,
     /// Whether the last [`Effect::LocalReads`] enabled local reads.
@@ -143,6 +151,7 @@ impl<R, T> RaftLoop<R, T> {
             disk: DiskMonitor::default(),
             held: VecDeque::new(),
             held_max,
+            held_behind: None,
             leader: None,
             has_local_reads: false,
         };
@@ -247,16 +256,45 @@ impl<R, T> RaftLoop<R, T> {
         }
     }
 
-    /// Proposes the held proposals, if there is a leader by now.
+    /// Proposes the next batch of held proposals, if there is a leader by now.
     fn propose_held(&mut self, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
+        if self.is_batch_in_progress() {
+            return;
+        }
+        self.held_behind = None;
         if self.leader.is_none() || self.held.is_empty() {
             return;
         }
-        for proposal in std::mem::take(&mut self.held) {
+
+        let mut rest = std::mem::take(&mut self.held);
+        let (mut count, mut bytes, mut last) = (0, 0, None);
+        while count < HELD_BATCH_PROPOSALS
+            && bytes < HELD_BATCH_BYTES
+            && let Some(proposal) = rest.pop_front()
+        {
             if is_waiting(proposal.id) {
+                count += 1;
+                if let ProposalContent::Request(data) = &proposal.content {
+                    bytes += data.len();
+                }
+                last = Some(proposal.id);
                 self.submit(proposal, effects);
             }
         }
+
+        // If a proposal is held again, the leader is not ready, and the next tick or write makes another attempt.
+        if self.held.is_empty() && !rest.is_empty() {
+            self.held_behind = last;
+        }
+        self.held.append(&mut rest);
+    }
+
+    /// Whether the last batch of held proposals is uncommitted, or so much is unapplied that the next may be refused.
+    fn is_batch_in_progress(&self) -> bool {
+        self.held_behind.is_some_and(|last| {
+            let status = self.node.status();
+            self.in_flight.is_uncommitted(last) || status.commit.0 > status.applied.0 + UNAPPLIED_ENTRIES_MAX / 2
+        })
     }
 
     /// Queues a linearizable read for the next ReadIndex request.
@@ -325,15 +363,19 @@ impl<R, T> RaftLoop<R, T> {
     /// there were any.
     fn resolve_missing(&mut self, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) -> bool {
         let missing = self.in_flight.take_missing();
-        let has_any = !missing.is_empty();
-        for missing in missing {
+        if missing.is_empty() {
+            return false;
+        }
+
+        // Lost proposals are older than the held ones. They were accepted before, so `held_max` does not apply.
+        for missing in missing.into_iter().rev() {
             match missing {
-                Missing::Lost(proposal) if is_waiting(proposal.id) => self.submit(proposal, effects),
-                Missing::Lost(_) => {}
+                Missing::Lost(proposal) => self.held.push_front(proposal),
                 Missing::Unknown(id) => effects.push(Effect::Reject(id, ProposalFailure::LeaderFailed)),
             }
         }
-        has_any
+        self.propose_held(is_waiting, effects);
+        true
     }
 
     /// Applies a configuration change and returns the resulting configuration. Pass `None` for a change that was
@@ -459,6 +501,8 @@ impl<R, T> RaftLoop<R, T> {
                 }
             } else if self.publish_status(now, effects) {
                 self.reads.leader_changed(self.leader);
+                self.propose_held(is_waiting, effects);
+            } else if self.held_behind.is_some() && !self.is_batch_in_progress() {
                 self.propose_held(is_waiting, effects);
             } else if !self.resolve_missing(is_waiting, effects) {
                 return;

@@ -33,6 +33,7 @@ impl Cluster {
         while std::mem::take(&mut is_busy) {
             self.now += Duration::from_millis(10);
             for index in 0..self.members.len() {
+                self.members[index].broadcast_commit();
                 let effects = drain_work_at(&mut self.members[index], self.now);
                 is_busy |= effects.iter().any(is_visible) || self.members[index].next_round_due().is_some();
                 self.execute(index, effects);
@@ -104,4 +105,37 @@ fn etcd_leader_is_replaced_only_after_the_election_timeout() {
         ticks += 1;
     }
     assert!((10..20).contains(&ticks), "{ticks}");
+}
+
+/// A request that has only a header with this ID, which must be below 16,384.
+fn request(id: u64) -> Proposal<&'static str> {
+    let data = vec![0xa2, 0x06, 3, 0x08, id as u8 | 0x80, (id >> 7) as u8];
+    Proposal {
+        content: ProposalContent::Request(data.into()),
+        ..proposal(id)
+    }
+}
+
+#[test]
+fn more_lost_proposals_than_a_queue_holds_are_applied_once_and_in_order() {
+    const COUNT: u64 = 10_000;
+    // Through the next leader, and through a member that stays a follower.
+    for through in [1, 2] {
+        let mut cluster = Cluster::new(&[1, 2, 3], |_| {});
+        for id in 1..=COUNT {
+            cluster.members[through].propose(request(id), &mut Vec::new());
+        }
+        cluster.lose_leader();
+
+        assert_eq!(cluster.failures, []);
+        let applied = cluster
+            .applied
+            .iter()
+            .filter_map(|entry| state_machine::request_id_of(&entry.data));
+        assert!(
+            applied.eq((1..=COUNT).map(RequestId)),
+            "{} applied",
+            cluster.applied.len()
+        );
+    }
 }
