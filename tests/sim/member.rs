@@ -327,6 +327,7 @@ impl Member {
     pub(crate) fn propose(&mut self, id: u64, content: ProposalContent, as_leader_in: Option<Term>) {
         let proposal = member::Proposal {
             id: RequestId(id),
+            is_repeatable: matches!(content, ProposalContent::Request(_)),
             content,
             required_leader_term: as_leader_in,
             trace: None,

@@ -2,6 +2,7 @@
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, message};
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestHeader, TxnRequest,
 };
@@ -16,7 +17,11 @@ const HEADER_BYTES: usize = 48;
 ///
 /// An entry is always encoded from the validated request, never copied from the client's bytes. Protobuf decoders
 /// disagree about non-canonical encodings, and a committed entry would stop every member whose decoder rejects it.
-pub(crate) struct EncodedRequest(Vec<u8>);
+pub(crate) struct EncodedRequest {
+    data: Vec<u8>,
+    /// See [`member::Proposal::is_repeatable`].
+    pub(crate) is_repeatable: bool,
+}
 
 /// A client request that is stored unchanged in a field of `InternalRaftRequest`.
 pub(crate) trait RaftRequestField: Message {
@@ -48,7 +53,7 @@ impl EncodedRequest {
 
     /// Appends the header, and returns the data of the log entry.
     pub(crate) fn with_header(self, header: &RequestHeader) -> Vec<u8> {
-        let EncodedRequest(mut data) = self;
+        let mut data = self.data;
         message::encode(HEADER_FIELD, header, &mut data);
         data
     }
@@ -62,20 +67,53 @@ impl<R: RaftRequestField> From<&R> for EncodedRequest {
         encode_key(R::FIELD, WireType::LengthDelimited, &mut data);
         encode_varint(length as u64, &mut data);
         request.encode_raw(&mut data);
-        EncodedRequest(data)
+        EncodedRequest {
+            data,
+            is_repeatable: true,
+        }
     }
 }
 
 impl From<InternalRaftRequest> for EncodedRequest {
     fn from(request: InternalRaftRequest) -> EncodedRequest {
         debug_assert!(request.header.is_none(), "`with_header` adds the header");
-        EncodedRequest(request.encode_to_vec())
+
+        // These requests follow from the sizes, hashes or versions of the members, which applying them does not check.
+        let changes_alarm = request
+            .alarm
+            .as_ref()
+            .is_some_and(|alarm| alarm.action() != AlarmAction::Get);
+        let changes_version = request.cluster_version_set.is_some() || request.downgrade_info_set.is_some();
+        EncodedRequest {
+            data: request.encode_to_vec(),
+            is_repeatable: !changes_alarm && !changes_version,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn changes_of_alarms_and_versions_are_not_repeatable() {
+        let is_repeatable = |fill: &dyn Fn(&mut InternalRaftRequest)| {
+            let mut request = InternalRaftRequest::default();
+            fill(&mut request);
+            EncodedRequest::from(request).is_repeatable
+        };
+        for action in [AlarmAction::Get, AlarmAction::Activate, AlarmAction::Deactivate] {
+            let found = is_repeatable(&|request| request.alarm.get_or_insert_default().set_action(action));
+            assert_eq!(found, action == AlarmAction::Get);
+        }
+        assert!(!is_repeatable(
+            &|request| request.cluster_version_set = Some(Default::default())
+        ));
+        assert!(!is_repeatable(
+            &|request| request.downgrade_info_set = Some(Default::default())
+        ));
+        assert!(is_repeatable(&|request| request.lease_grant = Some(Default::default())));
+    }
 
     #[test]
     fn direct_encoding_matches_internal_raft_request() {

@@ -296,6 +296,7 @@ impl RaftDriver {
             id: RequestId(0),
             content: ProposalContent::Request(EncodedRequest::no_op().into()),
             required_leader_term: Some(self.raft.status().term),
+            is_repeatable: false,
             trace: None,
         });
     }

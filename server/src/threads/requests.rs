@@ -139,8 +139,13 @@ impl RequestTracker {
         request: EncodedRequest,
         as_leader_in: Option<Term>,
     ) -> Result<PendingRequest<'_>, SubmitError> {
+        let is_repeatable = request.is_repeatable;
         let (id, data) = self.encode_entry(caller, request)?;
-        self.send(id, ProposalContent::Request(data), as_leader_in)
+        self.send(Proposal {
+            is_repeatable,
+            required_leader_term: as_leader_in,
+            ..single_attempt(id, ProposalContent::Request(data))
+        })
     }
 
     /// Gives a request its id and header.
@@ -169,12 +174,14 @@ impl RequestTracker {
         request: EncodedRequest,
         trace: Arc<Trace>,
     ) -> Result<Proposal, SubmitError> {
+        let is_repeatable = request.is_repeatable;
         let (id, data) = self.encode_entry(caller, request)?;
         trace.record_request(|| TracedRequest::Entry(data.clone()));
         Ok(Proposal {
             id,
             content: ProposalContent::Request(data),
             required_leader_term: None,
+            is_repeatable,
             trace: Some(trace),
         })
     }
@@ -231,40 +238,29 @@ impl RequestTracker {
         let id = self.new_id();
         request.id = Some(id.0);
         let data = ProposalContent::Request(request.encode_to_vec().into());
-        self.send(id, data, None)?.wait().await
+        self.send(single_attempt(id, data))?.wait().await
     }
 
     /// Assigns an id to the membership change `change`, submits it to the log, and waits until this member has applied
-    /// it. There is no timeout, because only the caller knows when to give up.
+    /// it. There is no timeout, because only the caller knows when to give up. A lost change is not repeated,
+    /// because its quorum check has counted on the lost leader.
     pub(crate) async fn submit_change(&self, mut change: ConfigurationChange) -> Result<AppliedEntry, SubmitError> {
         let id = self.new_id();
         change.id = id.0;
-        let pending = self.send(id, ProposalContent::Configuration(change), None)?;
+        let pending = self.send(single_attempt(id, ProposalContent::Configuration(change)))?;
         pending.wait_without_timeout().await
     }
 
-    fn send(
-        &self,
-        id: RequestId,
-        content: ProposalContent,
-        as_leader_in: Option<Term>,
-    ) -> Result<PendingRequest<'_>, SubmitError> {
-        let kind = match &content {
+    fn send(&self, proposal: Proposal) -> Result<PendingRequest<'_>, SubmitError> {
+        let kind = match &proposal.content {
             ProposalContent::Request(data) => self.metrics.requests.kind_of(data),
             ProposalContent::Configuration(_) => None,
         };
-        let trace = trace::current();
-        if let (Some(trace), ProposalContent::Request(data)) = (&trace, &content) {
+        if let (Some(trace), ProposalContent::Request(data)) = (&proposal.trace, &proposal.content) {
             trace.record_request(|| TracedRequest::Entry(data.clone()));
         }
         let (sender, receiver) = oneshot::channel();
-        let guard = self.register(id, kind, sender)?;
-        let proposal = Proposal {
-            id,
-            content,
-            required_leader_term: as_leader_in,
-            trace,
-        };
+        let guard = self.register(proposal.id, kind, sender)?;
         if let Some(proposal) = proposal_batch::try_defer(proposal) {
             self.send_input(RaftInput::Propose(proposal))?;
         }
@@ -404,6 +400,17 @@ impl RequestTracker {
     fn lock(&self) -> std::sync::MutexGuard<'_, Waiters> {
         // The map is consistent between any two calls, so a panic elsewhere does not corrupt it.
         self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A proposal of the current call, which fails if a change of leaders loses it.
+fn single_attempt(id: RequestId, content: ProposalContent) -> Proposal {
+    Proposal {
+        id,
+        content,
+        required_leader_term: None,
+        is_repeatable: false,
+        trace: trace::current(),
     }
 }
 

@@ -6,6 +6,7 @@
 //! The outcome is unknown if the leader ran etcd or an earlier release, because they forward a late proposal to the next
 //! leader, and if a snapshot may contain the proposal. Such a request fails at the same moment, instead of waiting for
 //! its timeout. After a leadership transfer, forwarding is the usual case, so the proposal gets some time to arrive.
+//! A proposal that is not repeatable fails in the same way.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -54,7 +55,7 @@ impl<T> InFlightProposals<T> {
     pub(crate) fn record(&mut self, proposal: Proposal<T>, term: Term, is_bound_to_term: bool) {
         let id = proposal.id;
         if id != RequestId(0) {
-            let proposal = is_bound_to_term.then_some(proposal);
+            let proposal = (is_bound_to_term && proposal.is_repeatable).then_some(proposal);
             self.uncommitted.insert(id, Sent { term, proposal });
         }
     }
@@ -160,6 +161,7 @@ mod tests {
                 id: RequestId(id.into()),
                 content: ProposalContent::Request(request(id)),
                 required_leader_term: None,
+                is_repeatable: true,
                 trace: None,
             };
             in_flight.record(proposal, Term(term), is_bound);

@@ -35,6 +35,9 @@ pub struct Proposal<T> {
     /// The term in which this member must be the leader, for requests that only a leader may make. If this member is
     /// not the leader in that term, the proposal is refused instead of being forwarded.
     pub required_leader_term: Option<Term>,
+    /// Whether the proposal is made again if a change of leaders loses it. That is wrong for a request that was checked
+    /// against the state of the cluster, unless applying it repeats the check.
+    pub is_repeatable: bool,
     /// The request's trace, which is returned in [`Effect::Proposed`].
     pub trace: Option<T>,
 }
@@ -61,7 +64,7 @@ pub enum ProposalFailure {
     /// Another change of the members is in progress.
     ConfChangePending,
     /// The leader that received the proposal is gone, and this member cannot tell whether the proposal is or will be
-    /// applied.
+    /// applied, or must not repeat it.
     LeaderFailed,
     /// This member's disk keeps it from following the log.
     DiskBehind,

@@ -36,6 +36,7 @@ use crate::rpc::wire;
 use crate::sys::clock;
 use crate::telemetry::slow_request;
 use crate::telemetry::trace::{self, TracedRequest};
+use crate::threads::encoded_request::EncodedRequest;
 
 /// A request that reads or changes keys, and has one response.
 pub(super) enum KvRequest {
@@ -185,10 +186,13 @@ impl KvService {
                     .map_err(from_request_error)?;
             }
         }
+        let mut entry = EncodedRequest::from(&request);
         if let Some(txn) = request.txn_to_precheck() {
             self.precheck(credentials, to_txn(txn)?).await?;
+            // The next leader may compact a revision or revoke a lease that the check has found.
+            entry.is_repeatable = false;
         }
-        let (result, revision) = self.member.submit(&caller, &request).await?;
+        let (result, revision) = self.member.submit(&caller, entry).await?;
         self.finish_write(cost, result, revision).await
     }
 

@@ -70,6 +70,7 @@ fn proposal(id: u64) -> Proposal<&'static str> {
         id: RequestId(id),
         content: ProposalContent::Request(Bytes::from_static(b"x")),
         required_leader_term: None,
+        is_repeatable: true,
         trace: Some("trace"),
     }
 }

@@ -139,3 +139,26 @@ fn more_lost_proposals_than_a_queue_holds_are_applied_once_and_in_order() {
         );
     }
 }
+
+fn removal(id: u64, member: NodeId) -> Proposal<&'static str> {
+    let change = ConfigurationChange {
+        id,
+        kind: ConfigurationChangeKind::RemoveNode,
+        node_id: member,
+        context: None,
+    };
+    Proposal {
+        content: ProposalContent::Configuration(change),
+        is_repeatable: false,
+        ..proposal(id)
+    }
+}
+
+#[test]
+fn lost_proposal_that_is_not_repeatable_fails() {
+    let mut cluster = Cluster::new(&[1, 2, 3], |_| {});
+    cluster.members[2].propose(removal(7, NodeId(2)), &mut Vec::new());
+    cluster.lose_leader();
+    assert_eq!(cluster.failures, [(7, ProposalFailure::LeaderFailed)]);
+    assert_eq!(cluster.applied, []);
+}
