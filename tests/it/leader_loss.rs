@@ -4,14 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::SinkExt;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::fixture::PRODUCTION;
-use holdfast_tests::member::Product;
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::network::Network;
 use holdfast_tests::requests::get;
 use nix::sys::signal::Signal;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use tokio_tungstenite::tungstenite::Message;
 use tonic::{Request, Status};
 
 use crate::lease_failover::renew;
@@ -152,4 +156,63 @@ async fn absent_member_gets_large_values_from_the_log_of_a_new_leader() {
     assert!(!returning.log().contains("receiving database snapshot"));
     cluster.members.push(returning);
     cluster.wait_for_same_hash().await;
+}
+
+async fn wait_for_metric(member: &Member, sample: &str) {
+    retry(async || {
+        let metrics = holdfast_tests::http::request("GET", &member.endpoint(), "/metrics").body;
+        let is_found = metrics.lines().any(|line| line == sample);
+        is_found
+            .then_some(())
+            .ok_or_else(|| Status::unknown(format!("no {sample}")))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_of_a_disconnected_client_is_not_repeated_on_any_protocol() {
+    let fixture = PRODUCTION.plaintext("the test writes to sockets");
+    let mut cluster = fixture.cluster(&THREE, &["--unsafe-no-fsync"]).await;
+    let leader = cluster.leader_index().await;
+    let [member, third] = [1, 2].map(|offset| (leader + offset) % 3);
+    // There is no election before the third member continues.
+    cluster.members[third].signal(Signal::SIGSTOP);
+    cluster.members[leader].signal(Signal::SIGSTOP);
+
+    // Each protocol writes a key of its own.
+    let endpoint = cluster.members[member].endpoint();
+    let connect = async || TcpStream::connect(&endpoint).await.expect("it listens");
+    let mut http1 = connect().await;
+    let put = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 14\r\n\r\n{\"key\":\"aDE=\"}";
+    http1.write_all(put.as_bytes()).await.expect("sent");
+
+    let opened = tokio_tungstenite::client_async(format!("ws://{endpoint}/v3/kv/put"), connect().await);
+    let (mut websocket, _) = opened.await.expect("a WebSocket");
+    websocket.send(Message::text(r#"{"key":"d3M="}"#)).await.expect("sent");
+
+    let mut tasks = JoinSet::new();
+    let (mut http2, connection) = h2::client::handshake(connect().await).await.expect("HTTP/2");
+    tasks.spawn(async move { drop(connection.await) });
+    let head = http::Request::post(format!("http://{endpoint}/v3/kv/put")).body(());
+    let (_response, mut body) = http2.send_request(head.expect("valid"), false).expect("sent");
+    body.send_data(r#"{"key":"aDI="}"#.into(), true).expect("sent");
+
+    let grpc = cluster.members[member].client();
+    tasks.spawn(async move { drop(grpc.put("grpc", "").await) });
+    wait_for_metric(&cluster.members[member], "etcd_server_proposals_pending 4").await;
+
+    // Only the HTTP/1 call goes on, because its client may have closed just the sending side.
+    drop((http1, websocket));
+    tasks.shutdown().await;
+    wait_for_metric(&cluster.members[member], "etcd_server_proposals_pending 1").await;
+
+    cluster.members[leader].kill_process();
+    cluster.members[third].signal(Signal::SIGCONT);
+    let client = cluster.members[member].client();
+    // A repeated write would precede the second of these.
+    for _ in 0..2 {
+        retry(async || client.put("later", "").await).await;
+    }
+    let keys: Vec<_> = client.all_keys().await.kvs.into_iter().map(|pair| pair.key).collect();
+    assert_eq!(keys, ["later"]);
 }

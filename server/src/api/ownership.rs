@@ -18,6 +18,7 @@ use proto::etcdserverpb::{
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::{Code, Extensions, Request, Status};
 
@@ -27,6 +28,7 @@ use super::watch::InProcessWatch;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::http::PREFIX_BYTES;
+use crate::rpc::disconnect;
 
 /// TTL in seconds of the lease that is granted for a call without a lease.
 const LEASE_TTL: i64 = 60;
@@ -157,8 +159,10 @@ impl OwnershipCall {
     async fn run_enqueue_txn(&self, key: &Bytes, txn: TxnRequest) -> Result<TxnResponse, Status> {
         let (call, key) = (self.clone(), key.clone());
         let (reply, response) = oneshot::channel();
+        let cancelled = CancellationToken::new();
+        let _cancel_on_drop = cancelled.clone().drop_guard();
         tokio::spawn(async move {
-            let response = call.txn(txn).await;
+            let response = disconnect::scope(cancelled, call.txn(txn)).await;
             let is_new = response.as_ref().is_ok_and(|response| response.succeeded);
             let token = call.member.queued_keys.token();
             let guard = KeyGuard(is_new.then_some((call, key)), token);

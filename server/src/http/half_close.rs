@@ -12,7 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use http::Request;
-use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 /// How long a request may take after the client has closed its sending side. The timeout ends requests whose client has
 /// in fact disconnected.
@@ -25,7 +25,7 @@ pub(crate) struct HalfClose(Arc<State>);
 #[derive(Default)]
 struct State {
     is_allowed: AtomicBool,
-    eof_seen: Notify,
+    eof_seen: CancellationToken,
 }
 
 impl HalfClose {
@@ -35,6 +35,14 @@ impl HalfClose {
         if let Some(HalfClose(state)) = request.extensions().get() {
             state.is_allowed.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// A token that is cancelled when the end of input is hidden from `request`.
+    pub(super) fn eof_token<B>(request: &Request<B>) -> CancellationToken {
+        let connection = request.extensions().get::<HalfClose>();
+        connection
+            .map(|HalfClose(state)| state.eof_seen.clone())
+            .unwrap_or_default()
     }
 
     /// Prepares for the next request. The end of input cancels that request unless its handler calls
@@ -52,7 +60,7 @@ impl HalfClose {
             Err(error) => error.kind() == ErrorKind::UnexpectedEof,
         };
         if is_end && self.0.is_allowed.load(Ordering::Relaxed) {
-            self.0.eof_seen.notify_one();
+            self.0.eof_seen.cancel();
             return Poll::Pending;
         }
         Poll::Ready(read)
@@ -60,6 +68,6 @@ impl HalfClose {
 
     /// Waits until an EOF has been hidden from hyper. The caller must then close the connection after the response.
     pub(super) async fn wait_for_eof(&self) {
-        self.0.eof_seen.notified().await;
+        self.0.eof_seen.cancelled().await;
     }
 }

@@ -27,6 +27,7 @@ use super::remote_address::remote_address;
 use super::request_body::RequestBody;
 use super::status_page;
 use super::{BoxBody, BoxError};
+use crate::rpc::disconnect;
 
 /// The protocols that a listener serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,7 +174,9 @@ where
     } else if policy.gateway && gateway::is_gateway_path(request.uri().path()) {
         // Run the gateway call on the runtime for calls. Health checks share the current runtime, and must not wait for
         // the call or its JSON conversion.
-        let served = calls.spawn(async move { gateway::serve(grpc, &*provider, request).await });
+        let eof = HalfClose::eof_token(&request);
+        let call = async move { gateway::serve(grpc, &*provider, request).await };
+        let served = calls.spawn(disconnect::scope(eof, call));
         let served = AbortOnDropHandle::new(served).await;
         served
             .unwrap_or_else(gateway::task_failure_response)

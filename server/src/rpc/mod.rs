@@ -1,5 +1,6 @@
 //! The gRPC methods, and the encoding and memory of their responses.
 
+pub(crate) mod disconnect;
 pub(crate) mod methods;
 pub(crate) mod prefix;
 pub(crate) mod range_encoding;

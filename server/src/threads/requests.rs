@@ -13,7 +13,9 @@ use prost::Message;
 use proto::etcdserverpb::{Request as OldRequest, RequestHeader};
 use state_machine::{AppliedEntry, Identity, MemberId, RequestId};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
+use crate::rpc::disconnect;
 use crate::sys::clock;
 use crate::sys::inbox::Inbox;
 use crate::telemetry::metrics::{Metrics, RequestKind};
@@ -61,7 +63,8 @@ pub(crate) type OutcomeInbox = Inbox<(RequestId, RequestOutcome)>;
 
 /// The recipient of a request's outcome.
 enum Waiter {
-    Task(oneshot::Sender<RequestOutcome>),
+    /// A task, with its token from [`disconnect::current`].
+    Task(oneshot::Sender<RequestOutcome>, Option<CancellationToken>),
     Inbox(Arc<OutcomeInbox>),
 }
 
@@ -308,9 +311,12 @@ impl RequestTracker {
         self.lock().waiting.len()
     }
 
-    /// Whether a caller still waits for this request.
+    /// Whether a caller is known to wait for this request. Otherwise the request is not proposed again.
     pub(crate) fn is_waiting(&self, id: RequestId) -> bool {
-        self.lock().waiting.contains_key(&id)
+        match self.lock().waiting.get(&id) {
+            Some(Waiter::Task(_, Some(disconnected))) => !disconnected.is_cancelled(),
+            waiter => waiter.is_some(),
+        }
     }
 
     /// Waits for the read index, which must be applied before a linearizable read. No index arrives while there is no
@@ -387,7 +393,7 @@ impl RequestTracker {
         if waiters.has_stopped {
             return Err(SubmitError::Stopped);
         }
-        waiters.waiting.insert(id, Waiter::Task(sender));
+        waiters.waiting.insert(id, Waiter::Task(sender, disconnect::current()));
         Ok(WaiterGuard {
             requests: self,
             id,
@@ -418,7 +424,7 @@ impl Waiter {
     /// Delivers the outcome. If an inbox is returned, the caller must wake it after delivering the rest of the batch.
     fn notify(self, id: RequestId, outcome: RequestOutcome) -> Option<Arc<OutcomeInbox>> {
         match self {
-            Waiter::Task(sender) => {
+            Waiter::Task(sender, _) => {
                 // The caller may have stopped waiting, so a send error is ignored.
                 let _ = sender.send(outcome);
                 None
@@ -530,6 +536,18 @@ mod tests {
         let (applied, ()) = tokio::join!(requests.submit(None, empty()), respond);
         assert_eq!(applied.expect("answered").revision, Revision(7));
         assert_eq!(requests.pending(), 0);
+    }
+
+    #[tokio::test]
+    async fn request_of_a_disconnected_client_keeps_its_waiter_but_is_not_repeated() {
+        let (requests, _raft) = requests(8, Duration::from_secs(60));
+        let disconnected = CancellationToken::new();
+        let pending = disconnect::scope(disconnected.clone(), async { requests.enqueue(None, empty()) });
+        let pending = pending.await.expect("queued");
+        assert!(requests.is_waiting(pending.guard.id));
+        disconnected.cancel();
+        assert!(!requests.is_waiting(pending.guard.id));
+        assert_eq!(requests.pending(), 1);
     }
 
     fn batched_reads(requests: &RequestTracker) -> [BoxFuture<'_, Result<Index, SubmitError>>; 3] {

@@ -15,6 +15,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tower_service::Service;
 
@@ -98,7 +99,9 @@ where
         // receive the first message.
         let (sender, lines) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let output = method.output();
-        tokio::spawn(async move { send_lines(prepared.send(grpc).await, output, errors, sender).await });
+        let call = async move { send_lines(prepared.send(grpc).await, output, errors, sender).await };
+        // The call ends with the socket, also while it waits for its first response.
+        let _call = AbortOnDropHandle::new(tokio::spawn(call));
         relay_messages(socket, &method, errors, lines, requests).await;
     });
     let mut response = Response::new(full_body(Bytes::new()));
