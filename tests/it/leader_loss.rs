@@ -12,6 +12,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::network::Network;
 use holdfast_tests::requests::get;
 use nix::sys::signal::Signal;
+use proto::etcdserverpb::MemberRemoveRequest;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -215,4 +216,28 @@ async fn write_of_a_disconnected_client_is_not_repeated_on_any_protocol() {
     }
     let keys: Vec<_> = client.all_keys().await.kvs.into_iter().map(|pair| pair.key).collect();
     assert_eq!(keys, ["later"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_leader_hands_over_and_the_last_member_survives_a_crash() {
+    // The request goes through the leader, and then through the other member.
+    for offset in [0, 1] {
+        let mut cluster = PRODUCTION
+            .cluster(&THREE[..2], &["--strict-reconfig-check=false"])
+            .await;
+        let leader = cluster.leader_index().await;
+        let id = cluster.members[leader].id().await;
+        let mut client = cluster.members[(leader + offset) % 2].client();
+        let term = client.status().await.raft_term;
+        let removed = client.cluster.member_remove(MemberRemoveRequest { id }).await;
+        cluster.members.iter_mut().for_each(Member::kill_process);
+        let removed = removed.expect("removed").into_inner();
+        assert_eq!(removed.members.len(), 1);
+        assert!(removed.header.expect("a header").raft_term > term);
+
+        let remaining = &mut cluster.members[1 - leader];
+        remaining.launch();
+        remaining.wait_until_ready().await;
+        remaining.client().put("key", "").await.expect("it serves alone");
+    }
 }

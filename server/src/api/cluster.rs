@@ -213,22 +213,10 @@ impl cluster_server::Cluster for ClusterService {
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let id = MemberId(request.get_ref().id);
-        let state = self.member.state();
-        caller.require_root(&state)?;
-        let leaving = state.members.get(id);
-        if !leaving.is_some_and(|member| member.learner) {
-            let is_active = leaving.is_some() && active_for(&self.member, id).is_some();
-            self.check_quorum_health(|health| health.check_remove(leaving, is_active))?;
-        }
-        // etcd exits if it finds the removal of the last voter in its log, so that entry must never be written.
-        let removal = MemberChange::Remove(id);
-        if state.members.check(&removal) == Err(RequestError::LastVoter) {
-            let state = self.member.linearizable_state().await?;
-            state.members.check(&removal).map_err(from_request_error)?;
-        }
-        let kind = ConfigurationChangeKind::RemoveNode;
+        caller.require_root(&self.member.state())?;
+        self.check_removal(id).await?;
         let audit = Audit::begin(&request, &caller, "remove a member", &id.to_string());
-        let members = audit.finish(self.change(kind, id, None).await)?;
+        let members = audit.finish(self.remove(id).await)?;
         Ok(Response::new(MemberRemoveResponse {
             header: self.header(),
             members,
@@ -296,6 +284,44 @@ impl ClusterService {
             Ok(check(&QuorumHealth::of(&self.member))?)
         } else {
             Ok(())
+        }
+    }
+
+    async fn check_removal(&self, id: MemberId) -> Result<(), Status> {
+        let state = self.member.state();
+        let leaving = state.members.get(id);
+        if !leaving.is_some_and(|member| member.learner) {
+            let is_active = leaving.is_some() && active_for(&self.member, id).is_some();
+            self.check_quorum_health(|health| health.check_remove(leaving, is_active))?;
+        }
+        // etcd exits if it finds the removal of the last voter in its log, so that entry must never be written.
+        let removal = MemberChange::Remove(id);
+        if state.members.check(&removal) == Err(RequestError::LastVoter) {
+            let state = self.member.linearizable_state().await?;
+            state.members.check(&removal).map_err(from_request_error)?;
+        }
+        Ok(())
+    }
+
+    /// Removes a member that has passed [`ClusterService::check_removal`]. Returns the remaining members.
+    async fn remove(&self, id: MemberId) -> Result<Vec<MemberMessage>, Status> {
+        // The leader is the first to know that the removal is committed, so it must be a member that stays.
+        if self.member.leader() == id.0 {
+            self.member.depose(id).await?;
+            // A new leader drops a change of the members until it has committed an entry.
+            self.member.linearizable_state().await?;
+            self.check_removal(id).await?;
+        }
+
+        // The others may refuse this member's connections before it has received the commit of its own removal.
+        tokio::select! {
+            biased;
+            members = self.change(ConfigurationChangeKind::RemoveNode, id, None) => members,
+            () = self.member.removed.cancelled(), if id == self.member.identity().member => {
+                let mut members = messages(&self.member.state().members);
+                members.retain(|member| member.id != id.0);
+                Ok(members)
+            }
         }
     }
 

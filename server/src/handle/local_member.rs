@@ -17,6 +17,7 @@ use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId, Reque
 use storage::disk::Disk;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, oneshot, watch};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Response, Status};
 
@@ -134,6 +135,8 @@ pub(crate) struct LocalMember {
     pub(crate) watcher_memory: MemoryBudget,
     pub(crate) scrub: ScrubState,
     pub(crate) stopping: AtomicBool,
+    /// Cancelled once this member knows that it was removed from the cluster.
+    pub(crate) removed: CancellationToken,
     pub(crate) wal_location: WalLocation,
 }
 
@@ -371,6 +374,22 @@ impl LocalMember {
         if self.consensus.leader() != own.0 || self.consensus.is_sole_leader() {
             return;
         }
+        let Some(to) = self.best_successor().await else {
+            return;
+        };
+        match self.transfer_leadership(to).await {
+            Ok(()) => {
+                tracing::info!(%to, "transferred leadership");
+                // Forward the proposals that other members sent before they knew the new leader.
+                tokio::time::sleep(self.limits.election_timeout / 10).await;
+            }
+            Err(reason) => tracing::warn!(%to, ?reason, "cannot transfer leadership"),
+        }
+    }
+
+    /// The connected voter that can take over this member's leadership soonest.
+    async fn best_successor(&self) -> Option<MemberId> {
+        let own = self.identity.member;
         let state = self.state();
         let others = state
             .members
@@ -383,18 +402,36 @@ impl LocalMember {
             let matched = progress.iter().find(|it| it.id == id).map(|it| it.matched);
             Some(((matched, self.transport.active_for(id)?), member))
         };
-        let best = others.filter_map(|member| rank(member.id)).max();
-        let Some((_, to)) = best else {
-            return;
-        };
-        match self.transfer_leadership(to).await {
-            Ok(()) => {
-                tracing::info!(%to, "transferred leadership");
-                // Forward the proposals that other members sent before they knew the new leader.
-                tokio::time::sleep(self.limits.election_timeout / 10).await;
+        others.filter_map(|member| rank(member.id)).max().map(|(_, id)| id)
+    }
+
+    /// Moves the leadership from `leader`, which may be this member, to any other voter.
+    pub(crate) async fn depose(&self, leader: MemberId) -> Result<(), SubmitError> {
+        let own = self.identity.member;
+        let mut leaders = self.consensus.watch_leader();
+        let attempts = async {
+            loop {
+                // A follower can request the leadership only for itself.
+                let successor = if leader == own {
+                    self.best_successor().await
+                } else {
+                    Some(own)
+                };
+                if let Some(to) = successor
+                    && self.leader() == leader.0
+                {
+                    self.requests.send_input(RaftInput::TransferLeadership(NodeId(to.0)))?;
+                }
+
+                // A transfer that fails blocks writes for one election timeout. They get as long before the next.
+                let moved = leaders.wait_for(|current| ![0, leader.0].contains(current));
+                if let Ok(moved) = tokio::time::timeout(2 * self.limits.election_timeout, moved).await {
+                    return moved.map(drop).map_err(|_| SubmitError::Stopped);
+                }
             }
-            Err(reason) => tracing::warn!(%to, ?reason, "cannot transfer leadership"),
-        }
+        };
+        let result = tokio::time::timeout(self.requests.timeout(), attempts).await;
+        result.unwrap_or(Err(SubmitError::TransferTimedOut))
     }
 
     /// Promotes or demotes the lessor to match leadership; returns whether this member is the primary lessor.

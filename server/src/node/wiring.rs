@@ -13,6 +13,7 @@ use storage::Store;
 use storage::disk::Disk;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::settings::{limits, transport_settings};
@@ -346,6 +347,7 @@ impl<'c> Wiring<'c> {
             watcher_memory: MemoryBudget::new("watchers", memory::watcher_bytes()),
             scrub: ScrubState::new(copy_marker),
             stopping: AtomicBool::new(false),
+            removed: CancellationToken::new(),
             wal_location: WalLocation {
                 disk: self.disk.clone(),
                 dir: self.paths.wal,

@@ -368,6 +368,7 @@ async fn run_background_tasks(
 async fn handle_failure(failure: NodeFailure, member: &LocalMember, election_timeout: Duration) -> ServeError {
     match failure {
         NodeFailure::Removed => {
+            member.removed.cancel();
             // Wait before stopping, so that the client that requested the removal gets its response, and the other
             // members learn of the removal.
             tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChange, ConsensusError, DeathEvidence, Entry, Envelope, EnvelopeError, EnvelopeKind, Index,
-    LogRead, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status, Term, UNAPPLIED_ENTRIES_MAX,
+    ConfState, ConfigurationChange, ConfigurationChangeKind, ConsensusError, DeathEvidence, Entry, EntryKind, Envelope,
+    EnvelopeError, EnvelopeKind, Index, LogRead, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status,
+    Term, UNAPPLIED_ENTRIES_MAX, WorkNumber,
 };
 use state_machine::RequestId;
 use storage::raft_snapshot::RaftSnapshot;
@@ -127,6 +128,8 @@ pub struct RaftLoop<R, T> {
     in_flight: InFlightProposals<T>,
     next_round: GroupCommit<Pending<T>>,
     writes: WriteQueue,
+    /// The effects of a work that must be durable first; see [`RaftLoop::must_sync_commit`]. Later work waits too.
+    withheld: Option<(WorkNumber, Effects<R, T>)>,
     disk: DiskMonitor,
     /// Proposals that wait for a leader, for the end of a leadership transfer, for the leader's disk, or for an
     /// earlier batch of such proposals.
@@ -151,6 +154,7 @@ impl<R, T> RaftLoop<R, T> {
             in_flight: InFlightProposals::new(),
             next_round: GroupCommit::new(),
             writes: WriteQueue::default(),
+            withheld: None,
             disk: DiskMonitor::default(),
             held: VecDeque::new(),
             held_max,
@@ -487,7 +491,10 @@ impl<R, T> RaftLoop<R, T> {
             // This call is repeated after each work, because the work may have completed the ReadIndex request in
             // flight, and the reads that arrived meanwhile need a new request.
             self.reads.send_request(&mut self.node, now);
-            if let Some(mut work) = self.node.next_work() {
+            if self.withheld.is_none()
+                && let Some(mut work) = self.node.next_work()
+            {
+                let (first_effect, must_sync_commit) = (effects.len(), self.must_sync_commit(&work.committed));
                 send(std::mem::take(&mut work.messages), effects);
                 if let Some(snapshot) = &work.snapshot {
                     self.in_flight.skipped_to(&snapshot.mark);
@@ -499,6 +506,10 @@ impl<R, T> RaftLoop<R, T> {
                 }
                 let confirmed = self.reads.take_confirmed(&work.reads);
                 effects.extend(confirmed.map(|(readers, at)| Effect::ReadIndexReady(readers, at)));
+                if must_sync_commit {
+                    work.must_sync = true;
+                    self.withheld = Some((work.number, effects.split_off(first_effect)));
+                }
                 if let Some(after) = self.writes.push(work) {
                     self.persisted(after, effects);
                 }
@@ -511,6 +522,19 @@ impl<R, T> RaftLoop<R, T> {
                 return;
             }
         }
+    }
+
+    /// Whether the commit of these entries must be durable here before a client or another member learns of it.
+    ///
+    /// That holds for a removal from two voters. If the remaining one forgot the commit in a crash, it would need the
+    /// vote of a member that has exited for good. Of three or more voters, the remaining ones are a quorum either way.
+    fn must_sync_commit(&self, committed: &[Entry]) -> bool {
+        let has_removal = committed
+            .iter()
+            .filter(|entry| entry.kind == EntryKind::ConfChange)
+            .filter_map(|entry| ConfigurationChange::decode(&entry.data).ok())
+            .any(|change| change.kind == ConfigurationChangeKind::RemoveNode);
+        has_removal && self.node.status().voters.len() == 2
     }
 
     /// Queues a raft snapshot of a state that the database has committed.
@@ -545,6 +569,9 @@ impl<R, T> RaftLoop<R, T> {
         self.node.persisted(after.number);
         effects.extend(after.snapshots.into_iter().map(Effect::Install));
         send(after.messages, effects);
+        if let Some((_, withheld)) = self.withheld.take_if(|(number, _)| *number <= after.number) {
+            effects.extend(withheld);
+        }
     }
 
     /// Publishes the status; returns whether the leader has changed.

@@ -50,8 +50,8 @@ impl Node {
     }
 
     /// Transfers leadership as soon as `to` has the whole log. Until then, for at most an election timeout,
-    /// local proposals are refused, and those of other members wait. Has no effect unless this member is the leader and
-    /// `to` is another voter.
+    /// local proposals are refused, and those of other members wait. `to` must be a voter. A follower can name only
+    /// itself, and sends the request to its leader.
     pub fn transfer_leader(&mut self, to: NodeId) {
         if to.is_valid() {
             self.raw.transfer_leader(to.0);

@@ -162,3 +162,32 @@ fn lost_proposal_that_is_not_repeatable_fails() {
     assert_eq!(cluster.failures, [(7, ProposalFailure::LeaderFailed)]);
     assert_eq!(cluster.applied, []);
 }
+
+#[test]
+fn removal_from_two_voters_is_visible_only_after_its_commit_is_synced() {
+    let mut cluster = Cluster::new(&[1, 2], |_| {});
+    let now = cluster.now;
+    cluster.members[0].propose(removal(7, NodeId(2)), &mut Vec::new());
+    for index in [0, 1] {
+        let effects = drain_work_at(&mut cluster.members[index], now);
+        cluster.execute(index, effects);
+    }
+
+    // A heartbeat would carry the commit index too.
+    let (leader, mut effects) = (&mut cluster.members[0], Vec::new());
+    leader.process(now, &|_| true, &mut effects);
+    let batch = leader.start_write(now).expect("a write is due");
+    leader.tick(now, &|_| true, &mut effects);
+    leader.process(now, &|_| true, &mut effects);
+    assert!(!effects.iter().any(is_visible));
+    assert!(batch.must_sync);
+    assert_eq!(
+        batch.writes[0].hard_state.map(|state| state.commit),
+        Some(leader.status().last_index)
+    );
+
+    leader.finish_write(now, &|_| true, &mut effects);
+    cluster.execute(0, effects);
+    cluster.settle();
+    assert_eq!(cluster.applied.len(), 1);
+}
