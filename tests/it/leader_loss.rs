@@ -1,5 +1,6 @@
 //! Losing the leader fails no request through the other members, and a short absence needs no snapshot.
 
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -155,6 +156,7 @@ async fn absent_member_gets_large_values_from_the_log_of_a_new_leader() {
     returning.launch();
     returning.wait_until_ready().await;
     assert!(!returning.log().contains("receiving database snapshot"));
+    assert!(!cluster.members[follower].log().contains("log is damaged"));
     cluster.members.push(returning);
     cluster.wait_for_same_hash().await;
 }
@@ -223,6 +225,7 @@ async fn removed_leader_hands_over_and_the_last_member_survives_a_crash() {
     // The request goes through the leader, and then through the other member.
     for offset in [0, 1] {
         let mut cluster = PRODUCTION
+            .with_size(2, "only the last of two voters can be stranded")
             .cluster(&THREE[..2], &["--strict-reconfig-check=false"])
             .await;
         let leader = cluster.leader_index().await;
@@ -240,4 +243,34 @@ async fn removed_leader_hands_over_and_the_last_member_survives_a_crash() {
         remaining.wait_until_ready().await;
         remaining.client().put("key", "").await.expect("it serves alone");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_reports_damage_in_its_log_and_sends_a_snapshot() {
+    let fixture = PRODUCTION.plaintext("the test reads the metrics");
+    let mut cluster = fixture.cluster(&THREE, &["--unsafe-no-fsync"]).await;
+    let absent = cluster.leader_index().await;
+    let mut returning = cluster.members.remove(absent);
+    returning.kill_process();
+    let client = cluster.members[0].client();
+    for number in 0..32 {
+        retry(async || client.put(format!("{number}"), vec![b'x'; 512 << 10]).await).await;
+    }
+
+    // A member that has been a follower has only the last half of these entries in memory.
+    let leader = 1 - cluster.leader_index().await;
+    cluster.make_leader(leader).await;
+    let leader = &cluster.members[leader];
+    let segment = std::fs::File::options().write(true).open(&leader.dir().segments()[0]);
+    segment
+        .expect("a segment")
+        .write_all_at(b"damage", 1 << 20)
+        .expect("written");
+
+    returning.launch();
+    returning.wait_until_ready().await;
+    wait_for_metric(leader, "holdfast_wal_damage 1").await;
+    leader.wait_for_log_line("the write-ahead log is damaged", 0).await;
+    cluster.members.push(returning);
+    cluster.wait_for_same_hash().await;
 }

@@ -9,6 +9,7 @@ use futures_util::stream::unfold;
 use prost::Message;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::holdfastpb::{PastEntry, PastLogRequest, PastLogResponse, PastMoment};
+use storage::StorageError;
 use storage::wal::{self, EntryKind, SnapshotPoint, TailError, Term, WalTailer};
 use timespec::timeline::ClockReading;
 use tonic::Status;
@@ -17,6 +18,7 @@ use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::revision_log::stamp;
 use crate::sys::clock;
+use crate::threads::log_reader::report_if_damage;
 use crate::threads::requests::SubmitError;
 
 /// Maximum bytes of entries per message, unless a single entry is larger. The limit is small because writes wait while
@@ -40,6 +42,7 @@ pub(super) async fn open(
     };
     let location = member.wal_location.clone();
     let tailer = run_blocking(move || WalTailer::open(location.disk, &location.dir, after)).await?;
+    let tailer = tailer.inspect_err(|error| report_if_damage(error, &member.metrics));
     let stream = LogStream {
         member,
         tailer: tailer.map_err(|error| tail_error_status(&error))?,
@@ -102,7 +105,9 @@ impl LogStream {
             (tailer, entries)
         })
         .await?;
-        let entries = entries.map_err(|error| tail_error_status(&error))?;
+        let entries = entries
+            .inspect_err(|error| report_if_damage(error, &member.metrics))
+            .map_err(|error| tail_error_status(&error))?;
         self.tailer = tailer;
         let last = self.tailer.last().index;
         if !entries.is_empty() || last >= applied {
@@ -110,6 +115,11 @@ impl LogStream {
             self.verify_start_checksum(!entries.is_empty() || last == applied)?;
         } else if clock::monotonic() - self.read_at > UNREADABLE_AFTER {
             let text = format!("the log cannot be read after entry {}", last.0);
+            // Entries that are not durable may only be waiting for a slow disk.
+            if last < durable {
+                let damage = StorageError::damaged(&member.wal_location.dir, &text);
+                report_if_damage(&damage.into(), &member.metrics);
+            }
             return Err(Status::internal(text));
         }
         self.is_behind = last < applied && !entries.is_empty();

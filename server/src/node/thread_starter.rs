@@ -11,6 +11,7 @@ use member::LogReader;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::startup::start_error::StartError;
+use crate::telemetry::metrics::Metrics;
 use crate::threads::apply_thread::ApplyThread;
 use crate::threads::checkpoints::CheckpointThread;
 use crate::threads::commit_thread::CommitThread;
@@ -38,6 +39,7 @@ pub(super) struct RaftThreads {
     pub(super) read_results: RaftSender,
     pub(super) reader: LogReader,
     pub(super) log_read_inbox: Receiver<LogRead>,
+    pub(super) metrics: Arc<Metrics>,
 }
 
 /// Starts the threads of a member.
@@ -66,6 +68,7 @@ impl ThreadStarter {
                     raft_threads.reader,
                     &raft_threads.log_read_inbox,
                     &raft_threads.read_results,
+                    &raft_threads.metrics,
                 );
                 Ok(())
             })?,

@@ -319,6 +319,7 @@ impl<'c> Wiring<'c> {
             reader,
             log_read_inbox,
             read_results,
+            metrics: self.metrics.clone(),
         })
     }
 

@@ -420,6 +420,8 @@ pub(crate) struct DiskMetrics {
     pub wal_write_bytes: UnsignedGauge,
     /// Size of the entries that wait for the write-ahead log.
     pub wal_unsynced_bytes: UnsignedGauge,
+    /// 1 if a read has found damage in the write-ahead log since the start.
+    pub wal_damage: UnsignedGauge,
     /// 1 while writes to the write-ahead log are slow, or a commit of the database has stalled.
     pub is_slow: UnsignedGauge,
     /// Leadership transfers that this member began because of its disk.
@@ -466,6 +468,7 @@ impl DiskMetrics {
                 "etcd_disk_wal_write_bytes_total",
                 "Bytes written to the write-ahead log",
             ),
+wal_damage: r.gauge("holdfast_wal_damage", "1 if a read has found damage in the write-ahead log since the start"),
             wal_unsynced_bytes: r.gauge(
                 "holdfast_wal_unsynced_bytes",
                 "Size of the entries that wait for the write-ahead log",
@@ -687,6 +690,7 @@ pub(super) mod tests {
         ("holdfast_config_last_reload_successful", "gauge"),
         ("holdfast_disk_leader_transfers_total", "counter"),
         ("holdfast_disk_slow", "gauge"),
+        ("holdfast_wal_damage", "gauge"),
         ("holdfast_wal_unsynced_bytes", "gauge"),
         ("holdfast_nospace_alarms_cleared_total", "counter"),
         ("holdfast_scrub_damage", "gauge"),

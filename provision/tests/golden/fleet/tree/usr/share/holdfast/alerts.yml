@@ -258,6 +258,16 @@ groups:
           summary: '{{ $labels.instance }}: the data is damaged, or differs from that of another member'
           description: 'No majority has decided which member is right, so clients may read wrong data.'
           runbook: 'provision status shows where. Start all members, so that a majority decides; otherwise follow the guide on damaged data.'
+      - alert: EtcdLogDamaged
+        expr: |-
+          holdfast_wal_damage{job=~"(.*etcd.*|holdfast)"} > 0
+          unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="orders", rules_env="prod"})
+        for: 2m
+        labels: { severity: critical, env: '{{ or $labels.env "prod" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "orders" }}' }
+        annotations:
+          summary: '{{ $labels.instance }}: the write-ahead log is damaged'
+          description: 'The member serves correct data, but its next start may fail.'
+          runbook: 'The log of the server names the file. Take a backup, check the disk, and replace the member.'
       - alert: EtcdQuotaAboveSuggestedMax
         expr: |-
           (etcd_server_quota_backend_bytes{job=~"(.*etcd.*|holdfast)"} > 17179869184 or etcd_server_quota_backend_bytes{job=~"(.*etcd.*|holdfast)"} < 0)
