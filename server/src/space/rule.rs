@@ -23,8 +23,10 @@ const RESERVE_PERCENT: u64 = 96;
 pub(super) const FACTOR: u64 = 3;
 /// The scans begin here, so that the sizes are known when the store reaches the mark.
 const LOW_SPACE_PERCENT: u64 = 70;
-/// Even in the last reserve, the history of steady updates may vary by this much, and essential keys may grow by it.
+/// How much the essential keys may grow, and how far small additions may reach into the last reserve.
 const TOLERANCE_PERCENT: u64 = 2;
+/// The history of a directory may double before it counts as grown, by at most the store's size divided by this.
+const VARIATION_DIVISOR: u64 = 50;
 
 /// The quota in bytes, and the amounts that follow from it.
 #[derive(Debug, Clone, Copy)]
@@ -137,7 +139,7 @@ impl Growth {
         self.scan.used + self.written
     }
 
-    /// By how much the directories of a key may grow together.
+    /// By how much the directories of a key may grow together. The last reserve is there for updates.
     pub(super) fn allowance(&self, quota: Quota) -> Size {
         let total = if self.used() < quota.mark() {
             u64::MAX
@@ -146,7 +148,7 @@ impl Growth {
         };
         Size {
             total,
-            history: total.max(quota.percent(TOLERANCE_PERCENT)),
+            history: total.max(quota.0.saturating_sub(self.used())),
         }
     }
 
@@ -161,7 +163,13 @@ impl Growth {
             let (now, then) = (self.sizes.get(directory), self.baseline_sizes.get(directory));
             growth.total = growth.total.min(now.total.saturating_sub(then.total));
             growth.history = growth.history.min(now.history.saturating_sub(then.history));
-            growth
+
+            // No client is perfectly steady. Its variation would count at each depth, and lower the allowance too.
+            let variation = then.history.min(self.baseline.used / VARIATION_DIVISOR);
+            Size {
+                history: growth.history.saturating_sub(variation),
+                ..growth
+            }
         })
     }
 
@@ -174,9 +182,9 @@ impl Growth {
     }
 
     /// Only a scan notices that history has aged or was compacted, so a steady client seems to grow between two scans.
-    /// They are frequent enough that this takes less than half of its allowance.
+    /// They are frequent enough that this takes at most a third of its allowance.
     pub(super) fn is_scan_due(&self, quota: Quota, view: &View) -> bool {
-        let interval = (quota.left(self.scan.used) / 4).clamp(quota.percent(1) / 4, quota.percent(2));
+        let interval = (quota.left(self.scan.used) / 8).clamp(quota.percent(1) / 4, quota.percent(2));
         self.written > interval || view.compact_revision() > Some(Revision(self.scan.horizon))
     }
 }

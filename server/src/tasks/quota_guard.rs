@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// History ages without any write, so scans are also repeated after a pause of this many times their duration.
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_secs(3);
-/// A scan that is overdue for this long will not come: the leader runs etcd, or has no guard.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
+/// A scan that would have finished at this speed will not come: the leader runs etcd, or has no guard.
+const SCAN_BYTES_PER_SECOND_MIN: u64 = 32 << 20;
 /// A runaway takes each byte that becomes free, so its refusal often ends for a moment. The log leaves those out.
 const LOG_QUIET_PERIOD: Duration = Duration::from_secs(10);
 
@@ -122,10 +122,14 @@ async fn expire_records(member: &LocalMember) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (state, now) = (member.state(), clock::monotonic());
-        if !Arc::ptr_eq(&record, &state.quota_record) || !member.space.is_scan_due(&state.view) {
+        let timeout = Duration::from_secs(2 + used_bytes(&state.view) / SCAN_BYTES_PER_SECOND_MIN);
+        let awaits_scan = member.consensus.leader() != 0 && member.space.is_scan_due(&state.view);
+        if !Arc::ptr_eq(&record, &state.quota_record) || !awaits_scan {
             (record, current_at) = (state.quota_record.clone(), now);
-        } else if now - current_at > SCAN_TIMEOUT && member.space.expire(&record) {
-            tracing::warn!("the leader does not scan for the quota guard; only the last reserve applies until it does");
+        } else if now - current_at > timeout && member.space.expire(&record) {
+            tracing::warn!(
+                "the leader's scan for the quota guard is overdue; only the last reserve applies until then"
+            );
         }
     }
 }
@@ -171,17 +175,19 @@ async fn log_changes(member: &LocalMember) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (now, second) = (clock::monotonic(), member.transport.cluster_time().as_secs());
-        for filling in member.space.report(&member.state().view, second) {
+        let report = member.space.report(&member.state().view, second);
+        for filling in &report {
             if reported
                 .insert((filling.prefix.clone(), filling.is_refused), now)
                 .is_none()
             {
-                log_filling(&filling);
+                log_filling(filling);
             }
         }
 
         for ((prefix, was_refused), _) in reported.extract_if(.., |_, last| now - *last > LOG_QUIET_PERIOD) {
-            if was_refused {
+            let is_covered = |other: &FillingPrefix| other.is_refused && prefix.starts_with(&other.prefix);
+            if was_refused && !report.iter().any(is_covered) {
                 tracing::info!(prefix = %prefix.escape_ascii(), "space is free again; accepting writes under a prefix");
             }
         }

@@ -87,7 +87,7 @@ pub(super) struct Cluster {
     revisions: Vec<Revision>,
     /// The running scan, and the index at which it ends.
     scan: Option<(Scan, u64)>,
-    /// How many entries are applied during a scan.
+    /// How many entries are applied during a scan. It takes two ticks at most.
     pub(super) scan_entries: u64,
     /// False while the leader runs etcd.
     pub(super) does_leader_scan: bool,
@@ -200,6 +200,8 @@ impl Cluster {
         self.revisions.push(self.view().revision());
         if self.revisions.len().is_multiple_of(10) {
             self.start_scan();
+        }
+        if self.revisions.len().is_multiple_of(2) {
             self.finish_scan();
         }
         self.replicas.iter_mut().for_each(Replica::commit);

@@ -61,7 +61,7 @@ impl Workload {
             cluster.compact(horizon);
         }
         cluster.tick();
-        assert!(cluster.percent_used() < 98);
+        assert!(cluster.percent_used() < 100);
         if self.rng.u8(..20) == 0 {
             cluster.restart_and_elect(self.rng.usize(..2));
         }

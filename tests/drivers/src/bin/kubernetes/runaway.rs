@@ -50,7 +50,7 @@ impl Runaway {
                 )
             }
             Runaway::HotLoop => (0..3).try_for_each(|round| {
-                let text = format!("{number:04}{round}").repeat(180_000);
+                let text = format!("{number:04}{round}").repeat(80_000);
                 api.call(
                     "PATCH",
                     &format!("{SECRETS}/hot"),
