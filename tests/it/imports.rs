@@ -13,32 +13,42 @@ fn server_has_no_import_cycles() {
     assert!(imports["node"].contains("threads"), "{imports:?}");
 }
 
-/// The features of the provisioner, as ARCHITECTURE.md lists them.
-fn provisioner_features() -> Vec<String> {
+/// The modules of a source directory, as ARCHITECTURE.md lists them.
+fn listed_modules(dir: &str) -> Vec<String> {
     read(Path::new("ARCHITECTURE.md"))
         .lines()
-        .skip_while(|line| !line.starts_with("| `provision/src` |"))
+        .skip_while(|line| !line.starts_with(&format!("| `{dir}` |")))
         .skip(2)
         .map_while(|row| row.split('`').nth(1).map(str::to_owned))
         .collect()
 }
 
-#[test]
-fn provisioner_features_use_only_those_listed_before_them() {
-    let features = provisioner_features();
-    let imports = acyclic_imports("provision/src");
-    assert_eq!(BTreeSet::from_iter(&features), imports.keys().collect());
-    assert!(imports["setup"].contains("host"), "{imports:?}");
-    for (position, feature) in features.iter().enumerate() {
-        for later in &features[position + 1..] {
-            assert!(!imports[feature].contains(later), "{feature} must not use {later}");
+/// Asserts that each module uses only those that are listed before it, and returns the import graph.
+fn ordered_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let (modules, imports) = (listed_modules(dir), acyclic_imports(dir));
+    assert_eq!(BTreeSet::from_iter(&modules), imports.keys().collect());
+    for (position, module) in modules.iter().enumerate() {
+        for later in &modules[position + 1..] {
+            assert!(!imports[module].contains(later), "{module} must not use {later}");
         }
     }
+    imports
+}
+
+#[test]
+fn provisioner_features_use_only_those_listed_before_them() {
+    assert!(ordered_imports("provision/src")["setup"].contains("host"));
+}
+
+#[test]
+fn image_builder_imports_point_one_way() {
+    assert!(ordered_imports("provision/crates/image/src")["bake"].contains("base"));
+    assert!(acyclic_imports("provision/crates/image/src/bake")["build"].contains("finish"));
 }
 
 #[test]
 fn provisioner_logic_does_not_use_the_commands_of_its_feature() {
-    for feature in provisioner_features() {
+    for feature in listed_modules("provision/src") {
         for (module, used) in imports(&format!("provision/src/{feature}")) {
             assert!(!used.contains("commands"), "{feature}/{module} uses a command");
         }
@@ -47,7 +57,7 @@ fn provisioner_logic_does_not_use_the_commands_of_its_feature() {
 
 #[test]
 fn provisioner_commands_have_no_import_cycles() {
-    for feature in provisioner_features() {
+    for feature in listed_modules("provision/src") {
         acyclic_imports(&format!("provision/src/{feature}/commands"));
     }
     let backup = imports("provision/src/backup/commands");

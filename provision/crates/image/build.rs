@@ -1,5 +1,5 @@
 //! Tells cargo to rebuild when an image description changes. The descriptions are embedded in the binary
-//! (`src/built_in.rs`), and cargo would not notice such changes by itself.
+//! (`src/description/built_in.rs`), and cargo would not notice such changes by itself.
 
 fn main() {
     for dir in ["../../../images", "../../../packer"] {

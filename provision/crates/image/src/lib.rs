@@ -5,43 +5,14 @@
 //! boot loader and tested. The commands that run inside the guest, `provision image check` and `provision image
 //! sysprep`, are part of `provision`, because images and hosts have no builder.
 
-mod accelerator;
-mod activity;
-mod appliance;
-mod architecture;
+mod artifacts;
 mod bake;
 mod base;
 mod boot_test;
-mod budget;
-mod built_in;
-mod command;
-mod content;
-mod crates;
-mod customization;
 mod description;
-mod diff;
-mod digest;
-mod error;
-mod finish;
-mod guest;
-mod health;
-mod launch;
-mod local_cluster;
-mod local_vm;
-mod lock;
-mod machine;
-mod manifest;
-mod offline_image;
 mod package;
-mod packer;
-mod provenance;
-mod remove;
-mod report;
-mod sbom;
-mod signature;
-mod sudo;
-#[cfg(test)]
-mod template_tests;
+mod support;
+mod vm;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -51,6 +22,9 @@ use provision_base::builder::BuilderCommand;
 use provision_base::exit_code::Exit;
 use provision_base::output::{Output, print_clap_error};
 use provision_base::version;
+
+use crate::bake::{finish, launch, stage};
+use crate::support::error::ImageError;
 
 /// Builds and tests bootable images that run holdfast
 #[derive(Debug, Parser)]
@@ -94,7 +68,7 @@ enum Invocation {
     Launch(launch::LaunchArguments),
     /// Collect what the guest needs of an image description; the template runs this
     #[command(hide = true)]
-    Stage(customization::StageArguments),
+    Stage(stage::StageArguments),
     /// Turn the disk that Packer has built into an image; the template's post-processor runs this
     #[command(hide = true)]
     Finish(finish::FinishArguments),
@@ -108,11 +82,11 @@ pub fn run(build_version: &'static str) -> ExitCode {
         Ok(line) => {
             let output = Output::from_process(line.json);
             let result = match &line.command {
-                Invocation::Directly(command) | Invocation::Image(command) => command::run(command, &output),
+                Invocation::Directly(command) | Invocation::Image(command) => run_command(command, &output),
                 Invocation::Package => package::run(&output),
                 Invocation::CheckBake(arguments) => launch::check(arguments),
                 Invocation::Launch(arguments) => launch::run(arguments),
-                Invocation::Stage(arguments) => customization::stage(arguments),
+                Invocation::Stage(arguments) => stage::stage(arguments),
                 Invocation::Finish(arguments) => finish::run(arguments),
             };
             output.final_exit(match result {
@@ -126,4 +100,22 @@ pub fn run(build_version: &'static str) -> ExitCode {
         Err(error) => print_clap_error(&error),
     };
     exit.into()
+}
+
+/// Executes a command. Results go to stdout, progress to stderr.
+fn run_command(command: &BuilderCommand, output: &Output) -> Result<(), ImageError> {
+    match command {
+        BuilderCommand::Build(arguments) => bake::commands::build(arguments, output),
+        BuilderCommand::Test(arguments) => boot_test::commands::test(arguments, output),
+        BuilderCommand::Start(arguments) => vm::commands::start(arguments, output),
+        BuilderCommand::Stop(arguments) => vm::appliance::stop(&arguments.folder),
+        BuilderCommand::StartCluster(arguments) => vm::commands::start_cluster(arguments, output),
+        BuilderCommand::StopCluster(arguments) => vm::local_cluster::stop(&arguments.folder),
+        BuilderCommand::Export(arguments) => description::commands::export(arguments, output),
+        BuilderCommand::Sign(arguments) => artifacts::commands::sign(arguments, output),
+        BuilderCommand::Verify(arguments) => artifacts::commands::verify(arguments, output),
+        BuilderCommand::Diff(arguments) => artifacts::commands::diff(arguments, output),
+        BuilderCommand::Base(arguments) => base::commands::base(arguments, output),
+        BuilderCommand::Inputs(arguments) => bake::commands::inputs(arguments, output),
+    }
 }

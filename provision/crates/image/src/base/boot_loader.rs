@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::Subprocess;
 
 use super::layout::{SECTOR_BYTES, SectorRange};
-use crate::architecture::Architecture;
-use crate::error::{ImageError, file_error};
+use crate::support::architecture::Architecture;
+use crate::support::error::{ImageError, file_error};
 
 /// The size of the boot code that fits before the MBR's disk signature and partition entries.
 pub(super) const BOOT_CODE_BYTES: usize = 440;

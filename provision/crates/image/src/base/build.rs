@@ -7,11 +7,11 @@ use provision_base::subprocess::SubprocessError;
 
 use super::{disk, tree};
 use crate::description::BaseSystem;
-use crate::digest;
-use crate::error::{ImageError, file_error};
-use crate::lock::DirLock;
-use crate::remove::remove;
-use crate::sudo::{chown_to_caller, create_dir_for_caller};
+use crate::support::digest;
+use crate::support::error::{ImageError, file_error};
+use crate::support::lock::DirLock;
+use crate::support::remove::remove;
+use crate::support::sudo::{chown_to_caller, create_dir_for_caller};
 
 /// The version of the build procedure. Increment it when the disk assembly changes.
 const RECIPE_VERSION: &str = "4";

@@ -9,8 +9,8 @@ use provision_base::subprocess::Subprocess;
 
 use super::boot_loader::{self, BiosLoader};
 use super::layout::Layout;
-use crate::architecture::Architecture;
-use crate::error::{ImageError, file_error};
+use crate::support::architecture::Architecture;
+use crate::support::error::{ImageError, file_error};
 
 /// Copy granularity; an all-zero chunk becomes a hole.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -17,7 +17,7 @@
 
 use std::fmt::Write;
 
-use crate::architecture::Architecture;
+use crate::support::architecture::Architecture;
 
 /// The sector size that the partition table uses.
 pub(crate) const SECTOR_BYTES: u64 = 512;

@@ -2,6 +2,7 @@
 
 mod boot_loader;
 mod build;
+pub(crate) mod commands;
 mod disk;
 mod layout;
 mod sources;

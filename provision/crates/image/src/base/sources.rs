@@ -6,7 +6,7 @@ use std::path::Path;
 
 use provision_base::subprocess::Subprocess;
 
-use crate::error::ImageError;
+use crate::support::error::ImageError;
 
 const DEBIAN_MIRROR: &str = "http://deb.debian.org/debian";
 const DEBIAN_SECURITY_MIRROR: &str = "http://deb.debian.org/debian-security";

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::boot_loader;
 use super::sources::AptSources;
-use crate::activity;
 use crate::description::BaseSystem;
-use crate::digest;
-use crate::error::{ImageError, file_error};
-use crate::remove::remove;
-use crate::sudo::chown_to_caller;
+use crate::support::activity;
+use crate::support::digest;
+use crate::support::error::{ImageError, file_error};
+use crate::support::remove::remove;
+use crate::support::sudo::chown_to_caller;
 use provision_base::clock;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{BootTest, RunningGuest, failed};
-use crate::budget::BootTime;
-use crate::error::{ImageError, file_error};
-use crate::guest::{Guest, KvClient};
-use crate::machine::{ExtraDisk, Firmware, PrivateNetwork, free_port};
-use crate::offline_image::OfflineImage;
+use crate::artifacts::offline_image::OfflineImage;
+use crate::description::budget::BootTime;
+use crate::support::error::{ImageError, file_error};
+use crate::vm::guest::{Guest, KvClient};
+use crate::vm::machine::{ExtraDisk, Firmware, PrivateNetwork, free_port};
 use provision_base::clock;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 use super::build_time;
 use super::tree::{Program, archive, gzip, install_program, make_parent, set_mode, write_file};
-use crate::architecture::Architecture;
-use crate::digest;
-use crate::error::{ImageError, file_error};
-use crate::manifest::{self, Package};
+use crate::artifacts::manifest::{self, Package};
+use crate::support::architecture::Architecture;
+use crate::support::digest;
+use crate::support::error::{ImageError, file_error};
 
 const SERVER: &str = "usr/local/bin/holdfast";
 /// Links to the server. Under the last two names it runs only its tools.

@@ -8,8 +8,8 @@ use provision_base::subprocess::Subprocess;
 
 use super::control::{self, ControlFields};
 use super::tree::{COMPRESS_TIMEOUT, Program, common_architecture, install_file, install_program, write_file};
-use crate::error::{ImageError, file_error};
-use crate::remove::remove;
+use crate::support::error::{ImageError, file_error};
+use crate::support::remove::remove;
 
 /// The maintainer scripts of the package for hosts, by the names that dpkg expects.
 const SCRIPTS: [(&str, &str); 3] = [

@@ -21,8 +21,8 @@ use provision_base::version;
 use serde_json::{Map, Value};
 
 use self::tree::Program;
-use crate::error::{ImageError, file_error};
-use crate::remove::remove;
+use crate::support::error::{ImageError, file_error};
+use crate::support::remove::remove;
 
 /// A finished file.
 struct Artifact {

@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 
 use super::container::ContainerImage;
 use super::{build_time, tarball};
-use crate::error::{ImageError, file_error};
-use crate::provenance::sum_line;
-use crate::sbom::{self, Subject};
-use crate::{crates, digest, finish};
+use crate::artifacts::crates;
+use crate::artifacts::provenance::sum_line;
+use crate::artifacts::sbom::{self, Subject};
+use crate::bake::finish;
+use crate::support::digest;
+use crate::support::error::{ImageError, file_error};
 
 pub(super) const SUMS: &str = "SHA256SUMS";
 

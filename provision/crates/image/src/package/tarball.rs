@@ -6,7 +6,7 @@ use provision_base::elf;
 use provision_base::package::PackageRequest;
 
 use super::tree::{Program, archive, common_architecture, gzip, install_file, install_program};
-use crate::error::ImageError;
+use crate::support::error::ImageError;
 
 /// The glibc of Enterprise Linux 9 and Amazon Linux 2023.
 const LIBC_MAX: (u32, u32) = (2, 34);

@@ -8,7 +8,7 @@ use provision_base::elf;
 use provision_base::package::PackagedFile;
 use provision_base::subprocess::Subprocess;
 
-use crate::error::{ImageError, file_error};
+use crate::support::error::{ImageError, file_error};
 
 /// Compressing debug builds on a slow machine takes several minutes.
 pub(super) const COMPRESS_TIMEOUT: Duration = Duration::from_secs(3600);

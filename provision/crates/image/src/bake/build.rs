@@ -1,0 +1,250 @@
+//! Builds an image from its description: prepares the inputs of the Packer template, and runs it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use provision_base::builder::AcceleratorChoice;
+use provision_base::hint::Hint;
+use provision_base::progress::{Step, skip};
+use provision_base::shell_command;
+use provision_base::subprocess::Subprocess;
+
+use crate::artifacts::additions::CustomizationRecord;
+use crate::artifacts::crates;
+use crate::artifacts::manifest::ImageFormat;
+use crate::artifacts::provenance::ImageArtifacts;
+use crate::bake::download::check_packages;
+use crate::bake::finish::{self, FinishArguments};
+use crate::bake::launch;
+use crate::bake::packer::{self, FinishOptions, PreparedInputs};
+use crate::base::{self, BaseFiles};
+use crate::description::ImageDescription;
+use crate::support::accelerator::Accelerator;
+use crate::support::activity;
+use crate::support::architecture::Architecture;
+use crate::support::digest;
+use crate::support::error::{ImageError, file_error};
+use crate::support::lock::DirLock;
+use crate::support::paths::absolute;
+use crate::support::remove::remove;
+use crate::support::sudo::create_dir_for_caller;
+use crate::vm::guest::SshKey;
+
+/// Timeout for Packer: ten times the duration of a build without KVM on an idle host.
+const PACKER_TIMEOUT: Duration = Duration::from_secs(1800);
+/// Part of the build stamp: increase it when the build procedure changes.
+const RECIPE_VERSION: &str = "3";
+
+/// The inputs and options of an image build.
+#[derive(Debug)]
+pub(crate) struct BakePlan {
+    pub(crate) description: ImageDescription,
+    /// The directory with the descriptions `single` and `cluster`.
+    pub(crate) images: PathBuf,
+    pub(crate) server: PathBuf,
+    pub(crate) provisioner: PathBuf,
+    /// Directory of the Packer template.
+    pub(crate) template: PathBuf,
+    pub(crate) out: PathBuf,
+    pub(crate) cache: PathBuf,
+    pub(crate) accelerator: AcceleratorChoice,
+    /// Rebuild even if the inputs are unchanged.
+    pub(crate) force: bool,
+    pub(crate) options: FinishOptions,
+}
+
+/// The directory of the inputs, and its content.
+struct Inputs {
+    dir: PathBuf,
+    base: BaseFiles,
+    /// The stripped `holdfast` and `provision`.
+    binaries: [PathBuf; 2],
+    key: SshKey,
+    prepared: PreparedInputs,
+}
+
+/// Builds the image and its metadata files, unless they are up to date.
+pub(crate) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
+    let _lock = DirLock::acquire(&plan.out)?;
+    packer::check_plugin()?;
+    let inputs = prepare(plan)?;
+    let name = &plan.description.name;
+    let artifacts = ImageArtifacts::new(&inputs.prepared.out, name);
+    let (image, stamp_file) = (artifacts.image(ImageFormat::Qcow2), artifacts.stamp());
+    let stamp = stamp(plan, &inputs)?;
+    let same = fs::read_to_string(&stamp_file).is_ok_and(|found| found == stamp);
+    if same && !plan.force && image.exists() {
+        skip("bake", format!("The image is up to date: {}", image.display()));
+        let work = finish::work_dir(&inputs.dir, name);
+        let _lock = DirLock::acquire(&work)?;
+        finish::complete(&artifacts, &plan.options, &work)?;
+        fs::write(&stamp_file, stamp).map_err(file_error("write", &stamp_file))?;
+        return Ok(artifacts);
+    }
+    check_packages(&plan.description, &inputs.base.disk, &inputs.dir)?;
+    remove(&finish::partial(&image))?;
+    let sums = || fs::metadata(artifacts.sums()).and_then(|found| found.modified()).ok();
+    let previous_sums = sums();
+    let baked = run_packer(plan, &inputs);
+    // Packer does not pass on the exit code of its post-processor.
+    if baked.is_err() && finish::partial(&image).exists() {
+        finish::check_budget(&plan.description, &image)?;
+    }
+    baked?;
+    if sums() == previous_sums {
+        let message = format!(
+            "did not produce {}; its post-processor must run `provision-image finish`",
+            artifacts.sums().display()
+        );
+        return Err(ImageError::invalid(&plan.template, message));
+    }
+    fs::write(&stamp_file, stamp).map_err(file_error("write", &stamp_file))?;
+    Ok(artifacts)
+}
+
+/// Prepares everything that `packer build` needs, and returns the directory of the inputs.
+pub(crate) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
+    let _lock = DirLock::acquire(&plan.out)?;
+    let inputs = prepare(plan)?;
+    check_packages(&plan.description, &inputs.base.disk, &inputs.dir)?;
+    Ok(inputs.dir)
+}
+
+fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
+    let out = absolute(&plan.out)?;
+    let dir = out.join("bake");
+    create_dir_for_caller(&dir)?;
+    // Before the inputs are replaced, so that a mistake leaves them usable. A missing binary is reported below.
+    if plan.provisioner.is_file() {
+        launch::check_configuration(
+            &plan.description,
+            &plan.description.provision_file(),
+            &absolute(&plan.provisioner)?,
+        )?;
+    }
+    PreparedInputs::invalidate(&dir)?;
+    // packer/cloud uses the binaries too, and Packer may be installed later: assume a current one.
+    packer::declare_plugin(&plan.template, packer::needs_plugin().unwrap_or(true))?;
+    let binaries = Step::run("bake", "Preparing the binaries", || {
+        let binaries = [
+            strip(&plan.server, &dir, "holdfast")?,
+            strip(&plan.provisioner, &dir, "provision")?,
+        ];
+        // Report a problem with the SBOM now, and not minutes later in Packer's log.
+        crates::of_binaries(&binaries).map(|_| binaries)
+    })?;
+    let key = SshKey::load_or_generate(&dir)?;
+    let base = base::build(&plan.description.system, &out, &plan.cache)?;
+    let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));
+    let builder = std::env::current_exe().map_err(file_error("find", Path::new("this program")))?;
+    let images = absolute(&plan.images)?;
+    let mut files = vec![builder.clone(), base.disk.clone(), images.join("single/image.toml")];
+    files.push(launch::write_wrapper(&dir, &builder)?);
+    files.extend([key.private.clone(), key.private.with_extension("pub")]);
+    files.extend(binaries.clone());
+    let host = Architecture::HOST;
+    let prepared = PreparedInputs {
+        files,
+        builder,
+        images,
+        out,
+        system: plan.description.system.name.clone(),
+        base_image: base.disk.clone(),
+        base_checksum: format!("sha256:{}", digest::of_file(&base.disk)?),
+        quick_boot: launch::quick_boot(&plan.description.system, &base),
+        accelerator: accelerator.name().to_owned(),
+        qemu_binary: host.qemu().to_owned(),
+        machine_type: host.machine().to_owned(),
+        emulated_cpu: host.emulated_cpu_for_bake().to_owned(),
+        firmware: host.required_firmware().unwrap_or_default().to_owned(),
+        options: plan.options.clone(),
+    };
+    prepared.write(&dir)?;
+    Ok(Inputs {
+        dir,
+        base,
+        binaries,
+        key,
+        prepared,
+    })
+}
+
+/// Copies a binary into `dir` without its symbols.
+fn strip(from: &Path, dir: &Path, name: &str) -> Result<PathBuf, ImageError> {
+    if !from.is_file() {
+        let remedy = Hint::run(
+            format!("install it, name another with --{name}, or build it with"),
+            shell_command!["cargo", "build", "--release", "-p", name],
+        );
+        return Err(ImageError::missing("program", from, remedy));
+    }
+    let to = dir.join(name);
+    Subprocess::new("strip").arg("-o").arg(&to).arg(from).run()?;
+    Ok(to)
+}
+
+fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
+    let base = &inputs.base.stamp;
+    let mut parts = vec![
+        RECIPE_VERSION.to_owned(),
+        plan.description.name.clone(),
+        fs::read_to_string(base).map_err(file_error("read", base))?,
+        packer::template_text(&plan.template)?,
+        digest::of_file(&plan.description.provision_file())?,
+        CustomizationRecord::of_inputs(&plan.description.customization)?.json(),
+    ];
+    for binary in &inputs.binaries {
+        parts.push(digest::of_file(binary)?);
+    }
+    Ok(digest::of_parts(parts))
+}
+
+fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
+    let name = &plan.description.name;
+    let image = absolute(&plan.description.dir)?;
+    let mut packer = packer::command().args(["build", "-color=false"]);
+    let run = |packer: Subprocess, variables: &[(&str, &Path)]| {
+        let variables = variables.iter();
+        packer
+            .args(variables.map(|(variable, value)| format!("-var={variable}={}", value.display())))
+            .arg(format!("-var=image_name={name}"))
+            .arg(&plan.template)
+            .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
+            .log(&inputs.dir.join("packer.log"))
+            .timeout(PACKER_TIMEOUT)
+            .run_step_with(
+                Step::start("bake", format!("Baking {name} with Packer")),
+                activity::of_packer,
+            )
+    };
+    if packer::template_text(&plan.template)?.contains("variable \"inputs\"") {
+        run(packer, &[("inputs", &inputs.dir), ("image", &image)])?;
+        return Ok(());
+    }
+    // A template that an earlier release exported takes each input as a variable, and has no post-processor.
+    if Architecture::HOST == Architecture::Arm64 {
+        let values = plan.template.join("../vars/qemu-arm64.pkrvars.hcl");
+        packer = packer.arg(format!("-var-file={}", values.display()));
+    }
+    let output = finish::work_dir(&inputs.dir, name).join("output");
+    let variables = [
+        ("base_image", &*inputs.base.disk),
+        ("base_checksum", Path::new(&inputs.prepared.base_checksum)),
+        ("holdfast_binary", &inputs.binaries[0]),
+        ("provision_binary", &inputs.binaries[1]),
+        ("provision_file", &plan.description.provision_file()),
+        ("ssh_key", &inputs.key.private),
+        ("output_dir", &output),
+        ("accelerator", Path::new(&inputs.prepared.accelerator)),
+    ];
+    run(packer.arg("-force"), &variables)?;
+    finish::run(&FinishArguments {
+        inputs: inputs.dir.clone(),
+        image,
+        name: name.clone(),
+        base: inputs.base.disk.clone(),
+        disk: output.join(format!("{name}.qcow2")),
+        out: inputs.prepared.out.clone(),
+    })
+}

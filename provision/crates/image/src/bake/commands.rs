@@ -1,0 +1,85 @@
+//! The commands `build` and `inputs`.
+
+use std::fs;
+use std::path::Path;
+
+use provision_base::progress::note;
+use serde_json::json;
+
+use provision_base::builder::{BuildArguments, DEFAULT_IMAGE};
+use provision_base::output::{Output, print_stderr};
+
+use crate::artifacts::manifest::ImageFormat;
+use crate::bake::build::{self, BakePlan};
+use crate::bake::packer::{self, FinishOptions};
+use crate::description::built_in;
+use crate::description::lookup::{built_in_store, read_description, released_images};
+use crate::support::error::{ImageError, file_error};
+use crate::support::paths::{absolute, relative};
+use crate::support::programs::{find_provisioner, find_server, needed_libc};
+
+pub(crate) fn build(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError> {
+    let baked = build::build(&bake_plan(arguments)?)?;
+    let manifest = baked.manifest();
+    let text = fs::read_to_string(&manifest).map_err(file_error("read", &manifest))?;
+    output.line(&baked.image(ImageFormat::Qcow2).display().to_string());
+    output.result(serde_json::from_str(&text).unwrap_or_default());
+    Ok(())
+}
+
+pub(crate) fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError> {
+    let template = &arguments.template;
+    if !template.exists() && built_in::export(Path::new(""), template)? > 0 {
+        note("inputs", format!("Wrote the Packer template to {}", template.display()));
+    }
+    let dir = build::prepare_inputs(&bake_plan(arguments)?)?;
+    let template = template.display();
+    let mut variables = Vec::new();
+    if relative(&dir) != Path::new("target/images/bake") {
+        variables.push(format!("-var inputs={} ", relative(&dir).display()));
+    }
+    if arguments.image == Path::new("images/cluster") {
+        variables.push("-var image=cluster ".to_owned());
+    } else if arguments.image != Path::new(DEFAULT_IMAGE) && arguments.image != Path::new("single") {
+        variables.push(format!("-var image={} ", arguments.image.display()));
+    }
+    output.line(&dir.display().to_string());
+    output.result(json!({ "folder": dir }));
+    print_stderr("The inputs are ready. Next:");
+    if packer::needs_plugin().unwrap_or(true) {
+        print_stderr(&format!("  packer init {template}"));
+    }
+    print_stderr(&format!("  packer build {}{template}", variables.concat()));
+    Ok(())
+}
+
+fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
+    let provisioner = match &arguments.provision {
+        Some(path) => path.clone(),
+        None => find_provisioner()?,
+    };
+    let store = built_in_store(&arguments.places);
+    let server = match &arguments.holdfast {
+        Some(path) => path.clone(),
+        None => find_server(&provisioner),
+    };
+    let libc = needed_libc(&[&server, &provisioner]);
+    let description = read_description(&arguments.image, &store)?;
+    Ok(BakePlan {
+        description: description.select_system(libc)?,
+        images: released_images(&store)?,
+        server,
+        provisioner,
+        template: built_in::resolve_dir(&arguments.template, &store)?,
+        out: arguments.places.out.clone(),
+        cache: arguments.places.cache.clone(),
+        accelerator: arguments.accelerator,
+        force: arguments.force,
+        options: FinishOptions {
+            formats: (arguments.format.iter().copied())
+                .chain(arguments.raw.then_some(ImageFormat::Raw))
+                .collect(),
+            signing_key: arguments.sign.as_deref().map(absolute).transpose()?,
+        },
+    })
+}

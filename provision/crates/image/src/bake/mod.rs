@@ -1,0 +1,11 @@
+//! The bake: prepares the inputs of the Packer template, runs it, and executes its steps on the build host.
+
+pub(crate) mod build;
+pub(crate) mod commands;
+pub(crate) mod download;
+pub(crate) mod finish;
+pub(crate) mod launch;
+pub(crate) mod packer;
+pub(crate) mod stage;
+#[cfg(test)]
+mod template_tests;

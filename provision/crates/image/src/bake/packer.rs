@@ -1,0 +1,188 @@
+//! What the Packer template needs: the prepared inputs, and the QEMU plugin.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use provision_base::hint::Hint;
+use provision_base::shell_command;
+use provision_base::subprocess::Subprocess;
+use serde::{Deserialize, Serialize};
+
+use crate::description::ImageDescription;
+use crate::description::built_in::PLUGIN_FILE;
+use crate::support::error::{ImageError, file_error};
+use crate::support::programs::needed_libc;
+use crate::support::remove::remove;
+
+const PLUGIN_REQUIREMENT: &str = r#"# Written by `provision image inputs` for the installed Packer.
+packer {
+  required_plugins { # For Packer 1.6, run `make image-inputs` or `provision image inputs` again.
+    qemu = {
+      source  = "github.com/hashicorp/qemu"
+      version = ">= 1.0.9"
+    }
+  }
+}
+"#;
+/// The first Packer without a built-in QEMU builder.
+const FIRST_WITHOUT_QEMU: (u32, u32) = (1, 10);
+const INPUTS_FILE: &str = "inputs.json";
+
+/// The content of `inputs.json`, which the template and its post-processor read. Paths are absolute.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct PreparedInputs {
+    /// The template refuses to start unless all of these exist.
+    pub(crate) files: Vec<PathBuf>,
+    /// This binary.
+    pub(crate) builder: PathBuf,
+    /// The directory with the descriptions `single` and `cluster`.
+    pub(crate) images: PathBuf,
+    pub(crate) out: PathBuf,
+    /// The name of the system in `base_image`.
+    pub(crate) system: String,
+    pub(crate) base_image: PathBuf,
+    pub(crate) base_checksum: String,
+    /// The arguments with which QEMU boots `base_image` quickly, and only as far as a bake needs; may be empty.
+    #[serde(default)]
+    pub(crate) quick_boot: Vec<String>,
+    pub(crate) accelerator: String,
+    pub(crate) qemu_binary: String,
+    pub(crate) machine_type: String,
+    pub(crate) emulated_cpu: String,
+    pub(crate) firmware: String,
+    pub(crate) options: FinishOptions,
+}
+
+/// The options of the steps after Packer.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct FinishOptions {
+    /// The formats to write beside qcow2.
+    pub(crate) formats: Vec<provision_base::builder::ImageFormat>,
+    /// Key that signs the checksums.
+    pub(crate) signing_key: Option<PathBuf>,
+}
+
+impl PreparedInputs {
+    pub(crate) fn read(dir: &Path) -> Result<Self, ImageError> {
+        let path = dir.join(INPUTS_FILE);
+        let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
+        serde_json::from_str(&text).map_err(|error| {
+            ImageError::invalid(&path, error.to_string())
+                .hint(Hint::run("run again", shell_command!["provision", "image", "inputs"]))
+        })
+    }
+
+    /// Marks the inputs in `dir` as incomplete until the next [`Self::write`].
+    pub(crate) fn invalidate(dir: &Path) -> Result<(), ImageError> {
+        remove(&dir.join(INPUTS_FILE))
+    }
+
+    /// The description in `image`, for a guest that boots `base`.
+    ///
+    /// # Errors
+    /// If it is invalid, or needs another base system than the prepared one.
+    pub(crate) fn description(&self, dir: &Path, image: &Path, base: &Path) -> Result<ImageDescription, ImageError> {
+        let description = ImageDescription::read(image, &self.images)?;
+        if base != self.base_image {
+            return Ok(description);
+        }
+        let description = description.select_system(needed_libc(&[&dir.join("holdfast"), &dir.join("provision")]))?;
+        if description.system.name != self.system {
+            let message = format!(
+                "needs the base system {}, but the inputs have {}",
+                description.system.name, self.system
+            );
+            return Err(ImageError::invalid(image, message).hint(Hint::run(
+                "run",
+                shell_command!["provision", "image", "inputs", "--image", image.display()],
+            )));
+        }
+        Ok(description)
+    }
+
+    pub(crate) fn write(&self, dir: &Path) -> Result<(), ImageError> {
+        let path = dir.join(INPUTS_FILE);
+        let text = serde_json::to_string_pretty(self).map_err(|error| ImageError::invalid(&path, error.to_string()))?;
+        fs::write(&path, text).map_err(file_error("write", &path))
+    }
+}
+
+/// Packer, without its telemetry and update check.
+pub(crate) fn command() -> Subprocess {
+    Subprocess::new("packer").env("CHECKPOINT_DISABLE", "1")
+}
+
+/// Whether the installed Packer needs a plugin for QEMU.
+pub(crate) fn needs_plugin() -> Result<bool, ImageError> {
+    let version = parse_version(&command().arg("version").run()?.text());
+    Ok(version.is_none_or(|version| version >= FIRST_WITHOUT_QEMU))
+}
+
+/// Parses "Packer v1.6.6".
+fn parse_version(text: &str) -> Option<(u32, u32)> {
+    let mut numbers = text.split_once("Packer v")?.1.split('.');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+/// Fails if Packer lacks the QEMU builder.
+pub(crate) fn check_plugin() -> Result<(), ImageError> {
+    if needs_plugin()? {
+        let installed = command().args(["plugins", "installed"]).run()?.text();
+        if !installed.contains("packer-plugin-qemu") {
+            return Err(ImageError::PluginNotInstalled);
+        }
+    }
+    Ok(())
+}
+
+/// Writes or removes [`PLUGIN_FILE`]. A template that declares its plugins itself gets none.
+pub(crate) fn declare_plugin(template: &Path, is_needed: bool) -> Result<(), ImageError> {
+    let path = template.join(PLUGIN_FILE);
+    if !is_needed || template_text(template)?.contains("required_plugins") {
+        return if path.exists() { remove(&path) } else { Ok(()) };
+    }
+    // Cargo rebuilds this binary whenever a file in the checkout's template is written.
+    if fs::read_to_string(&path).is_ok_and(|found| found == PLUGIN_REQUIREMENT) {
+        return Ok(());
+    }
+    fs::write(&path, PLUGIN_REQUIREMENT).map_err(file_error("write", &path))
+}
+
+/// The concatenated files of a template, without [`PLUGIN_FILE`].
+pub(crate) fn template_text(template: &Path) -> Result<String, ImageError> {
+    let entries = fs::read_dir(template).map_err(file_error("list", template))?;
+    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    paths.retain(|path| path.is_file() && !path.ends_with(PLUGIN_FILE));
+    paths.sort();
+    let mut text = String::new();
+    for path in paths {
+        let content = fs::read(&path).map_err(file_error("read", &path))?;
+        text.push_str(&String::from_utf8_lossy(&content));
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_compare_as_numbers() {
+        assert!(parse_version("Packer v1.6.6\n") < Some(FIRST_WITHOUT_QEMU));
+        assert_eq!(parse_version("Packer v1.15.1-dev"), Some((1, 15)));
+        assert_eq!(parse_version("usage: packer"), None);
+    }
+
+    #[test]
+    fn plugin_is_declared_only_where_needed_and_only_once() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let is_declared = |is_needed| {
+            declare_plugin(dir.path(), is_needed).expect("it can be written");
+            dir.path().join(PLUGIN_FILE).exists()
+        };
+        assert!(is_declared(true) && is_declared(true));
+        assert!(!is_declared(false));
+        fs::write(dir.path().join("own.pkr.hcl"), PLUGIN_REQUIREMENT).expect("it can be written");
+        assert!(!is_declared(true));
+    }
+}

@@ -1,0 +1,155 @@
+//! Writes the archive that a template uploads to the guest.
+//!
+//! So `packer build` needs no preparation that depends on the image, the guest needs no network, and no script of the
+//! user runs on the build host.
+//!
+//! ```text
+//! provision.toml     the configuration
+//! install.sh         installs the rest
+//! image-release      the name and the version of this build
+//! packages/N.deb
+//! packages.list      for a cloud: the packages that the guest downloads
+//! system/PATH        for a cloud: files of the base system
+//! files/N            the content of each file, the record included
+//! files.list         mode and destination of each, separated by NUL bytes
+//! scripts/N/NAME
+//! ```
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use provision_base::clock;
+use provision_base::image_release::ImageRelease;
+use provision_base::progress::Step;
+use provision_base::subprocess::Subprocess;
+
+use super::download;
+use crate::artifacts::additions::{CustomizationRecord, RECORD_PATH};
+use crate::bake::packer::PreparedInputs;
+use crate::description::ImageDescription;
+use crate::description::customization::Customization;
+use crate::support::error::{ImageError, file_error};
+use crate::support::remove::remove;
+
+const INSTALL_SCRIPT: &str = include_str!("install.sh");
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// The files of the base system that a cloud's own image needs too.
+const CLOUD_FILES: [&str; 5] = [
+    "etc/profile.d/holdfast.sh",
+    "etc/systemd/system/provision-console.service",
+    "etc/systemd/system/provision-first-boot.service",
+    "usr/lib/holdfast/provision.d/10-node-exporter.toml",
+    "usr/lib/tmpfiles.d/holdfast-console.conf",
+];
+
+/// What the templates pass.
+#[derive(Debug, Args)]
+pub(crate) struct StageArguments {
+    /// The directory of the prepared inputs
+    #[arg(long, required_unless_present = "images", requires = "base")]
+    inputs: Option<PathBuf>,
+    /// The disk that Packer started from. Without it the guest is a cloud's image, which downloads packages itself
+    #[arg(long)]
+    base: Option<PathBuf>,
+    /// Without inputs: the directory of the released descriptions
+    #[arg(long)]
+    images: Option<PathBuf>,
+    /// Fail unless the description has this base system
+    #[arg(long)]
+    system: Option<String>,
+    /// The directory of the image description
+    #[arg(long)]
+    image: PathBuf,
+    /// Replaces the name in the description
+    #[arg(long)]
+    name: Option<String>,
+    /// Replaces the configuration of the description
+    #[arg(long)]
+    provision_file: Option<PathBuf>,
+    /// The archive to write
+    #[arg(long)]
+    archive: PathBuf,
+}
+
+pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
+    let images = match &arguments.inputs {
+        Some(inputs) => PreparedInputs::read(inputs)?.images,
+        None => arguments.images.clone().unwrap_or_default(),
+    };
+    let description = ImageDescription::read(&arguments.image, &images)?;
+    if let Some(system) = arguments.system.as_ref().filter(|it| **it != description.system.name) {
+        let own = &description.system.name;
+        let message = format!("its base system is {own}, not {system}; set the variable debian_release");
+        return Err(ImageError::invalid(&arguments.image, message));
+    }
+    let customization = &description.customization;
+    let work = arguments.archive.with_extension("parts");
+    remove(&work)?;
+    let tree = work.join("tree");
+    let config = (arguments.provision_file.clone()).unwrap_or_else(|| description.provision_file());
+    copy(&config, &tree.join("provision.toml"))?;
+    write(&tree.join("install.sh"), INSTALL_SCRIPT)?;
+    let name = arguments.name.as_ref().unwrap_or(&description.name);
+    let release = ImageRelease::new(name, &timespec::format_utc(clock::unix_seconds()));
+    write(&tree.join("image-release"), &release.lines())?;
+    let package_files = match &arguments.base {
+        Some(_) if !customization.has_packages() => Vec::new(),
+        Some(base) => {
+            let download = || download::packages(customization, base, &work.join("apt"));
+            Step::run("bake", "Downloading the packages", download)?
+        }
+        None => {
+            for target in CLOUD_FILES {
+                copy(&description.system.file(target), &tree.join("system").join(target))?;
+            }
+            write(&tree.join("packages.list"), &customization.packages.join("\n"))?;
+            customization.package_files.clone()
+        }
+    };
+    for (index, file) in package_files.iter().enumerate() {
+        copy(file, &tree.join(format!("packages/{index}.deb")))?;
+    }
+    if !customization.is_empty() {
+        stage_files_and_scripts(customization, &tree)?;
+    }
+    Subprocess::new("tar")
+        .args(["--create".as_ref(), "--file".as_ref(), arguments.archive.as_os_str()])
+        .args(["--directory".as_ref(), tree.as_os_str(), ".".as_ref()])
+        .timeout(ARCHIVE_TIMEOUT)
+        .run()?;
+    remove(&work)
+}
+
+fn stage_files_and_scripts(customization: &Customization, tree: &Path) -> Result<(), ImageError> {
+    let record = CustomizationRecord::of_inputs(customization)?;
+    write(&tree.join("files/0"), &record.json())?;
+    // Only root may read the record: the digest of a short secret gives the secret away.
+    let mut list = format!("600\0{RECORD_PATH}\0");
+    for ((destination, file), number) in customization.files.iter().zip(1..) {
+        copy(&file.source, &tree.join(format!("files/{number}")))?;
+        list += &format!("{:o}\0{destination}\0", file.mode);
+    }
+    write(&tree.join("files.list"), &list)?;
+    for (index, (script, recorded)) in customization.scripts.iter().zip(&record.scripts).enumerate() {
+        copy(script, &tree.join(format!("scripts/{index}/{}", recorded.name)))?;
+    }
+    Ok(())
+}
+
+fn copy(from: &Path, to: &Path) -> Result<(), ImageError> {
+    create_parent(to)?;
+    fs::copy(from, to).map(drop).map_err(file_error("copy", from))
+}
+
+fn write(path: &Path, text: &str) -> Result<(), ImageError> {
+    create_parent(path)?;
+    fs::write(path, text).map_err(file_error("write", path))
+}
+
+fn create_parent(path: &Path) -> Result<(), ImageError> {
+    let parent = path.parent().unwrap_or(path);
+    fs::create_dir_all(parent).map_err(file_error("create", parent))
+}

@@ -1,0 +1,32 @@
+//! The command `base`.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use provision_base::builder::{BaseArguments, DEFAULT_IMAGE, OutputDirs};
+use provision_base::output::Output;
+
+use crate::base;
+use crate::description::BaseSystem;
+use crate::description::lookup::{built_in_store, find_description, read_description};
+use crate::support::error::ImageError;
+use crate::support::programs::needed_libc;
+
+pub(crate) fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
+    let store = built_in_store(&arguments.places);
+    let system = if let Some(dir) = &arguments.system {
+        BaseSystem::read(&find_description(dir, &store)?)?
+    } else {
+        // The other binaries may still be compiling. They are linked against the same glibc as this one.
+        let libc = needed_libc(&[Path::new("/proc/self/exe")]);
+        read_description(Path::new(DEFAULT_IMAGE), &store)?
+            .select_system(libc)?
+            .system
+    };
+    let OutputDirs { out, cache } = &arguments.places;
+    let made = base::build(&system, out, cache)?;
+    output.line(&made.disk.display().to_string());
+    output.result(json!({ "disk": made.disk, "kernel": made.kernel }));
+    Ok(())
+}
