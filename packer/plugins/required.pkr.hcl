@@ -1,6 +1,5 @@
 # Only `packer init packer/plugins` reads this directory, with Packer 1.7 or later. Debian 12's Packer 1.6.6 has the
-# builders built in and rejects this block, so it must not be in the directories of the templates.
-# packer/cloud needs this step; for packer/image, `provision image inputs` writes a block that suits the installed Packer.
+# builders built in and rejects this block, so it is not in packer/cloud, which needs this step.
 packer {
   required_plugins {
     qemu = {

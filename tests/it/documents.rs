@@ -630,7 +630,6 @@ fn has_path(span: &str) -> bool {
         "provision.toml",
         "cluster.toml",
         "CHANGELOG.md",
-        "packer/image/plugins.generated.pkr.hcl",
     ];
     span.starts_with("target/")
         || made.contains(&span)

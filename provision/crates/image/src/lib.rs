@@ -3,7 +3,7 @@
 //! A directory under `images/` describes an image. The base system is built from Debian packages without loop devices,
 //! Packer boots it and installs the two binaries, the result is compressed, and the final file is booted through its own
 //! boot loader and tested. The commands that run inside the guest, `provision image check` and `provision image
-//! sysprep`, are part of `provision`, because images and hosts have no builder.
+//! install`, are part of `provision`, because images and hosts have no builder.
 
 mod artifacts;
 mod bake;
@@ -23,7 +23,7 @@ use provision_base::exit_code::Exit;
 use provision_base::output::{Output, print_clap_error};
 use provision_base::version;
 
-use crate::bake::{finish, launch, stage};
+use crate::bake::{finish, stage};
 use crate::support::error::ImageError;
 
 /// Builds and tests bootable images that run holdfast
@@ -60,13 +60,7 @@ enum Invocation {
     /// Build packages from the request that `provision package` passes on standard input
     #[command(hide = true)]
     Package,
-    /// Check an image description; the template runs this
-    #[command(hide = true)]
-    CheckBake(launch::CheckArguments),
-    /// Start the guest of a bake; the template runs this in place of QEMU
-    #[command(hide = true)]
-    Launch(launch::LaunchArguments),
-    /// Collect what the guest needs of an image description; the template runs this
+    /// Check an image description, and collect what the guest needs of it; the template runs this
     #[command(hide = true)]
     Stage(stage::StageArguments),
     /// Turn the disk that Packer has built into an image; the template's post-processor runs this
@@ -84,8 +78,6 @@ pub fn run(build_version: &'static str) -> ExitCode {
             let result = match &line.command {
                 Invocation::Directly(command) | Invocation::Image(command) => run_command(command, &output),
                 Invocation::Package => package::run(&output),
-                Invocation::CheckBake(arguments) => launch::check(arguments),
-                Invocation::Launch(arguments) => launch::run(arguments),
                 Invocation::Stage(arguments) => stage::stage(arguments),
                 Invocation::Finish(arguments) => finish::run(arguments),
             };

@@ -26,7 +26,7 @@ use crate::artifacts::offline_image::OfflineImage;
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 
-/// The keys that identify the build. `install.sh` adds them to `/etc/os-release`.
+/// The keys that identify the build. `provision image install` adds them to `/etc/os-release`.
 pub(crate) const IMAGE_RELEASE: &str = "/usr/lib/holdfast/image-release";
 
 /// dpkg's database of installed packages.

@@ -14,12 +14,13 @@ use crate::artifacts::additions::CustomizationRecord;
 use crate::artifacts::crates;
 use crate::artifacts::manifest::ImageFormat;
 use crate::artifacts::provenance::ImageArtifacts;
+use crate::bake::configuration::check_configuration;
 use crate::bake::download::check_packages;
 use crate::bake::finish::{self, FinishArguments};
-use crate::bake::launch;
 use crate::bake::packer::{self, FinishOptions, PreparedInputs};
+use crate::bake::template;
 use crate::base::{self, BaseFiles};
-use crate::description::ImageDescription;
+use crate::description::{BaseSystem, ImageDescription};
 use crate::support::accelerator::Accelerator;
 use crate::support::activity;
 use crate::support::architecture::Architecture;
@@ -35,6 +36,13 @@ use crate::vm::guest::SshKey;
 const PACKER_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Part of the build stamp: increase it when the build procedure changes.
 const RECIPE_VERSION: &str = "3";
+
+/// A base system with this unit can boot just far enough for a bake.
+const BAKE_TARGET: &str = "holdfast-bake.target";
+/// The guest of a bake runs only the image's own code, as root, and none of these settings stays in the image. They halve
+/// its CPU time under emulation, mostly because QEMU translates a library again for each random address.
+const WITHOUT_HARDENING: &str =
+    "norandmaps nokaslr no5lvl mitigations=off init_on_alloc=0 lsm=lockdown audit=0 cryptomgr.notests";
 
 /// The inputs and options of an image build.
 #[derive(Debug)]
@@ -112,20 +120,19 @@ pub(crate) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
 }
 
 fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
+    template::migrate(&plan.template)?;
     let out = absolute(&plan.out)?;
     let dir = out.join("bake");
     create_dir_for_caller(&dir)?;
     // Before the inputs are replaced, so that a mistake leaves them usable. A missing binary is reported below.
     if plan.provisioner.is_file() {
-        launch::check_configuration(
+        check_configuration(
             &plan.description,
             &plan.description.provision_file(),
             &absolute(&plan.provisioner)?,
         )?;
     }
     PreparedInputs::invalidate(&dir)?;
-    // packer/cloud uses the binaries too, and Packer may be installed later: assume a current one.
-    packer::declare_plugin(&plan.template, packer::needs_plugin().unwrap_or(true))?;
     let binaries = Step::run("bake", "Preparing the binaries", || {
         let binaries = [
             strip(&plan.server, &dir, "holdfast")?,
@@ -140,19 +147,20 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     let builder = std::env::current_exe().map_err(file_error("find", Path::new("this program")))?;
     let images = absolute(&plan.images)?;
     let mut files = vec![builder.clone(), base.disk.clone(), images.join("single/image.toml")];
-    files.push(launch::write_wrapper(&dir, &builder)?);
+
     files.extend([key.private.clone(), key.private.with_extension("pub")]);
     files.extend(binaries.clone());
     let host = Architecture::HOST;
     let prepared = PreparedInputs {
         files,
+        dir: dir.clone(),
         builder,
         images,
         out,
         system: plan.description.system.name.clone(),
         base_image: base.disk.clone(),
         base_checksum: format!("sha256:{}", digest::of_file(&base.disk)?),
-        quick_boot: launch::quick_boot(&plan.description.system, &base),
+        quick_boot: quick_boot(&plan.description.system, &base),
         accelerator: accelerator.name().to_owned(),
         qemu_binary: host.qemu().to_owned(),
         machine_type: host.machine().to_owned(),
@@ -168,6 +176,20 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
         key,
         prepared,
     })
+}
+
+/// QEMU's arguments that bypass the boot loader and the services that a bake does not need, if the system allows that.
+fn quick_boot(system: &BaseSystem, base: &BaseFiles) -> Vec<String> {
+    if !system.file(&format!("etc/systemd/system/{BAKE_TARGET}")).exists() || !base.initrd.exists() {
+        return Vec::new();
+    }
+    let command_line = format!(
+        "root=LABEL=root rw fsck.mode=skip console=ttyAMA0 console=ttyS0 net.ifnames=0 quiet {WITHOUT_HARDENING} \
+         systemd.unit={BAKE_TARGET}"
+    );
+    let [kernel, initrd] = [&base.kernel, &base.initrd].map(|path| path.display().to_string());
+    let arguments = ["-kernel", &kernel, "-initrd", &initrd, "-append", &command_line];
+    arguments.map(str::to_owned).to_vec()
 }
 
 /// Copies a binary into `dir` without its symbols.
@@ -190,7 +212,7 @@ fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
         RECIPE_VERSION.to_owned(),
         plan.description.name.clone(),
         fs::read_to_string(base).map_err(file_error("read", base))?,
-        packer::template_text(&plan.template)?,
+        template::text(&plan.template)?,
         digest::of_file(&plan.description.provision_file())?,
         CustomizationRecord::of_inputs(&plan.description.customization)?.json(),
     ];
@@ -203,13 +225,14 @@ fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
 fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
     let name = &plan.description.name;
     let image = absolute(&plan.description.dir)?;
+    let source = template::source_for(&plan.template, packer::version()?)?;
     let mut packer = packer::command().args(["build", "-color=false"]);
     let run = |packer: Subprocess, variables: &[(&str, &Path)]| {
         let variables = variables.iter();
         packer
             .args(variables.map(|(variable, value)| format!("-var={variable}={}", value.display())))
             .arg(format!("-var=image_name={name}"))
-            .arg(&plan.template)
+            .arg(&source)
             .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
             .log(&inputs.dir.join("packer.log"))
             .timeout(PACKER_TIMEOUT)
@@ -218,11 +241,11 @@ fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
                 activity::of_packer,
             )
     };
-    if packer::template_text(&plan.template)?.contains("variable \"inputs\"") {
+    if template::text(&plan.template)?.contains("variable \"inputs\"") {
         run(packer, &[("inputs", &inputs.dir), ("image", &image)])?;
         return Ok(());
     }
-    // A template that an earlier release exported takes each input as a variable, and has no post-processor.
+    // A template that release 0.1.0 exported takes each input as a variable, and has no post-processor.
     if Architecture::HOST == Architecture::Arm64 {
         let values = plan.template.join("../vars/qemu-arm64.pkrvars.hcl");
         packer = packer.arg(format!("-var-file={}", values.display()));

@@ -11,7 +11,8 @@ use provision_base::output::{Output, print_stderr};
 
 use crate::artifacts::manifest::ImageFormat;
 use crate::bake::build::{self, BakePlan};
-use crate::bake::packer::{self, FinishOptions};
+use crate::bake::packer::FinishOptions;
+use crate::bake::template::MAIN_FILE;
 use crate::description::built_in;
 use crate::description::lookup::{built_in_store, read_description, released_images};
 use crate::support::error::{ImageError, file_error};
@@ -46,10 +47,11 @@ pub(crate) fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), 
     output.line(&dir.display().to_string());
     output.result(json!({ "folder": dir }));
     print_stderr("The inputs are ready. Next:");
-    if packer::needs_plugin().unwrap_or(true) {
-        print_stderr(&format!("  packer init {template}"));
-    }
+    print_stderr(&format!("  packer init {template}"));
     print_stderr(&format!("  packer build {}{template}", variables.concat()));
+    print_stderr(&format!(
+        "Packer 1.6 needs no init, and takes the file {template}/{MAIN_FILE}."
+    ));
     Ok(())
 }
 

@@ -26,6 +26,7 @@ use crate::support::architecture::Architecture;
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 use crate::support::lock::DirLock;
+use crate::support::paths::absolute;
 use crate::support::remove::remove;
 
 const COMPRESS_TIMEOUT: Duration = Duration::from_secs(900);
@@ -67,11 +68,21 @@ pub(crate) fn run(arguments: &FinishArguments) -> Result<(), ImageError> {
         fs::rename(&part, staged.image(ImageFormat::Qcow2)).map_err(file_error("rename", &part))?;
         add_other_files(staged, &prepared.options, &work)
     })?;
+
     // This includes the disks of builds that were killed.
     for entry in fs::read_dir(&work).map_err(file_error("list", &work))?.flatten() {
         if entry.path().is_dir() {
             remove(&entry.path())?;
         }
+    }
+
+    // Packer lists the disk's directory among its results, so a link there leads to the image.
+    let (disk, image) = (&arguments.disk, absolute(&artifacts.image(ImageFormat::Qcow2))?);
+    if let Some(dir) = disk.parent()
+        && !dir.exists()
+    {
+        fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+        std::os::unix::fs::symlink(image, disk).map_err(file_error("link", disk))?;
     }
     Ok(())
 }

@@ -39,9 +39,3 @@ for script in "$staged"/scripts/*/*; do
         exit 1
     }
 done
-
-# An upgrade of the package base-files restores Debian's /etc/os-release, so apt adds the keys again.
-install -D --mode=0644 image-release /usr/lib/holdfast/image-release
-identify='{ grep -v ^IMAGE_ /etc/os-release && cat /usr/lib/holdfast/image-release; } >/etc/os-release.new && mv /etc/os-release.new /etc/os-release'
-sh -c "$identify"
-echo "DPkg::Post-Invoke { \"$identify || true\"; };" >/etc/apt/apt.conf.d/20-holdfast-image

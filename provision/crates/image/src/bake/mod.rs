@@ -2,10 +2,11 @@
 
 pub(crate) mod build;
 pub(crate) mod commands;
+pub(crate) mod configuration;
 pub(crate) mod download;
 pub(crate) mod finish;
-pub(crate) mod launch;
 pub(crate) mod packer;
 pub(crate) mod stage;
+mod template;
 #[cfg(test)]
 mod template_tests;

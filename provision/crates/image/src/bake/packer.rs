@@ -9,21 +9,10 @@ use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use crate::description::ImageDescription;
-use crate::description::built_in::PLUGIN_FILE;
 use crate::support::error::{ImageError, file_error};
 use crate::support::programs::needed_libc;
 use crate::support::remove::remove;
 
-const PLUGIN_REQUIREMENT: &str = r#"# Written by `provision image inputs` for the installed Packer.
-packer {
-  required_plugins { # For Packer 1.6, run `make image-inputs` or `provision image inputs` again.
-    qemu = {
-      source  = "github.com/hashicorp/qemu"
-      version = ">= 1.0.9"
-    }
-  }
-}
-"#;
 /// The first Packer without a built-in QEMU builder.
 const FIRST_WITHOUT_QEMU: (u32, u32) = (1, 10);
 const INPUTS_FILE: &str = "inputs.json";
@@ -33,6 +22,8 @@ const INPUTS_FILE: &str = "inputs.json";
 pub(crate) struct PreparedInputs {
     /// The template refuses to start unless all of these exist.
     pub(crate) files: Vec<PathBuf>,
+    /// The directory of the inputs.
+    pub(crate) dir: PathBuf,
     /// This binary.
     pub(crate) builder: PathBuf,
     /// The directory with the descriptions `single` and `cluster`.
@@ -112,10 +103,10 @@ pub(crate) fn command() -> Subprocess {
     Subprocess::new("packer").env("CHECKPOINT_DISABLE", "1")
 }
 
-/// Whether the installed Packer needs a plugin for QEMU.
-pub(crate) fn needs_plugin() -> Result<bool, ImageError> {
-    let version = parse_version(&command().arg("version").run()?.text());
-    Ok(version.is_none_or(|version| version >= FIRST_WITHOUT_QEMU))
+/// The major and minor version of the installed Packer. An unknown format counts as a current one.
+pub(crate) fn version() -> Result<(u32, u32), ImageError> {
+    let printed = command().arg("version").run()?.text();
+    Ok(parse_version(&printed).unwrap_or(FIRST_WITHOUT_QEMU))
 }
 
 /// Parses "Packer v1.6.6".
@@ -126,40 +117,13 @@ fn parse_version(text: &str) -> Option<(u32, u32)> {
 
 /// Fails if Packer lacks the QEMU builder.
 pub(crate) fn check_plugin() -> Result<(), ImageError> {
-    if needs_plugin()? {
+    if version()? >= FIRST_WITHOUT_QEMU {
         let installed = command().args(["plugins", "installed"]).run()?.text();
         if !installed.contains("packer-plugin-qemu") {
             return Err(ImageError::PluginNotInstalled);
         }
     }
     Ok(())
-}
-
-/// Writes or removes [`PLUGIN_FILE`]. A template that declares its plugins itself gets none.
-pub(crate) fn declare_plugin(template: &Path, is_needed: bool) -> Result<(), ImageError> {
-    let path = template.join(PLUGIN_FILE);
-    if !is_needed || template_text(template)?.contains("required_plugins") {
-        return if path.exists() { remove(&path) } else { Ok(()) };
-    }
-    // Cargo rebuilds this binary whenever a file in the checkout's template is written.
-    if fs::read_to_string(&path).is_ok_and(|found| found == PLUGIN_REQUIREMENT) {
-        return Ok(());
-    }
-    fs::write(&path, PLUGIN_REQUIREMENT).map_err(file_error("write", &path))
-}
-
-/// The concatenated files of a template, without [`PLUGIN_FILE`].
-pub(crate) fn template_text(template: &Path) -> Result<String, ImageError> {
-    let entries = fs::read_dir(template).map_err(file_error("list", template))?;
-    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    paths.retain(|path| path.is_file() && !path.ends_with(PLUGIN_FILE));
-    paths.sort();
-    let mut text = String::new();
-    for path in paths {
-        let content = fs::read(&path).map_err(file_error("read", &path))?;
-        text.push_str(&String::from_utf8_lossy(&content));
-    }
-    Ok(text)
 }
 
 #[cfg(test)]
@@ -171,18 +135,5 @@ mod tests {
         assert!(parse_version("Packer v1.6.6\n") < Some(FIRST_WITHOUT_QEMU));
         assert_eq!(parse_version("Packer v1.15.1-dev"), Some((1, 15)));
         assert_eq!(parse_version("usage: packer"), None);
-    }
-
-    #[test]
-    fn plugin_is_declared_only_where_needed_and_only_once() {
-        let dir = tempfile::tempdir().expect("a directory can be made");
-        let is_declared = |is_needed| {
-            declare_plugin(dir.path(), is_needed).expect("it can be written");
-            dir.path().join(PLUGIN_FILE).exists()
-        };
-        assert!(is_declared(true) && is_declared(true));
-        assert!(!is_declared(false));
-        fs::write(dir.path().join("own.pkr.hcl"), PLUGIN_REQUIREMENT).expect("it can be written");
-        assert!(!is_declared(true));
     }
 }

@@ -6,10 +6,8 @@
 //! ```text
 //! provision.toml     the configuration
 //! install.sh         installs the rest
-//! image-release      the name and the version of this build
 //! packages/N.deb
 //! packages.list      for a cloud: the packages that the guest downloads
-//! system/PATH        for a cloud: files of the base system
 //! files/N            the content of each file, the record included
 //! files.list         mode and destination of each, separated by NUL bytes
 //! scripts/N/NAME
@@ -20,13 +18,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use provision_base::clock;
-use provision_base::image_release::ImageRelease;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;
 
 use super::download;
 use crate::artifacts::additions::{CustomizationRecord, RECORD_PATH};
+use crate::bake::configuration::check_configuration;
 use crate::bake::packer::PreparedInputs;
 use crate::description::ImageDescription;
 use crate::description::customization::Customization;
@@ -35,15 +32,6 @@ use crate::support::remove::remove;
 
 const INSTALL_SCRIPT: &str = include_str!("install.sh");
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(900);
-
-/// The files of the base system that a cloud's own image needs too.
-const CLOUD_FILES: [&str; 5] = [
-    "etc/profile.d/holdfast.sh",
-    "etc/systemd/system/provision-console.service",
-    "etc/systemd/system/provision-first-boot.service",
-    "usr/lib/holdfast/provision.d/10-node-exporter.toml",
-    "usr/lib/tmpfiles.d/holdfast-console.conf",
-];
 
 /// What the templates pass.
 #[derive(Debug, Args)]
@@ -63,9 +51,9 @@ pub(crate) struct StageArguments {
     /// The directory of the image description
     #[arg(long)]
     image: PathBuf,
-    /// Replaces the name in the description
-    #[arg(long)]
-    name: Option<String>,
+    /// Ignored; the cloud templates pass it
+    #[arg(long = "name")]
+    _name: Option<String>,
     /// Replaces the configuration of the description
     #[arg(long)]
     provision_file: Option<PathBuf>,
@@ -75,11 +63,7 @@ pub(crate) struct StageArguments {
 }
 
 pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
-    let images = match &arguments.inputs {
-        Some(inputs) => PreparedInputs::read(inputs)?.images,
-        None => arguments.images.clone().unwrap_or_default(),
-    };
-    let description = ImageDescription::read(&arguments.image, &images)?;
+    let description = read_description(arguments)?;
     if let Some(system) = arguments.system.as_ref().filter(|it| **it != description.system.name) {
         let own = &description.system.name;
         let message = format!("its base system is {own}, not {system}; set the variable debian_release");
@@ -92,9 +76,7 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
     let config = (arguments.provision_file.clone()).unwrap_or_else(|| description.provision_file());
     copy(&config, &tree.join("provision.toml"))?;
     write(&tree.join("install.sh"), INSTALL_SCRIPT)?;
-    let name = arguments.name.as_ref().unwrap_or(&description.name);
-    let release = ImageRelease::new(name, &timespec::format_utc(clock::unix_seconds()));
-    write(&tree.join("image-release"), &release.lines())?;
+
     let package_files = match &arguments.base {
         Some(_) if !customization.has_packages() => Vec::new(),
         Some(base) => {
@@ -102,9 +84,6 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
             Step::run("bake", "Downloading the packages", download)?
         }
         None => {
-            for target in CLOUD_FILES {
-                copy(&description.system.file(target), &tree.join("system").join(target))?;
-            }
             write(&tree.join("packages.list"), &customization.packages.join("\n"))?;
             customization.package_files.clone()
         }
@@ -121,6 +100,20 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
         .timeout(ARCHIVE_TIMEOUT)
         .run()?;
     remove(&work)
+}
+
+/// With prepared inputs, this also checks the description against their base system and their provisioner.
+fn read_description(arguments: &StageArguments) -> Result<ImageDescription, ImageError> {
+    let (Some(inputs), Some(base)) = (&arguments.inputs, &arguments.base) else {
+        return ImageDescription::read(&arguments.image, &arguments.images.clone().unwrap_or_default());
+    };
+    let description = PreparedInputs::read(inputs)?.description(inputs, &arguments.image, base)?;
+    let config = arguments
+        .provision_file
+        .clone()
+        .unwrap_or_else(|| description.provision_file());
+    check_configuration(&description, &config, &inputs.join("provision"))?;
+    Ok(description)
 }
 
 fn stage_files_and_scripts(customization: &Customization, tree: &Path) -> Result<(), ImageError> {

@@ -58,6 +58,7 @@ impl DummyInputs {
         let prepared = PreparedInputs {
             files: vec![base.clone()],
             images: repository().join("images"),
+            dir: dir.path().to_owned(),
             base_image: base,
             base_checksum: format!("sha256:{}", "0".repeat(64)),
             accelerator: "kvm".to_owned(),
@@ -76,7 +77,7 @@ impl DummyInputs {
     fn template_dir(&self, template: &str) -> PathBuf {
         let original = repository().join(template);
         if template != "packer/cloud" {
-            return original;
+            return original.join("build.pkr.hcl");
         }
         let copy = self.dir.path().join("cloud");
         fs::create_dir_all(&copy).expect("it can be made");
@@ -151,7 +152,7 @@ fn image_template_takes_prepared_values_unless_variables_replace_them() {
         let printed = inspect
             .arg(format!("-var=inputs={}", inputs.path("")))
             .args(variables.iter().map(|variable| format!("-var={variable}")))
-            .arg(repository().join("packer/image"))
+            .arg(repository().join("packer/image/build.pkr.hcl"))
             .run()
             .expect("packer runs")
             .text();
@@ -283,7 +284,13 @@ fn var_files_set_only_declared_variables() {
 #[test]
 fn templates_are_formatted() {
     prerequisites::require!("packer");
-    for dir in ["packer/image", "packer/cloud", "packer/vars", "packer/plugins"] {
+    for dir in [
+        "packer/image",
+        "packer/cloud",
+        "packer/vars",
+        "packer/example",
+        "packer/plugins",
+    ] {
         let outcome = Subprocess::new("packer")
             .args(["fmt", "-check", "-diff"])
             .arg(repository().join(dir))

@@ -9,10 +9,6 @@ use include_dir::{Dir, DirEntry, include_dir};
 use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 
-/// The generated file in the template that makes `packer init` install the plugin. It cannot be part of the sources,
-/// because Packer 1.6 rejects it.
-pub(crate) const PLUGIN_FILE: &str = "plugins.generated.pkr.hcl";
-
 static IMAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../images");
 static PACKER: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../packer");
 
@@ -60,6 +56,16 @@ pub(crate) fn export(into: &Path, below: &Path) -> Result<usize, ImageError> {
     Ok(missing.len())
 }
 
+/// Writes the files of `packer/image` into `dir`.
+pub(crate) fn write_template(dir: &Path) -> Result<(), ImageError> {
+    for (path, content) in files() {
+        if let Ok(name) = path.strip_prefix("packer/image") {
+            write(&dir.join(name), content)?;
+        }
+    }
+    Ok(())
+}
+
 /// All built-in files, with their paths relative to the repository root.
 fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
     let of = |name: &'static str, dir: &'static Dir<'static>| {
@@ -67,9 +73,7 @@ fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
             .into_iter()
             .map(move |(path, content)| (Path::new(name).join(path), content))
     };
-    let all = of("images", &IMAGES).chain(of("packer", &PACKER));
-    // The checkout in which this binary was built may have had the generated file.
-    all.filter(|(path, _)| !path.ends_with(PLUGIN_FILE))
+    of("images", &IMAGES).chain(of("packer", &PACKER))
 }
 
 fn files_below(dir: &'static Dir<'static>) -> Vec<(&'static Path, &'static [u8])> {

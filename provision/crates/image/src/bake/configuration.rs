@@ -1,0 +1,54 @@
+//! Validates the configuration of an image on the build host.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use provision_base::paths::{CONFIG_FILE, CONFIG_LAYERS, IMAGE_LAYERS};
+use provision_base::subprocess::Subprocess;
+
+use crate::description::ImageDescription;
+use crate::support::error::{ImageError, file_error};
+use crate::support::remove::remove;
+
+/// Lets `provisioner` validate `config` together with the other configuration files that the image gets.
+pub(crate) fn check_configuration(
+    description: &ImageDescription,
+    config: &Path,
+    provisioner: &Path,
+) -> Result<(), ImageError> {
+    let overlay = description.system.overlay()?;
+    let of_system = overlay.keys().map(|target| {
+        let source = description.system.file(&target.to_string_lossy());
+        (Path::new("/").join(target), source)
+    });
+    let mut files: Vec<(PathBuf, PathBuf)> = of_system.chain(description.customization.files()).collect();
+    files.retain(|(target, _)| target.starts_with(IMAGE_LAYERS) || target.starts_with(CONFIG_LAYERS));
+    files.push((CONFIG_FILE.into(), config.to_owned()));
+    in_scratch_dir(|dir| {
+        let copy_of = |target: &Path| dir.join("root").join(target.strip_prefix("/").unwrap_or(target));
+        for (target, source) in &files {
+            let copy = copy_of(target);
+            fs::create_dir_all(copy.parent().unwrap_or(dir)).map_err(file_error("create", dir))?;
+            fs::copy(source, &copy).map_err(file_error("read", source))?;
+        }
+        let render = Subprocess::new(provisioner)
+            .args(["render", "--root"])
+            .arg(dir.join("root"));
+        let rendered = render.arg("--out").arg(dir.join("out")).run_unchecked()?;
+        if rendered.status.success() {
+            return Ok(());
+        }
+        let mut message = rendered.message();
+        for (target, source) in files.iter().rev() {
+            message = message.replace(&*copy_of(target).to_string_lossy(), &source.to_string_lossy());
+        }
+        let message = message.strip_prefix("error: ").unwrap_or(&message);
+        Err(ImageError::description("invalid configuration", message))
+    })
+}
+
+fn in_scratch_dir(work: impl FnOnce(&Path) -> Result<(), ImageError>) -> Result<(), ImageError> {
+    let mktemp = Subprocess::new("mktemp").arg("--directory");
+    let dir = PathBuf::from(mktemp.run()?.text());
+    work(&dir).and(remove(&dir))
+}
