@@ -5,8 +5,11 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 
 CARGO_TARGET_DIR ?= target
-# Tools that could not be installed as packages on this host (packaging/tools/unpack-programs).
-export PATH := $(CURDIR)/target/programs/bin:$(PATH)
+# Tools that could not be installed as packages on this host (packaging/tools/unpack-programs). The user's own tools come
+# first, except in tests, which need known versions.
+export PATH := $(PATH):$(CURDIR)/target/programs/bin
+test ready: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
+test-%: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
 # The binaries for images, packages and host tests. BUILD=release is optimised. BUILD=debug, or trial, is the build of the
 # tests, which compiles fastest. BUILD=published compiles nothing, and uses the files that `make dist` has written.
 BUILD ?= release
@@ -27,7 +30,7 @@ $(if $(and $(WITH_PGO),$(filter debug,$(BUILD))),$(error PGO=$(PGO) needs BUILD=
 # The default for the targets with which people try the product out.
 QUICK_BUILD := $(if $(WITH_PGO)$(filter-out file,$(origin BUILD)),$(BUILD),debug)
 # Cargo derives features from the selected packages, and recompiles dependencies when they differ. So each profile
-# always gets the same selection. --examples builds three small programs, and adds the features that the tests need.
+# always gets the same selection. The empty example test_features adds the features that the tests need.
 CRATES := -p holdfast -p provision -p provision-image
 TESTED_CRATES := --workspace --exclude test-drivers
 # Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
@@ -35,7 +38,7 @@ CARGO := MAKEFLAGS= $(AROUND_CARGO) cargo
 # For builds beside other steps, whose lines would break up the progress bar. One crate can take minutes.
 WITH_HEARTBEAT := AROUND_CARGO="CARGO_TERM_PROGRESS_WHEN=never packaging/tools/with-heartbeat Compiling"
 CARGO_BUILD_release := $(CARGO) build --release $(CRATES)
-CARGO_BUILD_debug := $(CARGO) build --workspace --examples
+CARGO_BUILD_debug := $(CARGO) build --workspace --example test_features
 PROVISION := $(PROGRAMS)/provision
 IMAGES := target/images$(if $(filter debug,$(BUILD)),-to-try)$(if $(filter published,$(BUILD)),-published)
 IMAGE := $(IMAGES)/holdfast-single.qcow2
@@ -95,7 +98,6 @@ mention-optimised = $(if $(filter debug,$(QUICK_BUILD)),printf '%s\n' '' \
 
 .PHONY: appliance
 appliance: ## Bake the single-node image, boot it, put and get a key through it
-	@$(MAKE) deps-bake
 	@$(MAKE) BUILD=$(QUICK_BUILD) booted-image
 	@$(call mention-optimised,appliance)
 
@@ -113,7 +115,6 @@ appliance-stop: ## Stop the appliance and keep its disk
 
 .PHONY: cluster
 cluster: ## Bake the cluster image, boot three VMs from seeds, put and get a key through different members
-	@$(MAKE) deps-bake
 	@$(MAKE) BUILD=$(QUICK_BUILD) booted-cluster
 	@$(call mention-optimised,cluster)
 
@@ -178,10 +179,16 @@ image-formats:
 	@$(MAKE) image FORMATS=raw,vmdk,vhdx
 
 .PHONY: image-base
-image-base: builder ## Build only the base system of the image
+image-base: deps-inputs ## Build only the base system of the image
+	@$(MAKE) builder
+	@$(MAKE) base-disk
+
+.PHONY: base-disk
+base-disk:
 	@$(PROGRAMS)/provision-image base --out $(IMAGES)
 
 .PHONY: image-inputs
+image-inputs: PACKAGE_SET := inputs
 image-inputs: programs-and-base ## Prepare everything that `packer build packer/image` needs
 	@$(PROVISION) image inputs --image images/single $(BAKE)
 
@@ -190,7 +197,7 @@ test-image: etcd-release ## Boot the baked image and test it; reports are in tar
 	@$(WITH_TIMEOUT) 45m $(IMAGE_TEST) $(IMAGE)
 
 .PHONY: test-image-own
-test-image-own: etcd-release ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
+test-image-own: deps-bake etcd-release ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
 	@$(WITH_TIMEOUT) 40m provision/tests/bake-own-image $(IMAGES)/bake target/image-own
 	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) target/image-own/out/company-etcd.qcow2 \
 		--image "target/image-own/our image" --work target/image-own/test
@@ -208,7 +215,7 @@ test-image-cluster: image-cluster etcd-release ## Boot a cluster from the cluste
 	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
 
 .PHONY: image-on-debian-12
-image-on-debian-12:
+image-on-debian-12: deps-bake
 	@mkdir -p target/image-update/debian-12
 	@printf '%s\n' 'name = "older"' 'like = "cluster"' 'system = "debian-12"' >target/image-update/debian-12/image.toml
 	@$(PROVISION) image build --image target/image-update/debian-12 --out target/image-update --holdfast $(PROGRAMS)/holdfast
@@ -240,7 +247,7 @@ test-clusters: programs etcd-release ## Set up clusters in containers, and adopt
 
 .PHONY: test-deploy
 test-deploy: programs etcd-release ## Deploy, change and repair a cluster over ssh, in containers
-	$(CARGO_BUILD_debug)
+	$(CARGO_BUILD_debug) --example s3_server
 	@S3_SERVER=$(CARGO_TARGET_DIR)/debug/examples/s3_server $(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
 
 .PHONY: test-adoption
@@ -272,9 +279,10 @@ programs: $(BUILD)
 # root; the password is asked for first, because the compiler's output would hide the prompt.
 .PHONY: programs-and-base
 programs-and-base:
+	@packaging/tools/install-packages $(or $(PACKAGE_SET),bake)
 	@$(MAKE) $(WITH_HEARTBEAT) builder
 	@[ "$$(id -u)" = 0 ] || compgen -G '$(IMAGES)/*-base.qcow2' >/dev/null || sudo --validate
-	@$(MAKE) $(WITH_HEARTBEAT) --jobs=2 --assume-old=builder programs image-base
+	@$(MAKE) $(WITH_HEARTBEAT) --jobs=2 programs base-disk
 
 .PHONY: builder
 builder: $(filter published,$(BUILD))
@@ -302,10 +310,10 @@ binaries: compiler
 	@mkdir -p $(CARGO_TARGET_DIR)
 	@$(CARGO) build $(TESTED_CRATES) --tests --message-format=json-render-diagnostics >$(ARTIFACTS)
 
-# Also the benchmark and the drivers of the suites.
+# Also the examples, the benchmark and the drivers of the suites.
 .PHONY: all-binaries
 all-binaries: binaries
-	@$(CARGO) build --workspace --tests --bins
+	@$(CARGO) build --workspace --tests --bins --examples
 
 .PHONY: drivers
 drivers: $(filter published,$(BUILD))
@@ -428,8 +436,8 @@ compiler:
 deps: ## Install the Debian packages that building, baking and testing need
 	@packaging/tools/install-packages test
 
-.PHONY: deps-bake deps-platforms
-deps-bake deps-platforms:
+.PHONY: deps-bake deps-inputs deps-platforms
+deps-bake deps-inputs deps-platforms:
 	@packaging/tools/install-packages $(@:deps-%=%)
 
 .PHONY: etcd
