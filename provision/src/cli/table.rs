@@ -98,7 +98,8 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("image verify", Nothing),
     row("image diff", CallerFiles),
     row("image check", Nothing),
-    row("image sysprep", Hosts),
+    row("image install", Hosts).locks(&[Host]),
+    row("image sysprep", Hosts).locks(&[Host]),
 
     row("explain", Nothing),
     row("commands", Nothing),

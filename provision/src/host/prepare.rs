@@ -169,7 +169,7 @@ fn edited_configuration(global: &GlobalArguments, when_missing: WhenMissing) -> 
 
 /// Merges the files of `provision.d` into the configuration, but only if the main file is the target's default
 /// configuration file.
-fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Configuration, CommandError> {
+pub(crate) fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Configuration, CommandError> {
     let base = Layer {
         name: name.clone(),
         text: text.clone(),
@@ -275,6 +275,22 @@ pub(crate) struct PreparedTarget {
 }
 
 impl PreparedTarget {
+    /// Like [`prepare`], with a configuration that need not be in the target yet.
+    pub(crate) fn gather(
+        global: &GlobalArguments,
+        mut configuration: Configuration,
+    ) -> Result<PreparedTarget, CommandError> {
+        let host = RealHost::open(global.root.as_deref())?;
+        let desired = configuration.desired(&host)?;
+        let facts = Facts::gather(&host, &desired)?;
+        Ok(PreparedTarget {
+            host,
+            desired,
+            facts,
+            configuration,
+        })
+    }
+
     /// Renders the files and gathers the facts again, after the host has changed.
     pub(crate) fn refresh(&mut self) -> Result<(), CommandError> {
         self.desired = self.configuration.desired(&self.host)?;
@@ -298,16 +314,7 @@ pub(crate) fn spec_and_record(global: &GlobalArguments) -> Result<(Spec, Option<
 
 /// Gathers everything that a plan needs.
 pub(crate) fn prepare(global: &GlobalArguments, when_missing: WhenMissing) -> Result<PreparedTarget, CommandError> {
-    let mut configuration = configuration(global, when_missing)?;
-    let host = RealHost::open(global.root.as_deref())?;
-    let desired = configuration.desired(&host)?;
-    let facts = Facts::gather(&host, &desired)?;
-    Ok(PreparedTarget {
-        host,
-        desired,
-        facts,
-        configuration,
-    })
+    PreparedTarget::gather(global, configuration(global, when_missing)?)
 }
 
 /// Locks the target against other commands that change it. From here on this command also survives the loss of its

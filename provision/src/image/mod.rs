@@ -4,7 +4,7 @@ pub(crate) mod booted_checks;
 pub(crate) mod builder;
 pub(crate) mod commands;
 pub(crate) mod first_boot;
+pub(crate) mod install;
 pub(crate) mod manual;
 pub(crate) mod package;
 pub(crate) mod seed;
-pub(crate) mod sysprep;

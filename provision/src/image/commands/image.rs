@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use provision_base::builder::BuilderCommand;
 use provision_base::checks::{CheckResult, Checks};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::file_error;
 use crate::image::booted_checks::image_verdict;
 use crate::image::builder::exec_builder;
-use crate::image::sysprep::generalize_guest;
-use crate::output::{Output, StepLine, StepStatus};
+use crate::image::install::{self, InstallArguments};
+use crate::output::Output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
@@ -23,7 +23,9 @@ pub(crate) enum ImageCommand {
     Builder(Box<BuilderCommand>),
     /// Run the `[[booted]]` checks of a checks.toml on this host
     Check(CheckArguments),
-    /// Inside a guest that is being baked: remove its machine-specific state
+    /// Inside a guest that is being baked: install the first boot and the configuration, and remove the guest's identity
+    Install(InstallArguments),
+    /// Like install, for earlier templates, which apply the configuration themselves
     Sysprep,
 }
 
@@ -39,17 +41,8 @@ pub(crate) fn run(command: &ImageCommand, arguments: &[OsString], output: &Outpu
     match command {
         ImageCommand::Builder(_) => match exec_builder(&arguments[1..])? {},
         ImageCommand::Check(arguments) => check(&arguments.checks, output),
-        ImageCommand::Sysprep => {
-            generalize_guest()?;
-            output.step(&StepLine {
-                status: StepStatus::Changed,
-                phase: "sysprep",
-                detail: "removed this guest's machine-specific state",
-                elapsed: None,
-                facts: Value::Null,
-            });
-            Ok(Exit::Done)
-        }
+        ImageCommand::Install(arguments) => install::run(arguments, output),
+        ImageCommand::Sysprep => install::run_sysprep(output),
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) fn has_run() -> bool {
     Path::new(STATUS).exists()
 }
 
-/// False in the images of `packer/cloud`, which keep Debian's settings.
+/// False in an image from another base, which keeps its own settings.
 pub(super) fn has_our_settings() -> bool {
     Path::new("/etc/cloud/cloud.cfg.d/10-holdfast.cfg").exists()
 }

@@ -18,6 +18,15 @@ pub(crate) fn set_host_name(name: &str) -> Result<(), HostError> {
         return Ok(());
     }
     nix::unistd::sethostname(name).map_err(|error| file_error("set the host's name to", name)(error.into()))?;
+    write_host_name(name)
+}
+
+/// Gives a guest that becomes an image the default name, from its next boot on.
+pub(crate) fn reset_host_name() -> Result<(), HostError> {
+    write_host_name(IMAGE_HOST_NAME)
+}
+
+fn write_host_name(name: &str) -> Result<(), HostError> {
     let ownership = Ownership::current_user(0o644);
     replace_file(FILE.as_ref(), format!("{name}\n").as_bytes(), ownership)
 }

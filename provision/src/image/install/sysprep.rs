@@ -5,14 +5,16 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use provision_base::subprocess::Subprocess;
+use serde_json::json;
 
+use super::base_warnings::has_cloud_init;
 use crate::host::{HostError, file_error};
-use crate::paths::{FIRST_BOOT_UNIT, SERVER_UNIT};
+use crate::image::first_boot::hostname::reset_host_name;
+use crate::output::{Output, StepStatus};
+use crate::paths::SERVER_UNIT;
 use crate::setup::first_boot_state;
 
-/// The image builder creates this file on a tmpfs, so the file vanishes at shutdown. Sysprep removes nothing unless the
-/// file exists.
-const BAKE_MARKER: &str = "/run/provision/bake";
+const PHASE: &str = "sysprep";
 
 /// Services to stop, if installed, because they would rewrite their state at shutdown.
 const UNITS_TO_STOP: [&str; 2] = ["chrony.service", "systemd-random-seed.service"];
@@ -21,13 +23,21 @@ const UNIT_DIR: &str = "/usr/lib/systemd/system";
 const CLOUD_INIT: &str = "/usr/bin/cloud-init";
 /// Exists if cloud-init has run.
 const CLOUD_INIT_INSTANCES: &str = "/var/lib/cloud/instances";
+/// Exists if cloud-init has named the guest.
+const CLOUD_INIT_HOST_NAME: &str = "/var/lib/cloud/data/set-hostname";
+/// Settings from the build's seed that `cloud-init clean` keeps: the guest's addresses, and logins with a password.
+const CLOUD_INIT_SETTINGS: [&str; 3] = [
+    "/etc/netplan/50-cloud-init.yaml",
+    "/etc/network/interfaces.d/50-cloud-init",
+    "/etc/ssh/sshd_config.d/50-cloud-init.conf",
+];
+
+/// Removed from each home directory.
+const HOME_ENTRIES: [&str; 4] = [".bash_history", ".cache", ".lesshst", ".ssh"];
 
 /// Files and directories to remove.
-const PATHS_TO_REMOVE: [&str; 12] = [
-    "/root/.ssh",
-    "/root/.bash_history",
-    "/root/.cache",
-    "/root/.lesshst",
+const PATHS_TO_REMOVE: [&str; 9] = [
+    "/var/lib/NetworkManager/secret_key",
     "/var/lib/dbus/machine-id",
     "/var/lib/systemd/credential.secret",
     "/var/lib/systemd/random-seed",
@@ -40,7 +50,8 @@ const PATHS_TO_REMOVE: [&str; 12] = [
 ];
 
 /// Directories whose files are removed. Subdirectories stay, because packages set their owners and modes.
-const DIRS_TO_STRIP: [&str; 5] = [
+const DIRS_TO_STRIP: [&str; 6] = [
+    "/var/lib/dhcp",
     "/var/lib/apt/lists",
     "/var/cache/apt",
     "/var/cache/debconf",
@@ -52,36 +63,26 @@ const DIRS_TO_STRIP: [&str; 5] = [
 const TEMP_DIRS: [&str; 2] = ["/tmp", "/var/tmp"];
 const PRIVATE_TMP_PREFIX: &str = "systemd-private-";
 
-/// Removes instance-specific state from the guest being baked.
-///
-/// # Errors
-/// When a removal fails, or the host is not being baked. In the latter case nothing is removed.
-pub(crate) fn generalize_guest() -> Result<(), HostError> {
-    if !Path::new(BAKE_MARKER).exists() {
-        return Err(HostError::NotBaked(BAKE_MARKER));
-    }
+/// Removes instance-specific state from the guest being baked. Open SSH connections and `sudo` keep working, so that the
+/// template can shut the guest down.
+pub(super) fn generalize_guest(output: &Output) -> Result<(), HostError> {
     let stopped = UNITS_TO_STOP.into_iter();
     Subprocess::new("systemctl")
         .args(["--no-pager", "stop"])
         .args(stopped.filter(|unit| Path::new(UNIT_DIR).join(unit).exists()))
         .run()?;
-    if Path::new(CLOUD_INIT_INSTANCES).exists() {
-        Subprocess::new(CLOUD_INIT).args(["clean", "--logs"]).run()?;
-    }
+    reset_cloud_init()?;
+
     // The host's identity must be set before its server starts.
-    if Path::new(FIRST_BOOT_UNIT).exists() {
-        Subprocess::new("systemctl")
-            .args(["--no-pager", "disable", SERVER_UNIT])
-            .run()?;
-        first_boot_state::mark_baked().map_err(HostError::Other)?;
-    }
+    Subprocess::new("systemctl")
+        .args(["--no-pager", "--no-reload", "disable", SERVER_UNIT])
+        .run()?;
+    first_boot_state::mark_baked().map_err(HostError::Other)?;
+
     // From here on the journal is kept in memory.
     Subprocess::new("journalctl").arg("--relinquish-var").run()?;
     for path in PATHS_TO_REMOVE {
         remove(Path::new(path))?;
-    }
-    for home in list_dir(Path::new("/home"))? {
-        remove(&home.join(".ssh"))?;
     }
     for dir in DIRS_TO_STRIP {
         remove_files(Path::new(dir))?;
@@ -89,6 +90,13 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
     for entry in list_dir(Path::new("/var/log/journal"))? {
         remove(&entry)?;
     }
+
+    // Truncate the machine-id instead of removing it: a missing file means "first boot", and presets would then
+    // override the enabled units.
+    let machine_id = Path::new("/etc/machine-id");
+    fs::write(machine_id, "").map_err(file_error("write", machine_id.display()))?;
+
+    // The uploads and the keys go last, because another attempt after a failure needs them.
     for dir in TEMP_DIRS {
         for path in list_dir(Path::new(dir))? {
             if !name_starts_with(&path, PRIVATE_TMP_PREFIX) {
@@ -96,18 +104,51 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
             }
         }
     }
+    let homes = list_dir(Path::new("/home"))?.into_iter().chain(["/root".into()]);
+    for home in homes.filter(|home| home.is_dir()) {
+        for name in HOME_ENTRIES {
+            remove(&home.join(name))?;
+        }
+    }
     for path in list_dir(Path::new("/etc/ssh"))? {
         if name_starts_with(&path, "ssh_host_") {
             remove(&path)?;
         }
     }
-    // Truncate the machine-id instead of removing it: a missing file means "first boot", and presets would then
-    // override the enabled units.
-    let machine_id = Path::new("/etc/machine-id");
-    fs::write(machine_id, "").map_err(file_error("write", machine_id.display()))?;
+
     // Trim the file system, so that freed blocks become holes in the image file. Amazon's EBS cannot be trimmed.
-    Subprocess::new("fstrim").args(["--quiet-unsupported", "/"]).run()?;
+    if let Err(error) = Subprocess::new("fstrim").args(["--quiet-unsupported", "/"]).run() {
+        let text = format!("the image keeps the blocks of deleted files: {error}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
+    output.log(
+        StepStatus::Changed,
+        PHASE,
+        "removed this guest's machine-specific state",
+        json!({}),
+    );
     Ok(())
+}
+
+/// Undoes the build's seed, also for a host on which cloud-init will not run.
+fn reset_cloud_init() -> Result<(), HostError> {
+    if !Path::new(CLOUD_INIT_INSTANCES).exists() {
+        return Ok(());
+    }
+    if Path::new(CLOUD_INIT_HOST_NAME).exists() {
+        reset_host_name()?;
+    }
+
+    // If cloud-init was removed or disabled since, nothing would configure the network again.
+    if has_cloud_init(Path::new("/")) {
+        for path in CLOUD_INIT_SETTINGS {
+            remove(Path::new(path))?;
+        }
+    }
+    if Path::new(CLOUD_INIT).exists() {
+        Subprocess::new(CLOUD_INIT).args(["clean", "--logs"]).run()?;
+    }
+    remove(Path::new(CLOUD_INIT_INSTANCES))
 }
 
 fn name_starts_with(path: &Path, prefix: &str) -> bool {
@@ -115,7 +156,7 @@ fn name_starts_with(path: &Path, prefix: &str) -> bool {
     name.to_string_lossy().starts_with(prefix)
 }
 
-fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
+pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
     match fs::read_dir(dir) {
         Ok(entries) => Ok(entries.flatten().map(|entry| entry.path()).collect()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
@@ -144,19 +185,5 @@ fn remove(path: &Path) -> Result<(), HostError> {
     match removed {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error("remove", path.display())(error)),
         _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sysprep_refuses_to_run_outside_an_image_build() {
-        assert!(
-            !Path::new(BAKE_MARKER).exists(),
-            "tests do not run in a guest that is being baked"
-        );
-        assert!(matches!(generalize_guest(), Err(HostError::NotBaked(_))));
     }
 }

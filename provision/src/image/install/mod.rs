@@ -1,0 +1,181 @@
+//! `provision image install`: turns the guest in which it runs into an image. It is the last step of every template.
+//!
+//! Guests are often emulated, where each subprocess costs a noticeable time, and a reload of systemd several seconds. So
+//! this module reads and writes files itself. No unit is needed before the next boot.
+
+mod base_warnings;
+mod image_files;
+mod refusal;
+mod sysprep;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use nix::sys::stat::{Mode, umask};
+use provision_base::config_file;
+use provision_base::subprocess::Subprocess;
+use serde_json::json;
+
+use crate::command::confirm::prompt_yes_no;
+use crate::command::{CommandError, Hint};
+use crate::config::{self, ConfigSource};
+use crate::exit_code::Exit;
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
+use crate::host::lock::FileLock;
+use crate::host::prepare::{Configuration, PreparedTarget, WhenMissing, layered, lock_host, prepare};
+use crate::host::{HostError, RealHost};
+use crate::output::{Output, StepStatus};
+use crate::paths;
+use crate::setup::first_boot_state::write;
+use crate::setup::plan::Goal;
+use crate::setup::planning;
+
+/// The configurations of the released images.
+const BUILT_IN: [(&str, &str); 2] = [
+    ("single", include_str!("../../../../images/single/provision.toml")),
+    ("cluster", include_str!("../../../../images/cluster/provision.toml")),
+];
+const DEFAULT_NAME: &str = "holdfast";
+/// A template confirms `provision image sysprep` by creating this file. It is on a tmpfs, so it vanishes at shutdown.
+const BAKE_MARKER: &str = "/run/provision/bake";
+/// The build's seed may upgrade all packages.
+const CLOUD_INIT_TIMEOUT: Duration = Duration::from_secs(1800);
+const PHASE: &str = "image";
+
+#[derive(Debug, Args)]
+pub(crate) struct InstallArguments {
+    /// The image's configuration: single, cluster, or the path of a provision.toml
+    #[arg(value_name = "CONFIGURATION")]
+    configuration: PathBuf,
+    /// The image's name, for the screen and /etc/os-release; by default holdfast-single, holdfast-cluster or holdfast
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    name: Option<String>,
+    /// Do not ask before deleting this machine's SSH keys, logs and identity
+    #[arg(long)]
+    yes: bool,
+}
+
+impl InstallArguments {
+    fn built_in(&self) -> Option<(&'static str, &'static str)> {
+        BUILT_IN
+            .into_iter()
+            .find(|(name, _)| self.configuration.as_os_str() == *name)
+    }
+
+    fn image_name(&self) -> String {
+        match (&self.name, self.built_in()) {
+            (Some(name), _) => name.clone(),
+            (None, Some((kind, _))) => format!("{DEFAULT_NAME}-{kind}"),
+            (None, None) => DEFAULT_NAME.to_owned(),
+        }
+    }
+
+    /// The configuration that the image will have, including the guest's files in `provision.d`.
+    fn read_configuration(&self) -> Result<Configuration, CommandError> {
+        let name = self.configuration.display().to_string();
+        let bytes = match self.built_in() {
+            Some((_, text)) => text.into(),
+            None => config_file::read(&self.configuration).map_err(|error| {
+                CommandError::bad_configuration(format!("cannot read the configuration {name}: {error}"))
+                    .hint(Hint::text("name single, cluster, or a provision.toml in this guest"))
+            })?,
+        };
+        let text = config::text(&ConfigSource::File(name.clone()), &bytes)?;
+        layered(&own_tree(), name, text.to_owned())
+    }
+}
+
+/// Shells source `/etc/os-release`, so the name must need no quotes.
+fn parse_name(name: &str) -> Result<String, &'static str> {
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "+-.".contains(character);
+    if name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(is_allowed) {
+        Ok(name.to_owned())
+    } else {
+        Err("it must start with a letter or digit, and may contain only letters, digits, '+', '-' and '.'")
+    }
+}
+
+pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit, CommandError> {
+    let tree = own_tree();
+    let _lock = lock_guest()?;
+    wait_for_cloud_init(output)?;
+
+    // Nothing changes until the configuration, the guest and the operator's intent are checked.
+    let candidate = PreparedTarget::gather(&tree, arguments.read_configuration()?)?;
+    refusal::refuse_used_host(&tree, &candidate)?;
+    if !Path::new(paths::SERVER_BINARY).exists() {
+        let cause = format!("the image would have no server: {} is missing", paths::SERVER_BINARY);
+        return Err(CommandError::failed(cause).hint(Hint::text("install the package holdfast first")));
+    }
+    let question = "This turns this machine into an image, and deletes its SSH keys, logs, /var/backups and identity.";
+    if !arguments.yes && !prompt_yes_no(question)? {
+        output.line("Nothing was changed.");
+        return Ok(Exit::Done);
+    }
+
+    // The image's files include a layer of the configuration, so the plan is made after them.
+    let name = arguments.image_name();
+    image_files::install(output)?;
+    image_files::write_release(&name)?;
+    write(paths::CONFIG_FILE, &candidate.configuration.text, 0o640)?;
+    let mut prepared = prepare(&tree, WhenMissing::Refuse)?;
+    planning::show_warnings(&prepared, output);
+    planning::apply(&mut prepared, Goal::Configured, output)?;
+
+    for warning in base_warnings::find(Path::new("/")) {
+        output.log(StepStatus::Warning, "base", &warning, json!({}));
+    }
+    sysprep::generalize_guest(output)?;
+    output.result(json!({ "image": name }));
+    output.line(&format!(
+        "This guest is now the image {name}. Next: shut it down; its next boot is the first boot of a host."
+    ));
+    Ok(Exit::Done)
+}
+
+/// `provision image sysprep`, for templates that have applied the configuration themselves. They may have edited the
+/// result, so it is not applied again.
+pub(crate) fn run_sysprep(output: &Output) -> Result<Exit, CommandError> {
+    if !Path::new(BAKE_MARKER).exists() {
+        return Err(HostError::NotBaked(BAKE_MARKER).into());
+    }
+    let tree = own_tree();
+    let _lock = lock_guest()?;
+    refusal::refuse_used_host(&tree, &prepare(&tree, WhenMissing::Defaults)?)?;
+
+    image_files::install(output)?;
+    if !image_files::has_release() {
+        image_files::write_release(DEFAULT_NAME)?;
+    }
+    sysprep::generalize_guest(output)?;
+    Ok(Exit::Done)
+}
+
+/// The guest as a directory tree, in which a plan starts nothing.
+fn own_tree() -> GlobalArguments {
+    GlobalArguments {
+        root: Some("/".into()),
+        ..GlobalArguments::for_this_host(ConfigVersion::Edited)
+    }
+}
+
+/// Keeps other commands from making the guest a member in the meantime. Fails without root or systemd.
+fn lock_guest() -> Result<FileLock, CommandError> {
+    RealHost::open(None)?;
+    // A hardened base has a stricter mask, with which the service could not read the new directories.
+    umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    lock_host(&GlobalArguments::for_this_host(ConfigVersion::Edited))
+}
+
+/// sshd starts before cloud-init's last stage, which would write its state after the cleanup.
+fn wait_for_cloud_init(output: &Output) -> Result<(), HostError> {
+    let state = Path::new("/run/cloud-init");
+    if state.join("status.json").exists() && !state.join("result.json").exists() {
+        output.progress("Waiting for cloud-init to finish");
+        // Its exit code describes the build's seed, which is not part of the image.
+        let wait = Subprocess::new("cloud-init").args(["status", "--wait"]);
+        wait.timeout(CLOUD_INIT_TIMEOUT).run_unchecked()?;
+    }
+    Ok(())
+}
