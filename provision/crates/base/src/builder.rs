@@ -71,6 +71,12 @@ pub struct BaseArguments {
     /// debian-13, debian-12, or a directory with a system.toml [default: debian-13]
     #[arg(long, value_name = "DIR")]
     pub system: Option<PathBuf>,
+    /// The key `mirror` of an image, which a build passes through sudo
+    #[arg(long, hide = true)]
+    pub mirror: Option<String>,
+    /// The key `security_mirror` of that image
+    #[arg(long, hide = true)]
+    pub security_mirror: Option<String>,
     /// Output and cache directories.
     #[command(flatten)]
     pub places: OutputDirs,

@@ -53,6 +53,9 @@ pub struct CommandOutput {
 /// Why a program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SubprocessError {
+    /// A check before the first step found that the programs of these Debian packages are missing.
+    #[error("required tools are not installed: {}", packages.join(" "))]
+    MissingPackages { packages: Vec<&'static str> },
     #[error("{program} is not installed; install the Debian package {}", package_of(program))]
     Missing { program: String },
     #[error("cannot run {program}: {source}")]

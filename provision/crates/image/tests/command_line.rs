@@ -50,6 +50,23 @@ fn builder_exits_0_on_help_3_on_usage_error_and_1_on_failure() {
     }
 }
 
+#[test]
+fn builder_names_all_missing_tools_at_once() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let check = |subcommand: &str, own_tool: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_provision-image"));
+        command.arg(subcommand).env("PATH", dir.path()).current_dir(dir.path());
+        let output = command.output().expect("it runs");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{printed}");
+        assert!(
+            printed.contains("mmdebstrap mtools") && printed.contains(own_tool),
+            "{printed}"
+        );
+    };
+    check("base", "qemu-utils");
+}
+
 /// The stand-in for mmdebstrap packs a tree with the files of an amd64 system that the disk's assembly reads.
 #[cfg(target_arch = "x86_64")]
 #[test]
@@ -65,6 +82,8 @@ fn build_under_sudo_changes_the_owner_only_of_its_own_files() {
         Need::Root,
         Need::File("/usr/lib/grub/i386-pc/boot.img"),
         ["qemu-img", "mformat", "sfdisk", "mke2fs", "grub-mkimage"],
+        ["dpkg-architecture", "systemctl"],
+        Need::File("/usr/share/keyrings/debian-archive-keyring.gpg"),
     );
     let dir = tempfile::tempdir().expect("a temporary directory");
     let write = |name: &str, content: &str| {
@@ -88,7 +107,7 @@ fn build_under_sudo_changes_the_owner_only_of_its_own_files() {
         "system/system.toml",
         "name = 'tiny'\nsuite = 'bookworm'\nsize = '1GiB'\npackages = ['dash']\n",
     );
-    let pack = "#!/bin/sh\nfor word; do case $word in *.tar) tar -C tree -cf \"$word\" . ;; esac; done\n";
+    let pack = "#!/bin/sh\ncat >sources\nfor word; do case $word in *.tar) tar -C tree -cf \"$word\" . ;; esac; done\n";
     fs::set_permissions(write("bin/mmdebstrap", pack), fs::Permissions::from_mode(0o755)).expect("a mode");
     let foreign = ["pool", "pool/other.qcow2", "pool/vm", "pool/vm/disk.qcow2"].map(|name| dir.path().join(name));
     for path in &foreign {
@@ -98,12 +117,16 @@ fn build_under_sudo_changes_the_owner_only_of_its_own_files() {
     let search_path = std::env::var("PATH").expect("a search path");
     let output = Command::new(env!("CARGO_BIN_EXE_provision-image"))
         .args(["base", "--system=system", "--out=pool", "--cache=pool/new/cache"])
+        .arg("--mirror=http://mirror.example/debian")
         .env("PATH", format!("{}/bin:{search_path}", dir.path().display()))
         .envs(["SUDO_UID", "SUDO_GID"].map(|name| (name, CALLER.to_string())))
         .current_dir(dir.path())
         .output()
         .expect("it runs");
     assert!(output.status.success(), "{output:?}");
+
+    let sources = fs::read_to_string(dir.path().join("sources")).expect("the input of mmdebstrap");
+    assert_eq!(sources.matches(" http://mirror.example/debian").count(), 3, "{sources}");
 
     assert!(dir.path().join("pool/tiny-base.qcow2").is_file());
     let mut paths = vec![dir.path().join("pool")];

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::artifacts::offline_image::OfflineImage;
 use crate::description::ImageDescription;
 use crate::description::customization::Customization;
+use crate::description::mirror::Mirror;
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 
@@ -22,6 +23,8 @@ const TEMPORARY_DIR: &str = "/tmp";
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CustomizationRecord {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) mirror: Option<Mirror>,
     /// The packages that were requested from Debian. The manifest's list of all packages has their versions.
     pub(crate) packages: Vec<String>,
     pub(crate) package_files: Vec<PackageFileRecord>,
@@ -56,6 +59,7 @@ impl CustomizationRecord {
     pub(crate) fn of_inputs(customization: &Customization) -> Result<Self, ImageError> {
         let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let mut record = Self {
+            mirror: customization.mirror.clone(),
             packages: customization.packages.clone(),
             package_files: Vec::new(),
             files: Vec::new(),

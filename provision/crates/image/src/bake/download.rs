@@ -41,7 +41,7 @@ pub(crate) fn check_packages(description: &ImageDescription, base: &Path, inputs
 /// Runs `apt-get install` with `mode`, and returns the description's own package files. `root` is a directory that
 /// takes the place of `/` for apt, so that apt sees the packages of the base system, and changes nothing on the host.
 fn install(mode: &str, customization: &Customization, base: &Path, root: &Path) -> Result<Vec<PathBuf>, ImageError> {
-    let config = prepare_root(base, root)?;
+    let config = prepare_root(customization, base, root)?;
     let apt = || {
         let apt = Subprocess::new("apt-get").env("APT_CONFIG", &config);
         apt.arg("--quiet").timeout(APT_TIMEOUT)
@@ -72,7 +72,7 @@ pub(crate) fn packages(customization: &Customization, base: &Path, root: &Path) 
 }
 
 /// Returns the configuration file for apt.
-fn prepare_root(base: &Path, root: &Path) -> Result<PathBuf, ImageError> {
+fn prepare_root(customization: &Customization, base: &Path, root: &Path) -> Result<PathBuf, ImageError> {
     let archives = format!("{ARCHIVES}/partial");
     for dir in [
         "etc/apt/apt.conf.d",
@@ -86,18 +86,16 @@ fn prepare_root(base: &Path, root: &Path) -> Result<PathBuf, ImageError> {
     let root = absolute(root)?;
     let system = OfflineImage::open(base, &root)?;
     let suite = system.suite()?;
-    let sources = AptSources::from_host(&suite)?;
-    let mut settings = vec![
+    let sources = AptSources::new(&suite, customization.mirror.as_ref())?;
+    let settings = [
         format!("Dir \"{}\"", root.display()),
         format!("Dir::State::status \"{}/var/lib/dpkg/status\"", root.display()),
-        "Dir::Etc::TrustedParts \"/etc/apt/trusted.gpg.d\"".to_owned(),
         "APT::Install-Recommends \"false\"".to_owned(),
         // Otherwise an unknown name with a dot is taken for a regular expression.
         "APT::Cmd::Pattern-Only \"true\"".to_owned(),
         "Acquire::Languages \"none\"".to_owned(),
         "Acquire::Retries \"3\"".to_owned(),
     ];
-    settings.extend(AptSources::keyring().map(|keyring| format!("Dir::Etc::Trusted \"{keyring}\"")));
     let mut config = String::new();
     for setting in settings.iter().chain(&sources.apt_options) {
         writeln!(config, "{setting};").expect("a string takes everything");

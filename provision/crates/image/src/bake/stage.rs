@@ -6,6 +6,7 @@
 //! ```text
 //! provision.toml     the configuration
 //! install.sh         installs the rest
+//! mirror.sh          points apt at the mirror, if the description has one
 //! packages/N.deb
 //! packages.list      for a cloud: the packages that the guest downloads
 //! files/N            the content of each file, the record included
@@ -25,6 +26,7 @@ use super::download;
 use crate::artifacts::additions::{CustomizationRecord, RECORD_PATH};
 use crate::bake::configuration::check_configuration;
 use crate::bake::packer::PreparedInputs;
+use crate::base::check_mirror;
 use crate::description::ImageDescription;
 use crate::description::customization::Customization;
 use crate::support::error::{ImageError, file_error};
@@ -76,6 +78,9 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
     let config = (arguments.provision_file.clone()).unwrap_or_else(|| description.provision_file());
     copy(&config, &tree.join("provision.toml"))?;
     write(&tree.join("install.sh"), INSTALL_SCRIPT)?;
+    if let Some(mirror) = &description.customization.mirror {
+        write(&tree.join("mirror.sh"), &mirror.script())?;
+    }
 
     let package_files = match &arguments.base {
         Some(_) if !customization.has_packages() => Vec::new(),
@@ -112,6 +117,7 @@ fn read_description(arguments: &StageArguments) -> Result<ImageDescription, Imag
         .provision_file
         .clone()
         .unwrap_or_else(|| description.provision_file());
+    check_mirror(&description, base)?;
     check_configuration(&description, &config, &inputs.join("provision"))?;
     Ok(description)
 }

@@ -2,11 +2,14 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use provision_base::hint::Hint;
 use provision_base::progress::{Step, skip};
+use provision_base::shell_command;
 use provision_base::subprocess::SubprocessError;
 
+use super::sources::{AptSources, mirror_digest};
 use super::{disk, tree};
-use crate::description::BaseSystem;
+use crate::description::{BaseSystem, ImageDescription};
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 use crate::support::lock::DirLock;
@@ -41,6 +44,26 @@ impl BaseFiles {
     }
 }
 
+/// The file beside a base disk that identifies the mirror of its packages.
+fn mirror_file(disk: &Path) -> PathBuf {
+    disk.with_extension("mirror")
+}
+
+/// Fails if the image names a mirror, and `disk` was built from another one. Images share the disk, so it may have been
+/// prepared for another image. The origin of a user's own disk is unknown.
+pub(crate) fn check_mirror(description: &ImageDescription, disk: &Path) -> Result<(), ImageError> {
+    match (&description.customization.mirror, fs::read_to_string(mirror_file(disk))) {
+        (Some(mirror), Ok(used)) if used != mirror_digest(mirror) => {
+            let message = format!("the base system {} was built from another mirror", disk.display());
+            let image = description.dir.display().to_string();
+            let out = disk.parent().unwrap_or(disk).display().to_string();
+            let command = shell_command!["provision", "image", "inputs", "--image", image, "--out", out];
+            Err(ImageError::invalid(&description.dir.join("image.toml"), message).hint(Hint::run("run", command)))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Builds the base disk in `dir`, unless its inputs are unchanged. Trees are cached in `cache`.
 ///
 /// Only root can set the file owners inside the image, so other users re-execute through sudo.
@@ -55,7 +78,8 @@ pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<Bas
     }
     // Builds for all output directories share the cache's trees and its work directory.
     let _lock = DirLock::wait(cache, "base")?;
-    let tar = tree::packages(system, cache)?;
+    let sources = AptSources::new(&system.suite, system.mirror.as_ref())?;
+    let tar = tree::packages(system, &sources, cache)?;
     let stamp = stamp(system, &tar)?;
     if files.disk.exists() && fs::read_to_string(&files.stamp).is_ok_and(|found| found == stamp) {
         skip(
@@ -67,8 +91,13 @@ pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<Bas
     let step = Step::start("base", "Creating the disk of the base system");
     match assemble(system, &tar, cache, &files) {
         Ok(()) => {
-            fs::write(&files.stamp, stamp).map_err(file_error("write", &files.stamp))?;
-            chown_to_caller(&files.stamp)?;
+            for (path, text) in [
+                (&mirror_file(&files.disk), mirror_digest(&sources.mirror)),
+                (&files.stamp, stamp),
+            ] {
+                fs::write(path, text).map_err(file_error("write", path))?;
+                chown_to_caller(path)?;
+            }
             step.done(files.disk.display());
             Ok(files)
         }
@@ -103,6 +132,14 @@ fn assemble(system: &BaseSystem, tar: &Path, cache: &Path, files: &BaseFiles) ->
 
 fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), ImageError> {
     let program = std::env::current_exe().map_err(file_error("find", Path::new("provision")))?;
+    let mirror_flags = system.mirror.as_ref().map(|mirror| {
+        [
+            "--mirror",
+            mirror.main.as_str(),
+            "--security-mirror",
+            mirror.security.as_str(),
+        ]
+    });
     let status = std::process::Command::new("sudo")
         .arg("--")
         .arg(&program)
@@ -112,6 +149,7 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
         .arg(dir)
         .arg("--cache")
         .arg(cache)
+        .args(mirror_flags.into_iter().flatten())
         // The caller prints the result.
         .stdout(std::process::Stdio::null())
         .status()
@@ -142,4 +180,29 @@ fn stamp(system: &BaseSystem, tar: &Path) -> Result<String, ImageError> {
         parts.push(overlay.content);
     }
     Ok(digest::of_parts(parts))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::description::mirror::Mirror;
+
+    #[test]
+    fn base_from_another_mirror_is_refused_only_if_the_image_names_one() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let disk = dir.path().join("base.qcow2");
+        let mirror = |url| Mirror::from_raw(url, None).expect("it is valid");
+        let used = mirror(Some("http://a/debian")).expect("it is set");
+        fs::write(mirror_file(&disk), mirror_digest(&used)).expect("it can be written");
+
+        let mut description = ImageDescription::default();
+        for (url, is_accepted) in [
+            (None, true),
+            (Some("http://a/debian"), true),
+            (Some("http://b/debian"), false),
+        ] {
+            description.customization.mirror = mirror(url);
+            assert_eq!(check_mirror(&description, &disk).is_ok(), is_accepted, "{url:?}");
+        }
+    }
 }

@@ -6,10 +6,11 @@ pub(crate) mod commands;
 mod disk;
 mod layout;
 mod sources;
+pub(crate) mod tools;
 mod tree;
 
 pub(super) use boot_loader::BOOT_LOADER_PACKAGES;
-pub(super) use build::{BaseFiles, build};
+pub(super) use build::{BaseFiles, build, check_mirror};
 #[cfg(test)]
 pub(super) use layout::Layout;
 pub(super) use layout::SECTOR_BYTES;

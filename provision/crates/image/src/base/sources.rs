@@ -1,97 +1,169 @@
-//! The apt sources for building the base system: the host's mirror if the host has one for the suite, otherwise
-//! Debian's mirror. The image itself always uses Debian's mirror (`files/etc/apt/sources.list.d`).
+//! The apt sources of a build: the image's mirror, or else the host's, or else Debian's. The base system keeps no trace
+//! of them.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 
 use provision_base::subprocess::Subprocess;
 
+use crate::description::mirror::Mirror;
+use crate::support::digest;
 use crate::support::error::ImageError;
 
 const DEBIAN_MIRROR: &str = "http://deb.debian.org/debian";
 const DEBIAN_SECURITY_MIRROR: &str = "http://deb.debian.org/debian-security";
 /// Debian's archive keys, from the package debian-archive-keyring.
 const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-const HOST_KEYS: &str = "/etc/apt/trusted.gpg";
+const APT_DIR: &str = "/etc/apt";
+/// These names distinguish Debian's archive from Ubuntu's, which has the same layout.
+const CODENAMES: [&str; 6] = ["bullseye", "bookworm", "trixie", "forky", "duke", "sid"];
+/// Many vendors use these names too.
+const SUITE_ALIASES: [&str; 4] = ["oldoldstable", "oldstable", "stable", "testing"];
 
 /// Mirrors and settings for apt.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct AptSources {
-    mirror: String,
-    security_mirror: String,
+    pub(super) mirror: Mirror,
+    keyrings: Vec<String>,
     /// The host's apt settings that are needed to reach its mirror.
     pub(crate) apt_options: Vec<String>,
 }
 
 impl AptSources {
-    /// Reads the host's apt configuration.
-    pub(crate) fn from_host(suite: &str) -> Result<Self, ImageError> {
-        let mut entries = Vec::new();
-        let mut files = vec![Path::new("/etc/apt/sources.list").to_owned()];
-        if let Ok(dir) = fs::read_dir("/etc/apt/sources.list.d") {
-            files.extend(dir.flatten().map(|entry| entry.path()));
-        }
-        files.sort();
-        for path in files {
-            // Unreadable files are ignored; Debian's mirror is the fallback.
-            let text = fs::read_to_string(&path).unwrap_or_default();
-            match path.extension().and_then(|extension| extension.to_str()) {
-                Some("sources") => entries.extend(deb822_entries(&text)),
-                Some("list") => entries.extend(one_line_entries(&text)),
-                _ => {}
-            }
-        }
+    /// Reads the host's apt configuration. The mirror `of_image` takes precedence.
+    pub(crate) fn new(suite: &str, of_image: Option<&Mirror>) -> Result<Self, ImageError> {
+        let apt_dir = Path::new(APT_DIR);
         let dump = Subprocess::new("apt-config").arg("dump").run()?.text();
-        Ok(Self::select(&entries, suite, needed_options(&dump)))
-    }
-
-    fn select(entries: &[SourceEntry], suite: &str, apt_options: Vec<String>) -> Self {
-        let find = |wanted: &str, default: &str| {
-            entries
-                .iter()
-                .find(|entry| entry.suite == wanted && entry.uri.starts_with("http"))
-                .map_or_else(|| default.to_owned(), |entry| entry.uri.clone())
-        };
-        Self {
-            mirror: find(suite, DEBIAN_MIRROR),
-            security_mirror: find(&format!("{suite}-security"), DEBIAN_SECURITY_MIRROR),
+        let mut apt_options = needed_options(&dump);
+        apt_options.push(format!("Dir::Etc::netrc \"{APT_DIR}/auth.conf\""));
+        apt_options.push(format!("Dir::Etc::netrcparts \"{APT_DIR}/auth.conf.d\""));
+        Ok(Self {
+            mirror: of_image.cloned().unwrap_or_else(|| host_mirror(apt_dir, suite)),
+            keyrings: keyrings(apt_dir),
             apt_options,
-        }
+        })
     }
 
     /// Lines as in sources.list.
     pub(crate) fn lines(&self, suite: &str) -> Vec<String> {
+        let Mirror { main, security } = &self.mirror;
+        // Only this option takes several keyrings.
+        let deb = format!("deb [signed-by={}]", self.keyrings.join(","));
         vec![
-            format!("deb {} {suite} main", self.mirror),
-            format!("deb {} {suite}-updates main", self.mirror),
-            format!("deb {} {suite}-security main", self.security_mirror),
+            format!("{deb} {main} {suite} main"),
+            format!("{deb} {main} {suite}-updates main"),
+            format!("{deb} {security} {suite}-security main"),
         ]
-    }
-
-    /// The keyring that apt needs beside `/etc/apt/trusted.gpg.d`: the host's own, which may hold the key of its
-    /// mirror, or else Debian's, which Ubuntu ships but does not trust.
-    pub(crate) fn keyring() -> Option<&'static str> {
-        [HOST_KEYS, DEBIAN_KEYS]
-            .into_iter()
-            .find(|keys| Path::new(keys).exists())
     }
 
     /// Host name of the mirror, for display.
     pub(crate) fn host(&self) -> &str {
-        self.mirror.split('/').nth(2).unwrap_or(&self.mirror)
+        let authority = self.mirror.main.split('/').nth(2).unwrap_or_default();
+        authority.rsplit('@').next().unwrap_or_default()
     }
 }
 
-#[derive(Debug, PartialEq)]
+/// Identifies a mirror without revealing credentials in the host's URLs.
+pub(super) fn mirror_digest(mirror: &Mirror) -> String {
+    digest::of_parts(vec![mirror.main.clone(), mirror.security.clone()])
+}
+
+/// The file `name`, and the files in `name.d`.
+fn with_drop_ins(apt_dir: &Path, name: &str) -> Vec<PathBuf> {
+    let listing = fs::read_dir(apt_dir.join(format!("{name}.d"))).into_iter().flatten();
+    let mut files: Vec<_> = listing.flatten().map(|entry| entry.path()).collect();
+    files.push(apt_dir.join(name));
+    files.sort();
+    files
+}
+
+/// Debian's keyring, which Ubuntu ships but does not trust, and the host's, which may hold the key of its mirror.
+fn keyrings(apt_dir: &Path) -> Vec<String> {
+    let mut keyrings = vec![DEBIAN_KEYS.to_owned()];
+    for path in with_drop_ins(apt_dir, "trusted.gpg") {
+        // apt skips an unusable file in these places, but fails if `signed-by` names it.
+        let content = fs::read(&path).unwrap_or_default();
+        let has_keys = match path.extension().and_then(|extension| extension.to_str()) {
+            // The tags of a public-key packet (RFC 4880, section 4.2).
+            Some("gpg") => matches!(content.first(), Some(0x98 | 0x99 | 0xc6)),
+            Some("asc") => String::from_utf8_lossy(&content).contains("BEGIN PGP PUBLIC KEY"),
+            _ => false,
+        };
+        let is_public = fs::metadata(&path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0);
+        let name = path.display().to_string();
+        if has_keys && is_public && !name.contains([' ', ',', '#', '[', ']']) {
+            keyrings.push(name);
+        }
+    }
+    keyrings
+}
+
+/// The host's mirror of each archive, whatever release the host runs, or else Debian's.
+fn host_mirror(apt_dir: &Path, suite: &str) -> Mirror {
+    let mut entries = Vec::new();
+    let mut primary = None;
+    for path in with_drop_ins(apt_dir, "sources.list") {
+        // Unreadable files are ignored; Debian's mirror is the fallback.
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        let found = match path.extension().and_then(|extension| extension.to_str()) {
+            Some("sources") => deb822_entries(&text),
+            Some("list") => one_line_entries(&text),
+            _ => continue,
+        };
+        let stem = path.file_stem().and_then(|stem| stem.to_str());
+        if matches!(stem, Some("sources" | "debian" | "ubuntu")) {
+            primary = found.first().map(|entry| entry.uri.clone()).or(primary);
+        }
+        entries.extend(found);
+    }
+    entries.retain(SourceEntry::is_usable);
+    // A mirror that the host uses for the image's suite is certain to have it.
+    entries.sort_by_key(|entry| !entry.suite.starts_with(suite));
+
+    let is_codename = |name: &str| name == suite || CODENAMES.contains(&name);
+    let is_release = |name: &str| is_codename(name) || SUITE_ALIASES.contains(&name);
+    let with_suffix = |suffix: &str| {
+        entries
+            .iter()
+            .find(|entry| entry.suite.strip_suffix(suffix).is_some_and(is_release))
+    };
+    let security = with_suffix("-security").map_or(DEBIAN_SECURITY_MIRROR, |entry| entry.uri.as_str());
+
+    // Vendors such as HashiCorp also publish `bookworm main`. But they have no `bookworm-updates`, are not beside the
+    // security archive, and are not the first entry of the distribution's own file.
+    let is_main_archive = |entry: &&SourceEntry| {
+        let is_beside_security = security.strip_suffix("-security") == Some(entry.uri.as_str());
+        is_beside_security || (is_codename(&entry.suite) && primary.as_ref() == Some(&entry.uri))
+    };
+    let main = with_suffix("-updates").or_else(|| entries.iter().find(is_main_archive));
+    Mirror {
+        main: main.map_or(DEBIAN_MIRROR, |entry| entry.uri.as_str()).to_owned(),
+        security: security.to_owned(),
+    }
+}
+
 struct SourceEntry {
     uri: String,
     suite: String,
+    has_main_component: bool,
+}
+
+impl SourceEntry {
+    fn is_usable(&self) -> bool {
+        let has_only_old_releases = self.uri.contains("//archive.debian.org/");
+        self.has_main_component && self.uri.starts_with("http") && !has_only_old_releases
+    }
 }
 
 fn one_line_entries(text: &str) -> Vec<SourceEntry> {
     let mut entries = Vec::new();
     for line in text.lines() {
-        let Some(rest) = line.trim().strip_prefix("deb ") else {
+        let Some(rest) = line
+            .trim()
+            .strip_prefix("deb")
+            .and_then(|rest| rest.strip_prefix([' ', '\t']))
+        else {
             continue;
         };
         let rest = rest.trim();
@@ -104,6 +176,7 @@ fn one_line_entries(text: &str) -> Vec<SourceEntry> {
             entries.push(SourceEntry {
                 uri: trimmed(uri),
                 suite: suite.to_owned(),
+                has_main_component: words.any(|word| word == "main"),
             });
         }
     }
@@ -128,11 +201,13 @@ fn deb822_entries(text: &str) -> Vec<SourceEntry> {
         let (Some(uris), Some(suites)) = (field("URIs"), field("Suites")) else {
             continue;
         };
+        let components = field("Components").unwrap_or_default();
         for uri in uris.split_whitespace() {
             for suite in suites.split_whitespace() {
                 entries.push(SourceEntry {
                     uri: trimmed(uri),
                     suite: suite.to_owned(),
+                    has_main_component: components.split_whitespace().any(|word| word == "main"),
                 });
             }
         }
@@ -150,7 +225,7 @@ fn needed_options(dump: &str) -> Vec<String> {
         let Some(key) = line.split_whitespace().next() else {
             return false;
         };
-        let proxy = key.starts_with("Acquire::http") && key.ends_with("::Proxy");
+        let proxy = key.starts_with("Acquire::http") && key.split("::").nth(2) == Some("Proxy");
         (proxy || key.starts_with("Acquire::Check-")) && !line.contains("\"\"")
     };
     dump.lines()
@@ -163,37 +238,66 @@ fn needed_options(dump: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn parses_one_line_and_deb822_sources() {
-        let one_line = "# deb http://no/ bookworm main\n\
-            deb [arch=amd64 signed-by=/x] http://mirror.example/debian/ bookworm main\n\
-            deb-src http://no/ bookworm main\n";
-        let expected = vec![SourceEntry {
-            uri: "http://mirror.example/debian".into(),
-            suite: "bookworm".into(),
-        }];
-        assert_eq!(one_line_entries(one_line), expected);
+    fn apt_dir(files: &[(&str, &[u8])]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        for (name, content) in files {
+            let path = dir.path().join(name);
+            fs::create_dir_all(path.parent().expect("it has one")).expect("it can be made");
+            fs::write(&path, content).expect("it can be written");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("it has a mode");
+        }
+        dir
+    }
 
-        let deb822 = "Types: deb deb-src\n# a comment\nURIs: http://mirror.example/debian\n\
-            Suites: bookworm bookworm-updates\nComponents: main\n\n\
-            Types: deb\nEnabled: no\nURIs: http://off.example\nSuites: bookworm\n";
-        let suites: Vec<_> = deb822_entries(deb822).into_iter().map(|entry| entry.suite).collect();
-        assert_eq!(suites, ["bookworm", "bookworm-updates"]);
+    /// The host has this file, and the repositories of some vendors.
+    #[track_caller]
+    fn check(name: &str, text: &str, expected: [&str; 2]) {
+        let vendors = "deb https://docker.example/linux/debian bookworm stable\n\
+            deb https://hashicorp.example trixie main\n\
+            deb https://influx.example/debian stable main\n";
+        let dir = apt_dir(&[("sources.list.d/a.list", vendors.as_bytes()), (name, text.as_bytes())]);
+        let mirror = host_mirror(dir.path(), "trixie");
+        assert_eq!([mirror.main, mirror.security], expected, "{text}");
     }
 
     #[test]
-    fn unknown_suite_falls_back_to_debian_mirror() {
-        let entries = vec![SourceEntry {
-            uri: "http://mirror.example/debian".into(),
-            suite: "bookworm".into(),
-        }];
-        let found = AptSources::select(&entries, "bookworm", Vec::new());
-        assert_eq!(found.host(), "mirror.example");
-        assert_eq!(
-            found.lines("bookworm")[2],
-            format!("deb {DEBIAN_SECURITY_MIRROR} bookworm-security main")
-        );
-        assert_eq!(AptSources::select(&entries, "trixie", Vec::new()).mirror, DEBIAN_MIRROR);
+    fn host_mirror_is_used_whatever_its_suite() {
+        let alone = "# deb http://no/ bookworm main\ndeb-src http://no/ bookworm main\n\
+            deb [arch=amd64 signed-by=/x] http://m/apt/ bookworm main\n";
+        check("sources.list", alone, ["http://m/apt", DEBIAN_SECURITY_MIRROR]);
+        let pair = "deb http://m/d stable main\ndeb\thttp://m/d-security stable-security main";
+        check("sources.list.d/own.list", pair, ["http://m/d", "http://m/d-security"]);
+        let deb822 = "Types: deb\nEnabled: no\nURIs: http://off\nSuites: trixie-updates\nComponents: main\n\n\
+            Types: deb deb-src\n# a comment\nURIs: http://m\nSuites: bookworm bookworm-updates\nComponents: main\n\n\
+            Types: deb\nURIs: http://s\nSuites: bookworm-security\nComponents: contrib main\n";
+        check("sources.list.d/own.sources", deb822, ["http://m", "http://s"]);
+        let both = "deb http://old bookworm-updates main\ndeb http://new trixie-updates main";
+        check("sources.list", both, ["http://new", DEBIAN_SECURITY_MIRROR]);
+    }
+
+    #[test]
+    fn repositories_of_vendors_and_ubuntu_are_no_mirrors() {
+        for text in [
+            "",
+            "deb https://docker.example/linux/debian trixie stable",
+            "deb https://chrome.example/deb stable main",
+            "deb http://u noble main\ndeb http://u noble-updates main\ndeb http://u noble-security main",
+        ] {
+            check("sources.list", text, [DEBIAN_MIRROR, DEBIAN_SECURITY_MIRROR]);
+        }
+    }
+
+    #[test]
+    fn debian_keyring_is_trusted_beside_the_usable_keyrings_of_the_host() {
+        let dir = apt_dir(&[
+            ("trusted.gpg", b"\x99key"),
+            ("trusted.gpg.d/own.asc", b"-----BEGIN PGP PUBLIC KEY BLOCK-----"),
+            ("trusted.gpg.d/empty.gpg", b""),
+            ("trusted.gpg.d/removed.gpg~", b"\x99key"),
+        ]);
+        let own = |name: &str| dir.path().join(name).display().to_string();
+        let expected = [DEBIAN_KEYS.to_owned(), own("trusted.gpg"), own("trusted.gpg.d/own.asc")];
+        assert_eq!(keyrings(dir.path()), expected);
     }
 
     #[test]

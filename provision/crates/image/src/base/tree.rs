@@ -15,11 +15,13 @@ use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 use crate::support::sudo::chown_to_caller;
 use provision_base::clock;
+use provision_base::hint::Hint;
 use provision_base::progress::Step;
 use provision_base::subprocess::Subprocess;
 
-/// Timeout for installing the packages: ten times the duration on an idle host.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(1200);
+/// Timeout for installing the packages: it takes two minutes on an idle host, but twenty on a crowded one, and a mirror
+/// may be slow. apt detects a stalled download itself.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(7200);
 /// The number of cached trees that are kept. Older trees are removed.
 const CACHED_TREES_MAX: usize = 3;
 /// Part of the cache key: increment when the way the tree is built changes.
@@ -29,9 +31,8 @@ const RECIPE_VERSION: &str = "4";
 const SOURCE_DATE_EPOCH: &str = "1686355200";
 
 /// Returns a tar file of the installed packages. Reuses a cached one that was built today from the same inputs.
-pub(super) fn packages(system: &BaseSystem, cache: &Path) -> Result<PathBuf, ImageError> {
-    let sources = AptSources::from_host(&system.suite)?;
-    let tar = cache.join(format!("tree-{}.tar", &cache_key(system, &sources)?[..16]));
+pub(super) fn packages(system: &BaseSystem, sources: &AptSources, cache: &Path) -> Result<PathBuf, ImageError> {
+    let tar = cache.join(format!("tree-{}.tar", &cache_key(system, sources)?[..16]));
     if tar.exists() {
         return Ok(tar);
     }
@@ -39,12 +40,15 @@ pub(super) fn packages(system: &BaseSystem, cache: &Path) -> Result<PathBuf, Ima
     let (suite, mirror) = (&system.suite, sources.host());
     let what = format!("Building the base system (Debian {suite} from {mirror})");
     let log = cache.join("mmdebstrap.log");
-    let installed = installer(system, &sources, &part)
+    let installed = installer(system, sources, &part)
         .log(&log)
         .timeout(INSTALL_TIMEOUT)
         .run_step_with(Step::start("base", what), activity::of_mmdebstrap);
     chown_to_caller(&log)?;
-    installed?;
+    installed.map_err(|error| {
+        let hint = format!("if {mirror} is unreachable or lacks {suite}, set the key mirror in image.toml");
+        ImageError::from(error).hint(Hint::text(hint))
+    })?;
     fs::rename(&part, &tar).map_err(file_error("rename", &part))?;
     chown_to_caller(&tar)?;
     prune_cached_trees(cache)?;
@@ -102,9 +106,6 @@ fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subpro
         .arg("--hook-dir=/usr/share/mmdebstrap/hooks/eatmydata")
         .arg("--aptopt=APT::Install-Recommends \"false\"")
         .arg("--aptopt=Acquire::Languages \"none\"");
-    if let Some(keyring) = AptSources::keyring() {
-        tool = tool.arg(format!("--keyring={keyring}"));
-    }
     for option in &sources.apt_options {
         tool = tool.arg(format!("--aptopt={option}"));
     }
@@ -128,7 +129,9 @@ fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subpro
         .arg(format!("--include={}", system.packages.join(",")))
         .arg(&system.suite)
         .arg(output)
-        .args(sources.lines(&system.suite))
+        // The host's URLs may contain credentials, which must not appear in a command line.
+        .arg("-")
+        .input(sources.lines(&system.suite).join("\n") + "\n")
         .env("DEBIAN_FRONTEND", "noninteractive")
         .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
 }

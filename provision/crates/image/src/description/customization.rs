@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use serde::Deserialize;
 
 use crate::description::check_name;
+use crate::description::mirror::Mirror;
 
 /// Deeper directories are taken for a loop of symbolic links.
 const DIRECTORY_DEPTH_MAX: usize = 32;
@@ -63,6 +64,8 @@ pub(crate) struct RawFile {
 /// The validated additions of an image.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Customization {
+    /// Replaces the host's mirror in the build, and Debian's in the image.
+    pub(crate) mirror: Option<Mirror>,
     /// Packages of Debian, as `NAME` or `NAME=VERSION`.
     pub(crate) packages: Vec<String>,
     pub(crate) package_files: Vec<PathBuf>,

@@ -6,6 +6,7 @@ pub(crate) mod built_in;
 pub(crate) mod commands;
 pub(crate) mod customization;
 pub(crate) mod lookup;
+pub(crate) mod mirror;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,6 +21,7 @@ use serde::Deserialize;
 use crate::description::budget::{Budget, RawBudget};
 use crate::description::customization::Customization;
 use crate::description::customization::RawFile;
+use crate::description::mirror::Mirror;
 use crate::support::architecture::Architecture;
 use crate::support::error::{ImageError, file_error};
 
@@ -57,6 +59,8 @@ pub(crate) struct BaseSystem {
     parents: Vec<PathBuf>,
     pub(crate) name: String,
     pub(crate) suite: String,
+    /// The mirror of the image for which this system is built.
+    pub(crate) mirror: Option<Mirror>,
     /// The glibc version of the system, if specified.
     libc: Option<LibcVersion>,
     pub(crate) disk_bytes: u64,
@@ -94,6 +98,8 @@ struct RawDescription {
     like: Option<PathBuf>,
     budget: Option<RawBudget>,
     members: Option<usize>,
+    mirror: Option<String>,
+    security_mirror: Option<String>,
     #[serde(default)]
     packages: Vec<String>,
     #[serde(default)]
@@ -189,6 +195,14 @@ impl ImageDescription {
             image.budget.file_bytes = None;
         }
         image.customization.extend(own);
+
+        let mirror = Mirror::from_raw(raw.mirror.as_deref(), raw.security_mirror.as_deref());
+        if let Some(mirror) = mirror.map_err(|error| invalid(error.to_string()))? {
+            image.customization.mirror = Some(mirror);
+        }
+        for system in image.newer.iter_mut().chain([&mut image.system]) {
+            system.mirror.clone_from(&image.customization.mirror);
+        }
         Ok(image)
     }
 
