@@ -65,6 +65,8 @@ fn builder_names_all_missing_tools_at_once() {
         );
     };
     check("base", "qemu-utils");
+    check("inputs", "binutils");
+    check("build", "qemu-system");
 }
 
 /// The stand-in for mmdebstrap packs a tree with the files of an amd64 system that the disk's assembly reads.

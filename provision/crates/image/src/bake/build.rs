@@ -19,7 +19,7 @@ use crate::bake::download::check_packages;
 use crate::bake::finish::{self, FinishArguments};
 use crate::bake::packer::{self, FinishOptions, PreparedInputs};
 use crate::bake::template;
-use crate::base::{self, BaseFiles};
+use crate::base::{self, BaseFiles, tools};
 use crate::description::{BaseSystem, ImageDescription};
 use crate::support::accelerator::Accelerator;
 use crate::support::activity;
@@ -74,6 +74,7 @@ struct Inputs {
 
 /// Builds the image and its metadata files, unless they are up to date.
 pub(crate) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
+    tools::require(&tools::for_bake())?;
     let _lock = DirLock::acquire(&plan.out)?;
     packer::check_plugin()?;
     let inputs = prepare(plan)?;
@@ -113,6 +114,7 @@ pub(crate) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
 
 /// Prepares everything that `packer build` needs, and returns the directory of the inputs.
 pub(crate) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
+    tools::require(&tools::for_inputs())?;
     let _lock = DirLock::acquire(&plan.out)?;
     let inputs = prepare(plan)?;
     check_packages(&plan.description, &inputs.base.disk, &inputs.dir)?;

@@ -8,6 +8,8 @@ shopt -s nullglob dotglob
 umask 022
 export DEBIAN_FRONTEND=noninteractive
 
+[ ! -f mirror.sh ] || sh mirror.sh
+
 packages=(./packages/*.deb)
 if [ -f packages.list ]; then
     mapfile -t -O "${#packages[@]}" packages <packages.list

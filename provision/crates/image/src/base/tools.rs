@@ -36,6 +36,26 @@ pub(crate) fn for_base() -> Vec<Tool> {
     tools
 }
 
+/// The inputs also serve the cloud templates, which need no QEMU, and Packer may be installed later.
+pub(crate) fn for_inputs() -> Vec<Tool> {
+    let mut tools = for_base();
+    tools.extend([("strip", "binutils"), ("ssh-keygen", "openssh-client")]);
+    tools
+}
+
+pub(crate) fn for_bake() -> Vec<Tool> {
+    let host = Architecture::HOST;
+    let emulator = if host == Architecture::Arm64 {
+        "qemu-system-arm"
+    } else {
+        "qemu-system-x86"
+    };
+    let mut tools = for_inputs();
+    tools.extend([(host.qemu(), emulator), ("packer", "packer")]);
+    tools.extend(host.required_firmware().map(|firmware| (firmware, "qemu-efi-aarch64")));
+    tools
+}
+
 pub(crate) fn require(tools: &[Tool]) -> Result<(), ImageError> {
     // Subprocesses are also searched in /usr/sbin. Joining leaves an absolute path as it is.
     let is_missing = |name: &str| first_file(&[&Path::new("/usr/sbin").join(name)], name).is_none();
@@ -47,5 +67,7 @@ pub(crate) fn require(tools: &[Tool]) -> Result<(), ImageError> {
     let error = ImageError::from(SubprocessError::MissingPackages {
         packages: packages.into_iter().collect(),
     });
-    Err(error.hint(Hint::text("install the packages of these names with apt")))
+    Err(error.hint(Hint::text(
+        "install the packages of these names with apt; HashiCorp also publishes Packer",
+    )))
 }
