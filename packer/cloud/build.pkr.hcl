@@ -11,13 +11,12 @@ build {
       "BUILDER=${lookup(local.prepared, "builder", "provision-image")}",
       "IMAGES=${local.images}",
       "IMAGE=${local.image_dir}",
-      "NAME=${local.image_name}",
       "SYSTEM=${var.debian_release == "" ? "debian-${local.debian_release}" : ""}",
       "CONFIG=${var.provision_file}",
       "ARCHIVE=${local.archive}-${source.type}.tar",
     ]
     inline = [
-      "\"$BUILDER\" stage --images \"$IMAGES\" --image \"$IMAGE\" --name \"$NAME\" $${SYSTEM:+--system \"$SYSTEM\"} $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$ARCHIVE\" 2>&1",
+      "\"$BUILDER\" stage --images \"$IMAGES\" --image \"$IMAGE\" $${SYSTEM:+--system \"$SYSTEM\"} $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$ARCHIVE\" 2>&1",
     ]
   }
 
@@ -27,10 +26,8 @@ build {
       "set -eu",
       # The first boot may still be installing keys and growing the disk.
       "cloud-init status --wait >/dev/null || true",
-      "mkdir -p ${local.staging} /run/provision",
+      "mkdir -p ${local.staging}",
       "chmod 1777 ${local.staging}",
-      # `provision image sysprep` resets a host only if this file marks it as an image build.
-      "touch /run/provision/bake",
     ]
   }
 
@@ -46,23 +43,23 @@ build {
   }
 
   provisioner "file" {
-    source      = var.holdfast_binary
+    source      = local.holdfast_binary
     destination = "${local.staging}/holdfast"
   }
 
   provisioner "file" {
-    source      = var.provision_binary
+    source      = local.provision_binary
     destination = "${local.staging}/provision"
   }
 
   provisioner "shell" {
     execute_command  = local.as_root
-    environment_vars = ["STAGING=${local.staging}", "USE_LOCAL_DISK=${var.use_local_disk}", "ACCEPT_NETWORK_STORAGE=${var.accept_network_storage}"]
+    environment_vars = ["NAME=${local.image_name}", "STAGING=${local.staging}", "USE_LOCAL_DISK=${var.use_local_disk}", "ACCEPT_NETWORK_STORAGE=${var.accept_network_storage}"]
     script           = "${path.root}/install.sh"
   }
 
   post-processor "manifest" {
-    output     = "target/images/${local.image_name}.cloud.json"
+    output     = "${local.top}target/images/${local.image_name}.cloud.json"
     strip_path = true
     custom_data = {
       architecture = var.architecture

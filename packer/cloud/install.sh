@@ -13,18 +13,17 @@ tar --extract --no-same-owner --touch --file description.tar
 
 # Debian's images update themselves, which would restart services on all members at the same time.
 systemctl mask --now apt-daily.timer apt-daily-upgrade.timer
+[ ! -f mirror.sh ] || sh mirror.sh
 apt_get update
 apt_get purge unattended-upgrades
 apt_get install less nano prometheus-node-exporter
 
 install --mode=0755 holdfast provision /usr/bin/
 install -D --mode=0640 provision.toml /etc/holdfast/provision.toml
-(cd system && find . -type f -exec install -D --mode=0644 {} /{} \;)
+mkdir -p /usr/lib/holdfast/provision.d
 printf '[node]\nuse_local_disk = %s\n[preflight]\naccept_network_storage = %s\n' "$USE_LOCAL_DISK" "$ACCEPT_NETWORK_STORAGE" \
     >/usr/lib/holdfast/provision.d/10-cloud.toml
-systemctl enable provision-first-boot.service provision-console.service
 
 bash ./install.sh
 cd /
-provision apply --root /
-provision image sysprep
+provision image install /etc/holdfast/provision.toml --name "$NAME" --yes

@@ -1,5 +1,10 @@
 locals {
-  prepared = try(jsondecode(file(abspath("${var.inputs}/inputs.json"))), {})
+  prepared = try(jsondecode(try(file(abspath("${var.inputs}/inputs.json")), file("../../${var.inputs}/inputs.json"))), {})
+
+  # Inputs that are not below the current directory are beside the directory packer.
+  top              = !fileexists(abspath("${var.inputs}/inputs.json")) && fileexists("../../${var.inputs}/inputs.json") ? "${path.root}/../../" : ""
+  holdfast_binary  = fileexists(abspath(var.holdfast_binary)) ? var.holdfast_binary : "${path.root}/../../${var.holdfast_binary}"
+  provision_binary = fileexists(abspath(var.provision_binary)) ? var.provision_binary : "${path.root}/../../${var.provision_binary}"
 
   images     = lookup(local.prepared, "images", "${path.root}/../../images")
   image_dir  = contains(["single", "cluster"], var.image) ? "${local.images}/${var.image}" : var.image
@@ -15,7 +20,7 @@ locals {
   cloud_name = "${local.plain_name}-${var.architecture}-${local.made_at}"
 
   # Both clouds may be built at the same time, so each adds its name.
-  archive = "${var.inputs}/cloud-${uuidv4()}"
+  archive = "${local.top}${var.inputs}/cloud-${uuidv4()}"
 
   # The staging directory in the guest; it is not part of the image.
   staging = "/tmp/bake"

@@ -1,5 +1,6 @@
 # The files that are uploaded. The defaults are the outputs of `make image-inputs`. Paths are relative to the directory in
 # which packer is called. Packer's functions resolve relative paths differently, so they get absolute ones.
+# Packer may also be called in this directory. A validation cannot refer to path.root, so elsewhere the paths must be set.
 
 variable "image" {
   type        = string
@@ -22,7 +23,7 @@ variable "holdfast_binary" {
   description = "The server, built for the image's release and stripped."
   default     = "target/images/bake/holdfast"
   validation {
-    condition     = fileexists(abspath(var.holdfast_binary))
+    condition     = fileexists(abspath(var.holdfast_binary)) || fileexists("../../${var.holdfast_binary}")
     error_message = "The holdfast_binary is missing: run `make image-inputs` or `provision image inputs`, or set -var holdfast_binary=FILE."
   }
 }
@@ -32,7 +33,7 @@ variable "provision_binary" {
   description = "The provisioner, built for the image's release and stripped."
   default     = "target/images/bake/provision"
   validation {
-    condition     = fileexists(abspath(var.provision_binary))
+    condition     = fileexists(abspath(var.provision_binary)) || fileexists("../../${var.provision_binary}")
     error_message = "The provision_binary is missing: run `make image-inputs` or `provision image inputs`, or set -var provision_binary=FILE."
   }
 }
