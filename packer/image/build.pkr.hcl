@@ -114,11 +114,15 @@ build {
   }
 }
 
-# Every lookup has a fallback, so that a missing input gives only the message of its variable. No `try` may
+# Every lookup has a fallback, so that a missing input gives only one message. No `try` may
 # contain a local: Packer 1.6 evaluates them in random order, and repeats only those that fail.
 locals {
   prepared = try(jsondecode(try(file(abspath("${var.inputs}/inputs.json")), file("../../${var.inputs}/inputs.json"))), {})
   inputs   = lookup(local.prepared, "dir", var.inputs)
+
+  # A validation block cannot find files relative to the template. This fails instead, with the text in its message.
+  has_inputs = distinct([for name in lookup(local.prepared, "files", ["/nonexistent"]) : fileexists(name)]) == distinct([true])
+  assertion  = local.has_inputs ? "" : file("/ -- The inputs are missing: run `provision image inputs`, or `make image-inputs` in a checkout")
 
   base_image       = var.base_image != "" ? var.base_image : lookup(local.prepared, "base_image", "none")
   base_checksum    = var.base_checksum != "" ? var.base_checksum : var.base_image != "" ? "none" : lookup(local.prepared, "base_checksum", "none")
@@ -186,10 +190,6 @@ variable "inputs" {
   type        = string
   description = "The directory that `provision image inputs` has prepared. A relative one may also be beside the directory packer."
   default     = "target/images/bake"
-  validation {
-    condition     = try(distinct([for file in jsondecode(try(file(abspath("${var.inputs}/inputs.json")), file("../../${var.inputs}/inputs.json"))).files : fileexists(file)]) == distinct([true]), false)
-    error_message = "The inputs are missing: run `make image-inputs`, or `provision image inputs` without the sources."
-  }
 }
 
 variable "output_dir" {

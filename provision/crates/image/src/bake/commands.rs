@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use provision_base::hint::Hint;
 use provision_base::progress::note;
 use serde_json::json;
 
@@ -30,6 +31,12 @@ pub(crate) fn build(arguments: &BuildArguments, output: &Output) -> Result<(), I
 
 pub(crate) fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError> {
     let template = &arguments.template;
+    if template.is_relative() && !template.exists() && std::env::current_dir().is_ok_and(|dir| dir.ends_with(template))
+    {
+        let remedy = Hint::text("run this command in the directory that contains packer");
+        return Err(ImageError::invalid(template, "is the current directory").hint(remedy));
+    }
+
     if !template.exists() && built_in::export(Path::new(""), template)? > 0 {
         note("inputs", format!("Wrote the Packer template to {}", template.display()));
     }

@@ -144,6 +144,23 @@ fn missing_input_gives_one_message_that_names_the_command() {
 }
 
 #[test]
+fn image_template_finds_its_inputs_from_any_directory() {
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
+    let (inputs, top) = (
+        DummyInputs::new(),
+        tempfile::tempdir().expect("a directory can be made"),
+    );
+    crate::description::built_in::write_template(&top.path().join("packer/image")).expect("it can be written");
+    fs::create_dir_all(top.path().join("target/images")).expect("it can be made");
+    std::os::unix::fs::symlink(inputs.dir.path(), top.path().join("target/images/bake")).expect("it can be made");
+
+    let validate = packer::command()
+        .arg("validate")
+        .arg(top.path().join("packer/image/build.pkr.hcl"));
+    validate.run().expect("the template is valid");
+}
+
+#[test]
 fn image_template_takes_prepared_values_unless_variables_replace_them() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
