@@ -626,11 +626,7 @@ impl SpanKind<'_> {
 /// Whether the checkout contains this path, either relative to its root or as the end of a longer path. Build output is
 /// not checked. Files that are installed on a host are in `templates` or are generated.
 fn has_path(span: &str) -> bool {
-    let made = [
-        "provision.toml",
-        "cluster.toml",
-        "CHANGELOG.md",
-    ];
+    let made = ["provision.toml", "cluster.toml", "CHANGELOG.md"];
     span.starts_with("target/")
         || made.contains(&span)
         || tree().iter().any(|path| path.ends_with(span.trim_end_matches('/')))

@@ -53,9 +53,6 @@ pub(crate) struct StageArguments {
     /// The directory of the image description
     #[arg(long)]
     image: PathBuf,
-    /// Ignored; the cloud templates pass it
-    #[arg(long = "name")]
-    _name: Option<String>,
     /// Replaces the configuration of the description
     #[arg(long)]
     provision_file: Option<PathBuf>,
