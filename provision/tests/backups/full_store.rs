@@ -72,7 +72,7 @@ impl Store {
             if !self.accepts(&key(number)) {
                 break;
             }
-            block_on(wait_for_guard(&self.client()));
+            block_on(async { wait_for_guard(&self.client()).await });
         }
         self.put_many("/other/", 2);
     }
