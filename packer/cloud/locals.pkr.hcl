@@ -2,7 +2,7 @@ locals {
   prepared = try(jsondecode(try(file(abspath("${var.inputs}/inputs.json")), file("../../${var.inputs}/inputs.json"))), {})
 
   # Inputs that are not below the current directory are beside the directory packer.
-  top              = !fileexists(abspath("${var.inputs}/inputs.json")) && fileexists("../../${var.inputs}/inputs.json") ? "${path.root}/../../" : ""
+  top              = fileexists(abspath("${var.inputs}/inputs.json")) ? "" : fileexists("../../${var.inputs}/inputs.json") ? "${path.root}/../../" : ""
   holdfast_binary  = fileexists(abspath(var.holdfast_binary)) ? var.holdfast_binary : "${path.root}/../../${var.holdfast_binary}"
   provision_binary = fileexists(abspath(var.provision_binary)) ? var.provision_binary : "${path.root}/../../${var.provision_binary}"
 
