@@ -18,9 +18,10 @@ use crate::bake::configuration::check_configuration;
 use crate::bake::download::check_packages;
 use crate::bake::finish::{self, FinishArguments};
 use crate::bake::packer::{self, FinishOptions, PreparedInputs};
+use crate::bake::quick_boot;
 use crate::bake::template;
 use crate::base::{self, BaseFiles, tools};
-use crate::description::{BaseSystem, ImageDescription};
+use crate::description::ImageDescription;
 use crate::support::accelerator::Accelerator;
 use crate::support::activity;
 use crate::support::architecture::Architecture;
@@ -36,13 +37,6 @@ use crate::vm::guest::SshKey;
 const PACKER_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Part of the build stamp: increase it when the build procedure changes.
 const RECIPE_VERSION: &str = "3";
-
-/// A base system with this unit can boot just far enough for a bake.
-const BAKE_TARGET: &str = "holdfast-bake.target";
-/// The guest of a bake runs only the image's own code, as root, and none of these settings stays in the image. They halve
-/// its CPU time under emulation, mostly because QEMU translates a library again for each random address.
-const WITHOUT_HARDENING: &str =
-    "norandmaps nokaslr no5lvl mitigations=off init_on_alloc=0 lsm=lockdown audit=0 cryptomgr.notests";
 
 /// The inputs and options of an image build.
 #[derive(Debug)]
@@ -162,7 +156,7 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
         system: plan.description.system.name.clone(),
         base_image: base.disk.clone(),
         base_checksum: format!("sha256:{}", digest::of_file(&base.disk)?),
-        quick_boot: quick_boot(&plan.description.system, &base),
+        quick_boot: quick_boot::qemu_arguments(&plan.description.system, &base),
         accelerator: accelerator.name().to_owned(),
         qemu_binary: host.qemu().to_owned(),
         machine_type: host.machine().to_owned(),
@@ -178,20 +172,6 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
         key,
         prepared,
     })
-}
-
-/// QEMU's arguments that bypass the boot loader and the services that a bake does not need, if the system allows that.
-fn quick_boot(system: &BaseSystem, base: &BaseFiles) -> Vec<String> {
-    if !system.file(&format!("etc/systemd/system/{BAKE_TARGET}")).exists() || !base.initrd.exists() {
-        return Vec::new();
-    }
-    let command_line = format!(
-        "root=LABEL=root rw fsck.mode=skip console=ttyAMA0 console=ttyS0 net.ifnames=0 quiet {WITHOUT_HARDENING} \
-         systemd.unit={BAKE_TARGET}"
-    );
-    let [kernel, initrd] = [&base.kernel, &base.initrd].map(|path| path.display().to_string());
-    let arguments = ["-kernel", &kernel, "-initrd", &initrd, "-append", &command_line];
-    arguments.map(str::to_owned).to_vec()
 }
 
 /// Copies a binary into `dir` without its symbols.

@@ -6,6 +6,7 @@ pub(crate) mod configuration;
 pub(crate) mod download;
 pub(crate) mod finish;
 pub(crate) mod packer;
+mod quick_boot;
 pub(crate) mod stage;
 mod template;
 #[cfg(test)]

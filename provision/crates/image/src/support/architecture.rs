@@ -64,10 +64,10 @@ impl Architecture {
     }
 
     /// The emulated CPU model for a bake, in which an image's script may run any program. Debian 13 kernels crash under
-    /// emulation without cx16=off.
+    /// emulation without cx16=off. The other features are slow to emulate, and no program requires them.
     pub(crate) fn emulated_cpu_for_bake(self) -> &'static str {
         match self {
-            Self::Amd64 => "max,cx16=off",
+            Self::Amd64 => "max,cx16=off,erms=off,fsrm=off,pku=off,smap=off,svm=off",
             Self::Arm64 => "max",
         }
     }
