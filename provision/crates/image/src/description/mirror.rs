@@ -1,5 +1,8 @@
 //! Validates the keys `mirror` and `security_mirror` of an `image.toml`.
 
+use std::net::Ipv6Addr;
+use std::num::NonZeroU16;
+
 use serde::{Deserialize, Serialize};
 
 /// The URLs of Debian's two archives, without trailing slashes.
@@ -56,12 +59,24 @@ fn parse_url(key: &'static str, text: &str) -> Result<String, MirrorError> {
         return Err(MirrorError::Credentials(key));
     }
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._~:/%+[]".contains(letter);
-    let starts_host = |letter: char| letter.is_ascii_alphanumeric() || letter == '[';
     match text.split_once("://") {
-        Some(("http" | "https", rest)) if rest.starts_with(starts_host) && rest.chars().all(is_allowed) => {
+        Some(("http" | "https", rest)) if starts_with_server(rest) && rest.chars().all(is_allowed) => {
             Ok(text.trim_end_matches('/').to_owned())
         }
         _ => Err(MirrorError::NotUrl(key)),
+    }
+}
+
+/// Whether the text begins with `HOST` or `HOST:PORT`, followed by a path or by nothing.
+fn starts_with_server(text: &str) -> bool {
+    let server = text.split('/').next().unwrap_or_default();
+    let host = match server.rsplit_once(':') {
+        Some((host, port)) if port.parse::<NonZeroU16>().is_ok() => host,
+        _ => server,
+    };
+    match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(address) => address.parse::<Ipv6Addr>().is_ok(),
+        None => host.starts_with(char::is_alphanumeric) && !host.contains([':', '[', ']']),
     }
 }
 
@@ -96,6 +111,10 @@ mod tests {
         for (keys, expected) in [
             ("system = 'debian-12'", ["http://a/main", "http://a/fixes"]),
             (
+                "mirror = 'http://[::1]:3142/debian'",
+                ["http://[::1]:3142/debian", "http://[::1]:3142/debian-security"],
+            ),
+            (
                 "mirror = 'https://b/debian/'",
                 ["https://b/debian", "https://b/debian-security"],
             ),
@@ -109,6 +128,9 @@ mod tests {
     fn invalid_mirrors_are_rejected() {
         for (keys, expected) in [
             ("mirror = 'b/debian'", "must be a URL"),
+            ("mirror = 'http://b:80800/debian'", "must be a URL"),
+            ("mirror = 'http://http://b/debian'", "must be a URL"),
+            ("mirror = 'http://[::1/debian'", "must be a URL"),
             ("mirror = 'http:///debian'", "must be a URL"),
             ("mirror = 'http://$HOST/debian'", "must be a URL"),
             ("mirror = 'http://b/debian trixie main'", "must be a URL"),
