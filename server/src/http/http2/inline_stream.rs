@@ -177,8 +177,9 @@ impl InlineStream {
 
     /// Makes as much progress as possible; returns whether the stream has ended.
     pub(super) fn drive(&mut self, connection: &mut Connection) -> bool {
-        // Clear the flag first, so that any wakeup from now on schedules the stream again.
-        self.stream_waker.is_scheduled.store(false, Ordering::Release);
+        // Clear the flag first, so that any wakeup from now on schedules the stream again. A waker that found the flag
+        // set has sent no command, so only this swap makes its writes visible here. A store would not.
+        self.stream_waker.is_scheduled.swap(false, Ordering::AcqRel);
         let waker = self.waker.clone();
         let mut context = Context::from_waker(&waker);
         // This comes first, so that a deleted user gets no later events.

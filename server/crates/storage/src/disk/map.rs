@@ -94,14 +94,9 @@ mod tests {
     fn released_pages_leave_rss_and_stay_readable() {
         const BYTES: usize = 64 << 20;
         let resident = || {
-            let pages: usize = std::fs::read_to_string("/proc/self/statm")
-                .unwrap()
-                .split(' ')
-                .nth(1)
-                .unwrap()
-                .parse()
-                .unwrap();
-            pages * 4096
+            let status = std::fs::read_to_string("/proc/self/status").unwrap();
+            let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+            size.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10
         };
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&vec![7; BYTES], 0).unwrap();

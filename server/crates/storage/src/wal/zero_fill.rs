@@ -30,7 +30,7 @@ pub enum ZeroFillMode {
 /// Bytes of zeros written in one step. Writing and syncing them takes about as long as a sync of the log.
 const STEP_BYTES: u64 = 256 << 10;
 
-/// Zero filling starts at an offset that is a multiple of this size, the page size of the kernel's page cache.
+/// Zero filling starts at an offset that is a multiple of this size, the usual size of a file system block.
 const PAGE_SIZE: u64 = 4096;
 
 /// Writes zeros to the active and the next segment.

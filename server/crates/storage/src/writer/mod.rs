@@ -6,6 +6,7 @@ mod open;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock, Weak};
 
 use self::buckets::rewrite_buckets;
@@ -142,6 +143,9 @@ impl Store {
         self.failed = true;
         let transaction = self.committed.transaction() + 1;
         self.readers.retain(|(_, state)| state.strong_count() > 0);
+        // `strong_count` is a relaxed load. The fence pairs with the release in `Arc::drop`, so that the last reads of a
+        // finished reader happen before its pages are overwritten.
+        fence(Ordering::Acquire);
         let readers: Vec<u64> = self.readers.iter().map(|reader| reader.0).collect();
         self.free.release_pending(transaction, &readers);
         let previous = self.committed.clone();

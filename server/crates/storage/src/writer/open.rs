@@ -26,7 +26,10 @@ impl Store {
         }
         let file = open_file(disk, path, OpenMode::Read)?;
         let size = file_size(&*file, path)?;
-        if size > PAGES_MIN * u64::from(PAGE_SIZE) {
+        // bbolt's pages have the size of the kernel's, which can be 16 or 64 KiB on arm64.
+        let has_initial_size = size <= PAGES_MIN * u64::from(PAGE_SIZE)
+            || [16 << 10, 64 << 10].map(|page| PAGES_MIN * page).contains(&size);
+        if !has_initial_size {
             return Ok(true);
         }
         let mut bytes = vec![0; size as usize];

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use storage::disk::real::RealDisk;
+use storage::page::Meta;
 use storage::{BackupReader, Batch, Committed, DefragPass, PAGE_SIZE, StorageError, Store, check, open_read_only};
 
 const BUCKETS: [&str; 3] = ["key", "lease", "meta"];
@@ -34,6 +35,18 @@ impl Fixture {
         Store::create(self.disk.clone(), &self.path()).expect("created")
     }
 
+    /// An empty file as etcd creates it under a kernel with this page size.
+    fn create_with_page_size(&self, page_size: u32) -> Store {
+        drop(self.create());
+        let mut file = Vec::new();
+        for page in std::fs::read(self.path()).expect("a file").chunks(PAGE_SIZE as usize) {
+            file.extend(Meta::decode(page).map_or_else(|| page.to_vec(), |meta| Meta { page_size, ..meta }.encode()));
+            file.resize(file.len().next_multiple_of(page_size as usize), 0);
+        }
+        std::fs::write(self.path(), file).expect("written");
+        self.open().expect("opened")
+    }
+
     fn open(&self) -> Result<Store, StorageError> {
         Store::open(self.disk.clone(), &self.path())
     }
@@ -52,7 +65,7 @@ fn put_all<K: AsRef<[u8]>>(store: &mut Store, pairs: impl Iterator<Item = (K, Ve
 fn compare_open(committed: &Committed, model: &Model) {
     let free = committed.size() - committed.size_in_use();
     let unreached = check(committed).expect("a valid file").free_pages;
-    assert_eq!(free, unreached * u64::from(PAGE_SIZE));
+    assert_eq!(free, unreached * u64::from(committed.meta().page_size));
     compare(committed, model);
 }
 
@@ -133,9 +146,12 @@ proptest! {
     /// [D15], [D16]: the workload includes readers of old states and abandoned batches. The whole file is checked after
     /// each commit.
     #[test]
-    fn committed_state_matches_the_model(steps in prop::collection::vec(step(), 1..400)) {
+    fn committed_state_matches_the_model(
+        steps in prop::collection::vec(step(), 1..400),
+        page_size in prop_oneof![4 => Just(PAGE_SIZE), 1 => Just(16_u32 << 10), 1 => Just(64_u32 << 10)],
+    ) {
         let fixture = Fixture::new();
-        let mut store = Some(fixture.create());
+        let mut store = Some(fixture.create_with_page_size(page_size));
         let mut batch = Batch::new();
         let mut model = Model::new();
         let mut durable = Model::new();
@@ -199,6 +215,19 @@ proptest! {
                 compare_open(reader, model);
             }
         }
+    }
+}
+
+#[test]
+fn unwritten_first_pages_of_any_size_are_no_database() {
+    let fixture = Fixture::new();
+    for (kibibytes, exists) in [(16, false), (32, true), (64, false), (256, false), (512, true)] {
+        std::fs::write(fixture.path(), vec![0; kibibytes << 10]).unwrap();
+        assert_eq!(
+            Store::exists(&RealDisk, &fixture.path()).unwrap(),
+            exists,
+            "{kibibytes} KiB"
+        );
     }
 }
 
