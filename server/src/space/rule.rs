@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use mvcc::{MvccError, ReadError, Revision, View};
+use mvcc::{Event, MvccError, ReadError, Revision, View};
 use proto::holdfastpb::{QuotaRecord, StoreSizes};
 
 use super::directories::{Directory, DirectoryTable, Size, directories_of};
@@ -27,6 +27,8 @@ const LOW_SPACE_PERCENT: u64 = 70;
 const TOLERANCE_PERCENT: u64 = 2;
 /// The history of a directory may double before it counts as grown, by at most the store's size divided by this.
 const VARIATION_DIVISOR: u64 = 50;
+/// Twice the entries that may wait to be applied. Reading this many records takes milliseconds.
+pub(super) const COUNTED_RECORDS_MAX: usize = 10_000;
 
 /// The quota in bytes, and the amounts that follow from it.
 #[derive(Debug, Clone, Copy)]
@@ -112,6 +114,9 @@ impl Growth {
     }
 
     /// Adds the writes that are not counted yet. They are read from the history, so a restart or a snapshot loses none.
+    ///
+    /// Writes wait meanwhile, and a scan can be days old after a restart or reload. So a call ends with the revision in
+    /// which it reaches [`COUNTED_RECORDS_MAX`]. Later calls continue, until the record is replaced or expires.
     pub(super) fn count_writes(&mut self, view: &View) -> Result<(), MvccError> {
         let first = self.counted.max(view.compact_revision().unwrap_or_default()).next();
         let events = match view.history(first) {
@@ -120,8 +125,13 @@ impl Growth {
             Err(ReadError::Fatal(error)) => return Err(error),
         };
 
-        for event in events {
-            let pair = event?.pair;
+        for (number, event) in events.enumerate() {
+            let Event { position, pair, .. } = event?;
+            if number >= COUNTED_RECORDS_MAX && position.revision > self.counted {
+                return Ok(());
+            }
+            self.counted = position.revision;
+
             let bytes = (pair.key().len() + pair.value().len()) as u64;
             let size = Size::of_record(bytes, pair.version > 1);
             self.sizes.add_record(pair.key(), size);

@@ -275,3 +275,25 @@ impl Cluster {
             .collect()
     }
 }
+
+#[test]
+fn writes_since_an_old_scan_are_counted_in_bounded_steps() {
+    let mut replica = Replica::new();
+    let scanned = scan(Quota(QUOTA), &replica.machine.view(), &QuotaRecord::default(), None, 0);
+    let mut growth = Growth::new(&Arc::new(scanned.unwrap().record)).unwrap();
+    let records = rule::COUNTED_RECORDS_MAX as u64 / 5 * 3;
+    for _revision in 0..3 {
+        let mut change = replica.machine.store().write_txn();
+        for key in 0..records {
+            change.put(&key.to_be_bytes(), b"", None);
+        }
+        change.finish();
+    }
+
+    // The limit is reached within the second revision.
+    let (before, revision_bytes) = (growth.used(), records * directories::Size::of_record(8, false).total);
+    for revisions in [2, 3, 3] {
+        growth.count_writes(&replica.machine.view()).unwrap();
+        assert_eq!(growth.used() - before, revisions * revision_bytes);
+    }
+}
