@@ -1,9 +1,6 @@
 //! Client connections of the tools, configured with etcdctl's flags and variables.
 
-use std::fs::File;
 use std::future::Future;
-use std::io::{self, BufRead, BufReader, IsTerminal, Write};
-use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -12,15 +9,14 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use holdfast_server::config::{DiscoveryTls, duration};
 use holdfast_server::for_tools::{ClientTimeouts, DialError, DialTarget, clock, error_chain};
-use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use proto::etcdserverpb::AuthenticateRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::CommandError;
 use super::host::{self, HostDefaults};
+use super::{CommandError, password};
 
 /// The defaults of `--keepalive-time` and `--keepalive-timeout`.
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -44,7 +40,7 @@ pub(super) struct ClientArguments {
     /// Key of the client certificate.
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// User name. Without a password here or in --password, the password is prompted for on a terminal.
+    /// User name. Without a password here or in --password, the password is read from standard input.
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
     /// Password of the user.
@@ -103,7 +99,7 @@ pub(super) struct ClientArguments {
     /// No effect; the tools have no debug log.
     #[arg(long = "debug", hide_short_help = true)]
     _debug: bool,
-    /// The password that was typed at the prompt.
+    /// The password that was typed at the prompt, or read from standard input.
     #[arg(skip)]
     typed_password: OnceLock<Option<String>>,
 }
@@ -159,15 +155,20 @@ impl ClientArguments {
         }
     }
 
-    /// Checks all endpoints and their certificate files, and prompts for the password if it is missing.
+    /// Checks all endpoints and their certificate files, and reads the password if it is missing.
     pub(super) fn prepare(&self) -> Result<(), CommandError> {
+        self.prepare_with(password::read_or_prompt)
+    }
+
+    /// Like [`ClientArguments::prepare`], for a tool that has its own use for standard input.
+    pub(super) fn prepare_with(&self, read_password: fn(&str) -> Option<String>) -> Result<(), CommandError> {
         if self.endpoints().is_empty() {
             return Err(CommandError::usage("--endpoints is empty"));
         }
         for endpoint in self.endpoints() {
             self.target(endpoint)?;
         }
-        self.user().map(drop)
+        self.user_with(read_password).map(drop)
     }
 
     /// Whether a password or a token is sent to the members.
@@ -280,6 +281,10 @@ impl ClientArguments {
     }
 
     fn user(&self) -> Result<Option<(&str, &str)>, CommandError> {
+        self.user_with(password::read_or_prompt)
+    }
+
+    fn user_with(&self, read_password: fn(&str) -> Option<String>) -> Result<Option<(&str, &str)>, CommandError> {
         match (self.user.as_ref().filter(|_| self.can_log_in()), &self.password) {
             (None, _) => Ok(None),
             // As in etcdctl, an empty --password does not hide the one in --user.
@@ -287,7 +292,7 @@ impl ClientArguments {
             (Some(name), Some(password)) => Ok(Some((name, password))),
             (Some(user), None) => match user.split_once(':') {
                 Some(user) => Ok(Some(user)),
-                None => match self.typed_password.get_or_init(|| prompt_password(user)) {
+                None => match self.typed_password.get_or_init(|| read_password(user)) {
                     Some(password) => Ok(Some((user, password))),
                     None => Err(CommandError::usage(format!(
                         "--user={user}: missing password; set ETCDCTL_PASSWORD, use --password, or run this on a terminal"
@@ -394,28 +399,6 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
         return Err("expected more than zero, such as 5s".to_owned());
     }
     Ok(timeout)
-}
-
-/// Reads a password from the terminal without echo; `None` if nobody would see the prompt.
-pub(super) fn prompt_password(user: &str) -> Option<String> {
-    let terminal = if io::stdin().is_terminal() {
-        File::from(io::stdin().as_fd().try_clone_to_owned().ok()?)
-    } else if io::stderr().is_terminal() {
-        // Standard input may carry a value.
-        File::open("/dev/tty").ok()?
-    } else {
-        return None;
-    };
-    let original = tcgetattr(&terminal).ok()?;
-    let mut silent = original.clone();
-    silent.local_flags.remove(LocalFlags::ECHO);
-    silent.local_flags.insert(LocalFlags::ECHONL);
-    tcsetattr(&terminal, SetArg::TCSANOW, &silent).ok()?;
-    // Ignore a write error, because the password can be typed even if the prompt cannot be shown.
-    let _ = write!(io::stderr(), "Password of {user}: ");
-    let line = BufReader::new(&terminal).lines().next();
-    tcsetattr(&terminal, SetArg::TCSANOW, &original).ok()?;
-    line?.ok()
 }
 
 /// Runs a tool's client calls to completion.

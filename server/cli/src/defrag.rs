@@ -55,6 +55,7 @@ pub(super) fn run(arguments: &Arguments, matches: &ArgMatches) -> Result<String,
     let Some(data_dir) = stopped_member(arguments, matches)? else {
         return maintenance::defrag(&arguments.common, arguments.cluster);
     };
+    crate::file_kind::require_data_dir(&data_dir)?;
     let path = DataDirPaths::in_dir(&data_dir, None).db;
     let roots = vec![data_dir];
     let disk: Arc<dyn Disk> = Arc::new(OwnerPreservingDisk { roots });

@@ -8,6 +8,7 @@ use storage::disk::real::RealDisk;
 use storage::open_read_only;
 
 use super::output_format::{self, Column, ColumnValue, OutputFormat};
+use super::snapshot::file::SnapshotFile;
 use super::{CommandError, ToolExit, host};
 
 /// Print the hash of a stopped member's keys, to compare members.
@@ -32,7 +33,11 @@ pub(crate) struct Arguments {
 
 pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
     let path = match arguments.file {
-        Some(file) => file,
+        Some(file) => {
+            // If it is another kind of file, this error says which.
+            SnapshotFile::open(&RealDisk, &file)?;
+            file
+        }
         None => host::data_paths(arguments.data_dir.as_deref(), None)?.db,
     };
     if arguments.rev < 0 {

@@ -54,6 +54,7 @@ pub fn is_managed(data_dir: &Path) -> bool {
 /// The directories that the flags name, or else those of this host's member.
 pub(super) fn data_paths(data_dir: Option<&Path>, wal_dir: Option<&Path>) -> Result<DataDirPaths, CommandError> {
     if let Some(data_dir) = data_dir {
+        crate::file_kind::require_data_dir(data_dir)?;
         return Ok(DataDirPaths::in_dir(data_dir, wal_dir));
     }
     let host = defaults()?;

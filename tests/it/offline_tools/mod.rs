@@ -4,6 +4,7 @@
 mod check;
 mod command_line;
 mod defrag;
+mod file_kinds;
 mod hashkv;
 mod inspect;
 mod ownership;

@@ -325,7 +325,7 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
             assert_contains(&error, expected);
         }
     };
-    for size in [0, 1, 511, 4096, length / 2 / 4096 * 4096, length - 32, length - 1] {
+    for size in [1, 511, 4096, length / 2 / 4096 * 4096, length - 32, length - 1] {
         check(&backup[..size], TRUNCATED);
     }
     for size in [32, 544, length - 512, length - 4096] {

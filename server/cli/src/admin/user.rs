@@ -10,9 +10,8 @@ use proto::etcdserverpb::{
 };
 
 use super::{CommonArguments, Session};
-use crate::client::prompt_password;
 use crate::kv::output::JsonObject;
-use crate::{CommandError, ToolExit};
+use crate::{CommandError, ToolExit, password};
 
 /// Add, change and list users.
 #[derive(clap::Args)]
@@ -63,7 +62,7 @@ enum Command {
 
 #[derive(clap::Args)]
 struct PasswordInput {
-    /// With false, read the password from standard input instead of prompting.
+    /// With false, read the password only once, and without a prompt.
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value_t = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     interactive: bool,
 }
@@ -71,15 +70,17 @@ struct PasswordInput {
 impl PasswordInput {
     fn read(&self, name: &str) -> Result<String, CommandError> {
         let password = if self.interactive {
-            prompt_password(name)
+            password::read_or_prompt(name)
         } else {
-            std::io::stdin().lines().next().and_then(Result::ok)
+            password::read()
         };
         let password = password.filter(|it| !it.is_empty()).ok_or_else(|| {
             CommandError::usage("missing password; type it on a terminal, or pipe it in with --interactive=false")
         })?;
-        if self.interactive && prompt_password(&format!("{name} again")).as_ref() != Some(&password) {
-            return Err(CommandError::usage("the two passwords differ"));
+        if self.interactive && password::read_or_prompt(&format!("{name} again")).as_ref() != Some(&password) {
+            return Err(CommandError::usage(
+                "the two passwords differ; give the password twice, or once with --interactive=false",
+            ));
         }
         Ok(password)
     }
@@ -95,23 +96,34 @@ fn parse_password(text: &str) -> Result<String, &'static str> {
 
 pub(crate) fn run(arguments: Arguments) -> Result<String, ToolExit> {
     let Arguments { command, common } = arguments;
-    Ok(common.run(async |session| execute(session, command).await)?)
+    // As in etcdctl, the new password comes before that of --user.
+    let entered = match &command {
+        Command::Add {
+            name,
+            no_password: false,
+            new_user_password: None,
+            input,
+        } if !name.contains(':') => input.read(name)?,
+        Command::Passwd { name, input } => input.read(name)?,
+        _ => String::new(),
+    };
+    Ok(common.run(async |session| execute(session, command, entered).await)?)
 }
 
-async fn execute(session: &Session<'_>, command: Command) -> Result<String, CommandError> {
+async fn execute(session: &Session<'_>, command: Command, entered_password: String) -> Result<String, CommandError> {
     let mut client = AuthClient::new(session.channel());
     match command {
         Command::Add {
             name,
             no_password,
             new_user_password,
-            input,
+            ..
         } => {
             let (name, password) = match (new_user_password, name.split_once(':')) {
                 _ if no_password => (&*name, String::new()),
                 (Some(password), _) => (&*name, password),
                 (None, Some((name, password))) => (name, password.to_owned()),
-                (None, None) => (&*name, input.read(&name)?),
+                (None, None) => (&*name, entered_password),
             };
             let has_empty_password = password.is_empty() && !no_password;
             let request = session.request(AuthUserAddRequest {
@@ -159,9 +171,9 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 &JsonObject::response(list.header.as_ref()).texts("users", &list.users),
             ))
         }
-        Command::Passwd { name, input } => {
+        Command::Passwd { name, .. } => {
             let request = session.request(AuthUserChangePasswordRequest {
-                password: input.read(&name)?,
+                password: entered_password,
                 name,
                 ..AuthUserChangePasswordRequest::default()
             });

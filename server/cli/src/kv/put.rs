@@ -13,7 +13,7 @@ use super::responses::KvResponse;
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::kv_client;
 use crate::output_format::OutputArguments;
-use crate::{CommandError, ToolExit};
+use crate::{CommandError, ToolExit, password};
 
 /// Write a key.
 ///
@@ -53,10 +53,12 @@ pub(crate) struct Assignment {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
     let mut request = arguments.assignment.request()?;
-    // Report wrong flags, and prompt for the password, before the value is typed.
-    arguments.client.prepare()?;
     if arguments.assignment.lacks_value() {
+        // Report wrong flags, and prompt for the password, before the value is typed. All of a pipe is the value.
+        arguments.client.prepare_with(password::prompt)?;
         request.value = read_value()?.into();
+    } else {
+        arguments.client.prepare()?;
     }
     let key = request.key.clone();
     let call = async |connection: &Connection| kv_client(connection).put(connection.request(request)).await;

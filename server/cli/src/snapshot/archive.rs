@@ -13,7 +13,7 @@ use state_machine::LogPosition;
 use storage::StorageError;
 use timespec::timeline::{ClockId, ClockReading, LocateError, Timeline};
 
-use crate::CommandError;
+use crate::{CommandError, file_kind};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// `raftpb.EntryNormal`
@@ -260,7 +260,8 @@ fn for_each_message(
             return Err(CommandError::usage(text));
         }
         let mut content = fs::read(path).map_err(StorageError::io("read", path))?;
-        if content.starts_with(&GZIP_MAGIC) {
+        let is_compressed = content.starts_with(&GZIP_MAGIC);
+        if is_compressed {
             let mut plain = Vec::new();
             let read = MultiGzDecoder::new(&content[..]).read_to_end(&mut plain);
             read.map_err(|error| damaged(&error))?;
@@ -269,6 +270,12 @@ fn for_each_message(
         let mut content = Bytes::from(content);
         while !content.is_empty() {
             let message = PastLogResponse::decode_length_delimited(&mut content);
+            if message.is_err()
+                && !is_compressed
+                && let Some(error) = file_kind::explain(path, "a segment of the log archive")
+            {
+                return Err(error);
+            }
             if visit(path, &message.map_err(|error| damaged(&error))?)?.is_break() {
                 return Ok(());
             }

@@ -49,6 +49,7 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    crate::file_kind::require_data_dir(&arguments.data_dir)?;
     let original = DataDirPaths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
     let new = SnapshotWriter::create(&arguments.output)?;
 

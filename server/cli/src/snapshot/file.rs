@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 use storage::StorageError;
 use storage::disk::{Disk, File, OpenMode, parent_dir};
 
-use crate::CommandError;
+use crate::{CommandError, file_kind};
 
 /// The standard output of this process.
 const STANDARD_OUTPUT: &str = "/proc/self/fd/1";
@@ -47,6 +47,7 @@ impl SnapshotFile {
         let file = disk
             .open(path, OpenMode::Read)
             .map_err(StorageError::io("open", path))?;
+        file_kind::require_database(disk, &*file, path)?;
         let size = file.size().map_err(StorageError::io("measure", path))?;
         Ok(SnapshotFile {
             path: path.to_owned(),

@@ -537,7 +537,7 @@ mod tests {
         let cut = "/backup has no hash at its end: ";
         check(&|file, size| file.set_size(size - 1).unwrap(), cut);
         check(&|file, size| file.set_size(size - 32).unwrap(), cut);
-        check(&|file, _| file.set_size(0).unwrap(), cut);
+        check(&|file, _| file.set_size(0).unwrap(), "/backup is an empty file");
     }
 
     #[test]

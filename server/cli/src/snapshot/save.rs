@@ -60,6 +60,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
 
 /// Copies the newest state of a stopped member's database.
 fn copy(data_dir: &Path, new: SnapshotWriter) -> Result<(), CommandError> {
+    crate::file_kind::require_data_dir(data_dir)?;
     let path = DataDirPaths::in_dir(data_dir, None).db;
     let (committed, _lock) = open_read_only(&RealDisk, &path)?;
     storage::check(&committed)?;

@@ -13,7 +13,7 @@ use crate::kv::REQUEST_BYTES_MAX;
 use crate::kv::output::print_line;
 use crate::kv::responses::KvResponse;
 use crate::output_format::OutputArguments;
-use crate::{CommandError, ToolExit};
+use crate::{CommandError, ToolExit, password};
 
 const EXAMPLE: &str = r#"Example:
   printf '%s\n' 'value("lamp") = "off"' '' 'put lamp on' '' 'get lamp' '' | holdfast txn"#;
@@ -37,8 +37,11 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
-    // Report wrong flags, and prompt for the password, before the transaction is typed.
-    arguments.client.prepare()?;
+    // Report wrong flags, and prompt for the password, before the transaction is typed. Without a terminal, the password
+    // is the first line, as in etcdctl.
+    arguments
+        .client
+        .prepare_with(|user| password::prompt(user).or_else(password::read))?;
     let mut input = Input {
         reader: BufReader::with_capacity(1 << 16, io::stdin().lock()),
         line_number: 0,
