@@ -20,7 +20,7 @@ use std::sync::mpsc::Sender;
 use std::thread::JoinHandle;
 
 use consensus::{ConfState, Node as Consensus, NodeId};
-use member::{ApplyStartState, CheckpointFile, CopyMarker, DamageMarker, Journal};
+use member::{ApplyStartState, CheckpointFile, CopyMarker, DamageMarker, Journal, Origin};
 use state_machine::StateMachine;
 use storage::DAMAGE_ADVICE;
 use storage::disk::Disk;
@@ -68,6 +68,7 @@ impl Node {
         let opened = data_dir::open(config, disk, &querier)?;
         let paths = data_paths(config);
         ext4_fast_commit::warn_if_affected(&paths);
+        let origin = Origin::open(disk.clone(), &paths, &opened.initial, &opened.machine.view())?;
         let OpenedDataDir {
             identity,
             store,
@@ -96,7 +97,7 @@ impl Node {
         // 3. The connections to the other members.
         let peer_handler = wiring.peer_handler();
         let runtime = raft_runtime().map_err(cannot_start_thread)?;
-        let transport = wiring.start_transport(peer_handler.clone(), &runtime);
+        let transport = wiring.start_transport(peer_handler.clone(), &origin, &runtime);
         let members = machine.members();
         for other in members.iter().filter(|other| other.id != identity.member) {
             transport.add_peer(NodeId(other.id.0), &other.peer_urls);
@@ -122,7 +123,7 @@ impl Node {
         // 5. The member that the services use.
         let (raft, apply) = (wiring.raft.clone(), wiring.apply.clone());
         let checkpoint_file = wiring.checkpoint_file.clone();
-        let member = Arc::new(wiring.into_member(transport, copy_marker));
+        let member = Arc::new(wiring.into_member(transport, copy_marker, origin));
         let _ = peer_handler.member.set(Arc::downgrade(&member));
         Ok(Node {
             member,
@@ -150,7 +151,10 @@ impl Node {
     /// Waits until a thread fails.
     pub(crate) async fn failure(&mut self) -> NodeFailure {
         match self.failures.recv().await {
-            Some(failure) => {
+            Some(mut failure) => {
+                if self.member.scrub.origin.is_unconfirmed_restore() {
+                    failure = failure.after_restore();
+                }
                 self.is_damaged |= failure.is_of_data();
                 if let Some(damage) = failure.silent_damage()
                     && let Err(error) = self.damage_marker.write(&*self.member.wal_location.disk, &damage)

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use crate::config::ETCD_VERSION;
 use crate::handle::local_member::LocalMember;
 use crate::http::SERVER_HEADER;
-use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler};
+use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler, is_grpc};
 use crate::tasks::change_times;
 use crate::tasks::scrub::votes;
 use crate::threads::failure::NodeFailure;
@@ -52,6 +52,9 @@ impl PeerHandler {
             .get()
             .and_then(Weak::upgrade)
             .ok_or(HttpError::text(StatusCode::SERVICE_UNAVAILABLE, "starting"))?;
+        if is_grpc(request.headers()) {
+            return Ok(refuse_client(&member));
+        }
         if let Some(id) = path.strip_prefix("/members/promote/") {
             require_method(&request, &Method::POST, Some("POST"))?;
             return promote(&member, id, &request).await;
@@ -229,6 +232,18 @@ fn json_response(body: Vec<u8>) -> Response<Bytes> {
     ok_response("application/json", body.into())
 }
 
+/// Up to 3.5, etcd also served gRPC clients at the peer port, and scripts still rely on that.
+fn refuse_client(member: &LocalMember) -> Response<Bytes> {
+    let members = member.state().members.clone();
+    let urls = match members.get(member.identity().member) {
+        Some(own) if !own.client_urls.is_empty() => own.client_urls.join(","),
+        _ => "see --advertise-client-urls".to_owned(),
+    };
+    tracing::warn!("client-urls" = urls, "refused a gRPC client at the peer port");
+    let text = format!("this is the peer port, which serves only other members; use the client URL ({urls})");
+    Status::unimplemented(text).into_http()
+}
+
 fn version(member: &LocalMember) -> Response<Bytes> {
     let cluster = member.cluster_version();
     let versions = json!({
@@ -352,7 +367,10 @@ async fn hash_kv(member: &LocalMember, request: &Request<Bytes>) -> Result<Respo
             body[name] = value.into();
         }
     }
-    // etcd ignores this field.
+    // etcd ignores these fields.
+    if let Some(origin) = member.scrub.origin.id() {
+        body["origin"] = origin.into();
+    }
     if let Some(sender) = member.scrub.copy_marker.sender() {
         body["copy_of"] = sender.into();
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwapOption, Guard};
 use consensus::{NodeId, Progress, Term};
-use member::CopyMarker;
+use member::{CopyMarker, Origin};
 use mvcc::Revision;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, CompactionRequest, InternalRaftRequest, Request as V2Request, ResponseHeader};
@@ -94,16 +94,18 @@ pub(crate) struct ScrubState {
     /// Set while this member may be about to stop, so that it does not vote on the data of others.
     pub(crate) is_abstaining: AtomicBool,
     pub(crate) copy_marker: Arc<CopyMarker>,
+    pub(crate) origin: Arc<Origin>,
     /// Starts a scrub at once.
     pub(crate) request: Notify,
 }
 
 impl ScrubState {
-    pub(crate) fn new(copy_marker: Arc<CopyMarker>) -> ScrubState {
+    pub(crate) fn new(copy_marker: Arc<CopyMarker>, origin: Origin) -> ScrubState {
         ScrubState {
             damage: ArcSwapOption::empty(),
             is_abstaining: AtomicBool::new(false),
             copy_marker,
+            origin: Arc::new(origin),
             request: Notify::new(),
         }
     }

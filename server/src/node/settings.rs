@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use member::RetentionOptions;
+use member::{Origin, RetentionOptions};
 use storage::disk::Disk;
 
 use crate::config::identity::NodeIdentity;
@@ -20,6 +20,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) fn transport_settings(
     config: &Config,
     identity: NodeIdentity,
+    origin: &Origin,
     disk: &Arc<dyn Disk>,
     metrics: &Arc<Metrics>,
 ) -> peer::TransportSettings {
@@ -27,6 +28,7 @@ pub(super) fn transport_settings(
     peer::TransportSettings {
         id: identity.node(),
         cluster: identity.cluster.0,
+        origin: origin.id().map(str::to_owned),
         peer_urls: advertised.map(ToString::to_string).collect(),
         tls: config.peer_tls.clone(),
         local_address: config.peer_local_address,

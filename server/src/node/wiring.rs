@@ -6,7 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use consensus::Node as Consensus;
-use member::{ApplyLoop, ApplyOptions, ApplyStartState, CheckpointFile, CopyMarker, LogReader, RaftLoop, ReadBatcher};
+use member::{
+    ApplyLoop, ApplyOptions, ApplyStartState, CheckpointFile, CopyMarker, LogReader, Origin, RaftLoop, ReadBatcher,
+};
 use mvcc::Revision;
 use state_machine::StateMachine;
 use storage::Store;
@@ -189,8 +191,8 @@ impl<'c> Wiring<'c> {
     }
 
     /// Starts the transport, without peers. Its streams run on `runtime`, and its other work on the current runtime.
-    pub(super) fn start_transport(&self, handler: Arc<PeerHandler>, runtime: &Runtime) -> Transport {
-        let settings = transport_settings(self.config, self.identity, self.disk, &self.metrics);
+    pub(super) fn start_transport(&self, handler: Arc<PeerHandler>, origin: &Origin, runtime: &Runtime) -> Transport {
+        let settings = transport_settings(self.config, self.identity, origin, self.disk, &self.metrics);
         let (control, streams) = (Handle::current(), runtime.handle().clone());
         Transport::start(settings, handler, control, streams)
     }
@@ -324,7 +326,7 @@ impl<'c> Wiring<'c> {
     }
 
     /// The member, as the services use it.
-    pub(super) fn into_member(self, transport: Transport, copy_marker: Arc<CopyMarker>) -> LocalMember {
+    pub(super) fn into_member(self, transport: Transport, copy_marker: Arc<CopyMarker>, origin: Origin) -> LocalMember {
         LocalMember {
             identity: self.identity,
             views: self.views,
@@ -346,7 +348,7 @@ impl<'c> Wiring<'c> {
             space: self.space,
             settings: tokio::sync::watch::Sender::new(ReloadableSettings::of(self.config)),
             watcher_memory: MemoryBudget::new("watchers", memory::watcher_bytes()),
-            scrub: ScrubState::new(copy_marker),
+            scrub: ScrubState::new(copy_marker, origin),
             stopping: AtomicBool::new(false),
             removed: CancellationToken::new(),
             wal_location: WalLocation {

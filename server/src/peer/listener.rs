@@ -18,8 +18,8 @@ use storage::wal;
 use super::streams::{self, StreamKind};
 use super::transport::{Transport, TransportState};
 use super::{
-    BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION,
-    TransportSettings, full_body,
+    BoxBody, BoxError, CLUSTER_ID, CLUSTER_ID_MISMATCH, MIN_CLUSTER_VERSION, ORIGIN, PEER_URLS, RAFT_TO, SERVER_FROM,
+    SERVER_VERSION, TransportSettings, full_body,
 };
 use crate::config::ETCD_VERSION;
 use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, plain_error, redirect};
@@ -84,8 +84,8 @@ async fn route(transport: Transport, request: Request<RequestBody>) -> Response<
         response.headers_mut().insert(ALLOW, allowed);
         return response;
     }
-    let mut response = match check_compatibility(shared, request.headers()) {
-        Err(why) => error_response(StatusCode::PRECONDITION_FAILED, why),
+    let mut response = match check_compatibility(&transport, request.headers()) {
+        Err(why) => error_response(StatusCode::PRECONDITION_FAILED, &why),
         Ok(()) if is_get => handle_stream(&transport, &request),
         Ok(()) => {
             register_remote(&transport, request.headers());
@@ -104,8 +104,19 @@ async fn route(transport: Transport, request: Request<RequestBody>) -> Response<
     response
 }
 
+/// Whether a request comes from a gRPC client. Members do not use gRPC with each other.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    header_value(headers, CONTENT_TYPE.as_str()).is_some_and(|kind| kind.starts_with("application/grpc"))
+}
+
 async fn handle_non_raft(shared: &TransportState, request: Request<RequestBody>) -> Response<BoxBody> {
     let (head, body) = request.into_parts();
+    // The body of a streaming call does not end, so the handler must refuse the call without it.
+    if is_grpc(&head.headers) {
+        let request = Request::from_parts(head, Bytes::new());
+        return shared.handler.handle_request(request).await.map(full_body);
+    }
+
     let Ok(body) = Limited::new(body, REQUEST_BYTES_MAX).collect().await else {
         return error_response(StatusCode::PAYLOAD_TOO_LARGE, "request body too large");
     };
@@ -122,18 +133,23 @@ fn handle_probe() -> Response<BoxBody> {
     response
 }
 
-/// Checks that the sender is in this cluster and has a compatible version.
-fn check_compatibility(shared: &TransportState, headers: &HeaderMap) -> Result<(), &'static str> {
+/// Checks that the sender is in this cluster, has a compatible version, and began from the same data.
+fn check_compatibility(transport: &Transport, headers: &HeaderMap) -> Result<(), String> {
+    let shared = &transport.shared;
     let version = |name: &str| version_numbers(header_value(headers, name).unwrap_or("2.0.0"));
     let (theirs, needed) = (version(SERVER_VERSION), version(MIN_CLUSTER_VERSION));
     if theirs < Some(VERSION_MIN) || needed > version_numbers(ETCD_VERSION) {
-        return Err("incompatible version");
+        return Err("incompatible version".to_owned());
     }
     let cluster = format!("{:x}", shared.settings.cluster);
     if header_value(headers, CLUSTER_ID) != Some(&cluster) {
-        return Err("cluster ID mismatch");
+        return Err(CLUSTER_ID_MISMATCH.to_owned());
     }
-    Ok(())
+    transport
+        .check_origin(header_value(headers, ORIGIN))
+        .inspect_err(|error| {
+            tracing::warn!(peer = header_value(headers, SERVER_FROM), %error, "refused a peer");
+        })
 }
 
 fn header_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
@@ -176,6 +192,13 @@ fn handle_stream(transport: &Transport, request: &Request<RequestBody>) -> Respo
     };
     let own = shared.settings.id.to_string();
     if header_value(request.headers(), RAFT_TO) != Some(&own) {
+        // Bitnami's startup script waits for this message of etcd.
+        tracing::warn!(
+            "local-member-id" = own,
+            "remote-peer-id-header" = header_value(request.headers(), RAFT_TO),
+            "remote-peer-id-from" = %from,
+            "ignored streaming request; ID mismatch"
+        );
         return error_response(StatusCode::PRECONDITION_FAILED, "to field mismatch");
     }
     let distrust = request.extensions().get().cloned().unwrap_or_default();

@@ -41,7 +41,7 @@ use storage::disk::Disk;
 pub(crate) use self::transport::Transport;
 pub(crate) use client::{PeerClient, PeerRequest};
 pub(crate) use connect::client_config;
-pub(crate) use listener::serve;
+pub(crate) use listener::{is_grpc, serve};
 
 use crate::config::ListenTls;
 use crate::http::{BoxBody, BoxError, full_body};
@@ -54,6 +54,8 @@ pub(crate) struct TransportSettings {
     pub id: NodeId,
     /// The id of this member's cluster.
     pub cluster: u64,
+    /// See [`member::Origin::id`].
+    pub origin: Option<String>,
     /// The peer URLs that this member advertises.
     pub peer_urls: Vec<String>,
     /// TLS settings for https URLs.
@@ -100,5 +102,9 @@ const SERVER_VERSION: &str = "x-server-version";
 const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
 const PEER_URLS: &str = "x-peerurls";
 const RAFT_TO: &str = "x-raft-to";
+/// The header with [`TransportSettings::origin`]. etcd and earlier releases ignore it.
+const ORIGIN: &str = "x-holdfast-origin";
+/// etcd's response to a member of another cluster.
+const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 /// The minimum cluster version that this member supports.
 const MIN_CLUSTER: &str = "3.0.0";

@@ -23,8 +23,8 @@ use super::connect::{DialError, DialFailure, authority};
 use super::queue::{Receiver, Sender, queue};
 use super::transport::{Peer, TransportState};
 use super::{
-    BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION,
-    full_body,
+    BoxBody, BoxError, CLUSTER_ID, CLUSTER_ID_MISMATCH, MIN_CLUSTER, MIN_CLUSTER_VERSION, ORIGIN, PEER_URLS, RAFT_TO,
+    SERVER_FROM, SERVER_VERSION, full_body,
 };
 use crate::config::ETCD_VERSION;
 use crate::http::Distrust;
@@ -58,6 +58,14 @@ pub(super) enum StreamKind {
 }
 
 impl StreamKind {
+    /// The name in etcd's log.
+    fn name(self) -> &'static str {
+        match self {
+            StreamKind::Appends => "stream MsgApp v2",
+            StreamKind::Messages => "stream Message",
+        }
+    }
+
     /// The prefix of the stream's URL path.
     pub(super) fn path(self) -> &'static str {
         match self {
@@ -265,15 +273,36 @@ async fn dial(
         .map_err(|error| error.to_string())?;
     let result = tokio::time::timeout(READ_TIMEOUT, connection.send_request(request)).await;
     let response = result.map_err(|_| "no answer".to_owned())??;
+
+    // The log messages are etcd's. Bitnami's startup script waits for one of them.
     match response.status() {
-        StatusCode::OK => Ok(response.into_body()),
+        StatusCode::OK => {
+            tracing::info!(
+                "stream-reader-type" = kind.name(),
+                "local-member-id" = %settings.id,
+                "remote-peer-id" = %peer.id,
+                "established TCP streaming connection with remote peer"
+            );
+            Ok(response.into_body())
+        }
         StatusCode::GONE => {
             shared.handler.report_removed();
             let reason = "the peer reports that this member was removed";
             Err(reason.to_owned().into())
         }
-        // The peer is in another cluster or has an incompatible version.
-        status @ StatusCode::PRECONDITION_FAILED => Err(DialError::rejected(describe_error(status, response).await)),
+        // The peer is in another cluster, has an incompatible version, or began from other data.
+        status @ StatusCode::PRECONDITION_FAILED => {
+            let reason = describe_error(status, response).await;
+            if reason.ends_with(CLUSTER_ID_MISMATCH) {
+                tracing::warn!(
+                    "remote-peer-id" = %peer.id,
+                    "local-member-id" = %settings.id,
+                    error = CLUSTER_ID_MISMATCH,
+                    "request sent was ignored by remote peer due to cluster ID mismatch"
+                );
+            }
+            Err(DialError::rejected(reason))
+        }
         status => Err(describe_error(status, response).await.into()),
     }
 }
@@ -292,10 +321,13 @@ pub(super) async fn describe_error(status: StatusCode, response: Response<Incomi
 /// Adds the headers that identify the sender of a raft request.
 pub(super) fn with_raft_headers(
     shared: &TransportState,
-    request: http::request::Builder,
+    mut request: http::request::Builder,
     url: &str,
 ) -> http::request::Builder {
     let settings = &shared.settings;
+    if let Some(origin) = &settings.origin {
+        request = request.header(ORIGIN, origin);
+    }
     request
         .header(HOST, authority(url))
         .header(SERVER_FROM, settings.id.to_string())

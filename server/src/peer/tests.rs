@@ -93,6 +93,7 @@ impl TestPeer {
         let dir = tempfile::tempdir().unwrap();
         let handler = Arc::new(RecordingHandler::default());
         let settings = TransportSettings {
+            origin: None,
             id: NodeId(id),
             cluster: CLUSTER,
             peer_urls: vec![url.clone()],

@@ -205,6 +205,21 @@ impl Transport {
         }
     }
 
+    /// Fails if this member and a peer with the origin `theirs` are known to have begun from different data. Both
+    /// members log the error.
+    pub(crate) fn check_origin(&self, theirs: Option<&str>) -> Result<(), String> {
+        let settings = &self.shared.settings;
+        match (settings.origin.as_deref(), theirs) {
+            (Some(own), Some(theirs)) if own != theirs => Err(format!(
+                "the members began from different data: member {} from {own}, and the other from {theirs} (an empty \
+                 store has revision 1); stop all members, and restore all of them from one file with the same \
+                 --bump-revision",
+                settings.id
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// How long a member's messages have been arriving without interruption.
     pub(crate) fn active_for(&self, id: NodeId) -> Option<Duration> {
         let peers = self.shared.peers();

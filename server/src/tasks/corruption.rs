@@ -22,6 +22,7 @@ use crate::config::CorruptionChecks;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::sys::clock;
+use crate::threads::failure::RESTORE_ADVICE;
 
 /// Timeout for a hash request. It is long because a member may have to read its whole history before responding.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,6 +45,7 @@ struct HashResponse {
     #[serde(default)]
     compact_revision: i64,
     copy_of: Option<u64>,
+    origin: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -71,6 +73,10 @@ pub(crate) async fn check_at_start(member: &LocalMember) -> Result<(), String> {
             Verdict::Disputed if others.len() + 1 < voters && clock::monotonic() < deadline => {
                 tokio::time::sleep(START_RETRY).await;
                 continue;
+            }
+            Verdict::Disputed | Verdict::Outvoted if member.scrub.origin.is_unconfirmed_restore() => {
+                let id = member.identity().member;
+                return Err(format!("{id} found data inconsistency with peers; {RESTORE_ADVICE}"));
             }
             Verdict::Disputed => "start all members, so that a majority decides, or compare their values",
             Verdict::Outvoted => {
@@ -209,7 +215,7 @@ fn suspects(votes: &[Vote<u32>], voters: usize) -> Vec<MemberId> {
     suspects
 }
 
-/// The hashes of all other members that respond, at `revision`.
+/// The hashes of all other members that respond, at `revision`. Members that began from other data are left out.
 async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<PeerHash> {
     let state = member.state();
     let own = member.identity();
@@ -224,7 +230,9 @@ async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<Peer
                 .await;
             match result {
                 Ok(response) if response.status() == StatusCode::OK => {
-                    if let Ok(response) = serde_json::from_slice::<HashResponse>(response.body()) {
+                    if let Ok(response) = serde_json::from_slice::<HashResponse>(response.body())
+                        && member.transport.check_origin(response.origin.as_deref()).is_ok()
+                    {
                         responses.push(PeerHash {
                             vote: Vote {
                                 member: other.id.0,

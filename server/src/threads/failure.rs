@@ -4,6 +4,11 @@ use mvcc::MvccError;
 use state_machine::StateMachineError;
 use storage::{DAMAGE_ADVICE, StorageError, without_advice};
 
+/// Replaces [`DAMAGE_ADVICE`] while [`member::Origin::is_unconfirmed_restore`].
+pub(crate) const RESTORE_ADVICE: &str = "this member was restored from a backup, and the members may have begun from \
+    different data. Keep its data, stop all members, and restore all of them from one file with the same \
+    --bump-revision. If they already were, remove the file member/restored from the data directory, and start again";
+
 /// Why a thread, and so the member, stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeFailure {
@@ -25,6 +30,9 @@ pub(crate) enum NodeFailure {
     /// The scrub has found damage, and a majority can continue without this member.
     #[error("this member is damaged: {0}; {DAMAGE_ADVICE}")]
     Outvoted(String),
+    /// A restored member differs from the others. This is not damage: it may be the only one with the right data.
+    #[error("{0}; {RESTORE_ADVICE}")]
+    RestoreDiffers(String),
     /// The cluster has removed this member.
     #[error(
         "the member has been permanently removed from the cluster; remove its data directory before \
@@ -40,6 +48,15 @@ pub(crate) enum NodeFailure {
 }
 
 impl NodeFailure {
+    /// What this failure means for a restored member that has never agreed with the others.
+    pub(crate) fn after_restore(self) -> NodeFailure {
+        match self {
+            NodeFailure::Outvoted(difference) => NodeFailure::RestoreDiffers(difference),
+            NodeFailure::LogLost(difference) => NodeFailure::RestoreDiffers(difference.to_string()),
+            other => other,
+        }
+    }
+
     /// Describes the damage if the next start might not find it.
     pub(crate) fn silent_damage(&self) -> Option<String> {
         match self {
@@ -53,14 +70,21 @@ impl NodeFailure {
 
     /// Whether only the database has failed, so that consensus can still transfer the leadership.
     pub(crate) fn is_of_database(&self) -> bool {
-        matches!(self, NodeFailure::State(_) | NodeFailure::Outvoted(_))
+        matches!(
+            self,
+            NodeFailure::State(_) | NodeFailure::Outvoted(_) | NodeFailure::RestoreDiffers(_)
+        )
     }
 
     /// Whether the disk has failed, or its data is invalid.
     pub(crate) fn is_of_data(&self) -> bool {
         matches!(
             self,
-            NodeFailure::Storage(_) | NodeFailure::State(_) | NodeFailure::LogLost(_) | NodeFailure::Outvoted(_)
+            NodeFailure::Storage(_)
+                | NodeFailure::State(_)
+                | NodeFailure::LogLost(_)
+                | NodeFailure::Outvoted(_)
+                | NodeFailure::RestoreDiffers(_)
         )
     }
 }

@@ -6,6 +6,7 @@
 //! DATA/member/snap/<index>.snap.db        a database received from a leader
 //! DATA/member/index-checkpoint            a cache of the key index
 //! DATA/member/damaged                     why the member must not start
+//! DATA/member/origin                      the data from which the log began
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
 //!

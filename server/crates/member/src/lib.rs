@@ -30,6 +30,7 @@ mod in_flight;
 mod journal;
 mod log_reader;
 mod membership;
+mod origin;
 mod raft_loop;
 mod reads;
 mod snapshot_db;
@@ -52,6 +53,7 @@ pub use disk_monitor::{DatabaseActivity, DiskHealth};
 pub use journal::{Journal, RetentionOptions, SavedSnapshot};
 pub use log_reader::LogReader;
 pub use membership::{rebuild_members, to_conf_state, to_snapshot_mark};
+pub use origin::Origin;
 pub use raft_loop::{Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop};
 pub use reads::{ReadBatcher, ReadIndexDelays};
 pub use snapshot_db::{

@@ -80,6 +80,11 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
             () = suspicion => (clock::monotonic(), scrub(&member, interval, URGENT_PAUSE_FACTOR).await),
         };
         undecided_since = (!matches!(outcome, Outcome::Confirmed)).then_some(started);
+
+        // With etcd's periodic checks, the operator has chosen that damage stops all writes. A different restore is not
+        // damage.
+        let raises_alarm =
+            checks.interval.or(checks.compactions).is_some() && !member.scrub.origin.is_unconfirmed_restore();
         delay = match outcome {
             // A snapshot has arrived during the scrub.
             Outcome::Confirmed if member.scrub.copy_marker.sender().is_some() => {
@@ -99,8 +104,7 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
                 record_damage(&member, &damage);
                 RETRY_DISPUTED
             }
-            // With etcd's periodic checks, the operator has chosen that damage stops all writes.
-            Outcome::Outvoted(damage) if checks.interval.or(checks.compactions).is_some() => {
+            Outcome::Outvoted(damage) if raises_alarm => {
                 record_damage(&member, &damage);
                 corruption::raise_alarm(&member, member.identity.member).await;
                 RETRY_DISPUTED
@@ -156,8 +160,8 @@ async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> O
         }
     }
     if matches!(outcome, Outcome::Confirmed) {
-        let marker = member.scrub.copy_marker.clone();
-        if let Ok(Err(error)) = run_blocking(move || marker.remove(applied)).await {
+        let (marker, origin) = (member.scrub.copy_marker.clone(), member.scrub.origin.clone());
+        if let Ok(Err(error)) = run_blocking(move || marker.remove(applied).and_then(|()| origin.confirm())).await {
             tracing::warn!(%error, "cannot record that the data is confirmed");
         }
     }

@@ -59,6 +59,7 @@ impl Fixture {
         let views = Arc::new(Views::new(AppliedState::from_machine(&mut machine)));
         let runtime = Runtime::new().unwrap();
         let settings = peer::TransportSettings {
+            origin: None,
             id: identity.node(),
             cluster: identity.cluster.0,
             peer_urls: Vec::new(),
