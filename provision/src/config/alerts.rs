@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use provision_base::package_manager::PackageManager;
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -190,11 +191,13 @@ impl Alerts {
     /// Why the metrics cannot be exported, if the directory is missing.
     pub(crate) fn missing_textfile_dir(&self) -> Option<String> {
         let dir = self.textfile_dir.as_ref()?;
-        (!dir.as_path().is_dir()).then(|| {
-        format!(
-            "alerts.textfile_dir = \"{dir}\" does not exist; install Debian's prometheus-node-exporter, or create the directory that your node exporter reads"
-        )
-    })
+        if dir.as_path().is_dir() {
+            return None;
+        }
+        let install = PackageManager::local().install_advice("node exporter", "prometheus-node-exporter");
+        Some(format!(
+            "alerts.textfile_dir = \"{dir}\" does not exist; {install}, or create the directory that your node exporter reads"
+        ))
     }
 }
 

@@ -56,6 +56,7 @@ pub(crate) use systemd::{main_pid, server_damage, unit_failure, unit_state};
 pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
 
 use provision_base::builder;
+use provision_base::package_manager::PackageManager;
 use provision_base::subprocess::SubprocessError;
 use serde::{Deserialize, Serialize};
 
@@ -300,7 +301,7 @@ impl Failure for HostError {
             ],
             HostError::DamagedHistory { .. } => advice("remove it: the next run creates a new one"),
             HostError::NoImageBuilder => vec![
-                Hint::text(format!("install the Debian package {}", builder::PACKAGE)),
+                Hint::text(PackageManager::local().install_advice(builder::PROGRAM, builder::PACKAGE)),
                 Hint::run(
                     "or, in a checkout of the sources, run",
                     shell_command!["cargo", "build", "-p", builder::PROGRAM],

@@ -11,6 +11,7 @@ pub mod hint;
 pub mod image_release;
 pub mod output;
 pub mod package;
+pub mod package_manager;
 pub mod paths;
 pub mod progress;
 pub mod size;

@@ -13,6 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::clock;
+use crate::package_manager::PackageManager;
 use crate::progress::Step;
 
 /// Lines of a program's output that an error shows.
@@ -56,7 +57,7 @@ pub enum SubprocessError {
     /// A check before the first step found that the programs of these Debian packages are missing.
     #[error("required tools are not installed: {}", packages.join(" "))]
     MissingPackages { packages: Vec<&'static str> },
-    #[error("{program} is not installed; install the Debian package {}", package_of(program))]
+    #[error("{program} is not installed; {}", PackageManager::local().install_advice("the package that contains it", package_of(program)))]
     Missing { program: String },
     #[error("cannot run {program}: {source}")]
     SpawnFailed { program: String, source: std::io::Error },
@@ -413,6 +414,8 @@ fn package_of(program: &str) -> &'static str {
         "qemu-system-aarch64" => "qemu-system-arm",
         "debugfs" | "e2fsck" | "mke2fs" => "e2fsprogs",
         "ssh" | "ssh-keygen" => "openssh-client",
+        "xz" => "xz-utils",
+        "zstd" => "zstd",
         "mmdebstrap" => "mmdebstrap",
         "mformat" | "mcopy" => "mtools",
         program if program.ends_with("holdfast") => "holdfast",

@@ -17,6 +17,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
+use provision_base::package_manager::PackageManager;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::time::timeout;
@@ -340,8 +341,8 @@ fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, StoreError
     let trusted = match ca_file {
         Some(path) => TrustStore::from_file(path).map_err(|error| format!("backup.remote.ca_file: {error}")),
         None => TrustStore::from_system().map_err(|_| {
-            "this host has no system CA store; install the Debian package ca-certificates, or set backup.remote.ca_file"
-                .to_owned()
+            let install = PackageManager::local().install_advice("the public CA certificates", "ca-certificates");
+            format!("this host has no system CA store; {install}, or set backup.remote.ca_file")
         }),
     };
     certificates::client_config(trusted.map_err(StoreError::Setup)?, None)

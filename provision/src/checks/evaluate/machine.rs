@@ -172,7 +172,7 @@ pub(super) fn ports(measured: &Measurements) -> Finding {
             THRESHOLD,
         )
         .advice(if by.contains("etcd.service") {
-            "stop it: systemctl disable --now etcd.service; its data stays in /var/lib/etcd. Installing Debian's etcd-server starts it"
+            "stop it: systemctl disable --now etcd.service; its data stays in /var/lib/etcd. Installing etcd's package may have started it"
         } else {
             "stop it (systemctl disable --now UNIT), or set other ports in [listen]"
         }),
@@ -265,7 +265,7 @@ pub(super) fn systemd(measured: &Measurements) -> Finding {
         return Finding::new(id, Verdict::Ok, value, threshold);
     }
     Finding::new(id, Verdict::Warn, value, threshold)
-        .advice("use Debian 12, Ubuntu 22.04 or newer; parts of the sandbox may not work")
+        .advice("use a newer release of the distribution; parts of the sandbox may not work")
 }
 
 pub(super) fn virtualization(measured: &Measurements) -> Finding {

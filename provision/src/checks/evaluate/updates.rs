@@ -5,6 +5,7 @@ use serde_json::json;
 use super::unknown;
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::measure::Measurements;
+use crate::checks::measure_error::MeasureError;
 use crate::config::CheckId;
 
 const DAY_SECONDS: u64 = 86_400;
@@ -41,10 +42,14 @@ pub(super) fn reboot(measured: &Measurements) -> Finding {
     if let Some(problem) = &measured.kernel_problem {
         return Finding::new(id, Verdict::Warn, "the previous kernel runs", THRESHOLD).advice(problem);
     }
+
+    let advice = match measured.updates {
+        Err(MeasureError::NoApt) => "reboot this host while all other members are healthy",
+        _ => "reboot when it is this host's turn: provision update-os",
+    };
     match &measured.reboot_reason {
         None => Finding::new(id, Verdict::Ok, "no reboot pending", THRESHOLD),
-        Some(reason) => Finding::new(id, Verdict::Warn, reason, THRESHOLD)
-            .advice("reboot when it is this host's turn: provision update-os"),
+        Some(reason) => Finding::new(id, Verdict::Warn, reason, THRESHOLD).advice(advice),
     }
 }
 

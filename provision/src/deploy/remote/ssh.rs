@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
+use provision_base::package_manager::PackageManager;
 use provision_base::text::shell_quote;
 
 use crate::clock::{self, Deadline};
@@ -262,7 +263,10 @@ impl Ssh {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(|error| format!("cannot run ssh: {error}; install openssh-client"))?;
+            .map_err(|error| {
+                let install = PackageManager::local().install_advice("the OpenSSH client", "openssh-client");
+                format!("cannot run ssh: {error}; {install}")
+            })?;
         // The threads are not joined: a shared connection keeps the pipes open after its client was killed.
         if let (Input::Text(text), Some(mut pipe)) = (call.input, child.stdin.take()) {
             let text = text.to_owned();

@@ -1,14 +1,13 @@
 //! Finds and installs security updates with apt.
 
-use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use provision_base::package_manager::{APT_GET, PackageManager};
 use provision_base::subprocess::{CommandOutput, Subprocess, SubprocessError};
 
 use super::OsUpdateError;
 use crate::clock;
 
-const APT_GET: &str = "/usr/bin/apt-get";
 const LISTS_DIR: &str = "/var/lib/apt/lists";
 /// dpkg's journal, which is empty unless dpkg runs or was interrupted.
 const DPKG_JOURNAL: &str = "/var/lib/dpkg/updates";
@@ -59,7 +58,7 @@ enum ChangeKind {
 }
 
 pub(crate) fn is_installed() -> bool {
-    Path::new(APT_GET).exists()
+    PackageManager::local() == PackageManager::Apt
 }
 
 /// Downloads the package lists. Without `Error-Mode`, apt exits with 0 if a mirror is unreachable.

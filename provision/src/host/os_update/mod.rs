@@ -34,6 +34,7 @@ pub(crate) enum OsUpdateError {
 impl Failure for OsUpdateError {
     fn hints(&self) -> Vec<Hint> {
         match self {
+            OsUpdateError::NoApt => vec![Hint::text("update and reboot the hosts yourself, one at a time")],
             OsUpdateError::NotRoot => vec![Hint::text("run the command with sudo")],
             OsUpdateError::Refresh(_) => vec![Hint::text("check the network and the sources in /etc/apt")],
             OsUpdateError::NoSecuritySource => vec![Hint::text(
