@@ -6,7 +6,8 @@ use std::path::Path;
 
 use provision_base::subprocess::Subprocess;
 
-use crate::config::{Cluster, HttpUrl, Spec};
+use crate::config::{Cluster, HttpUrl, Spec, TlsMode};
+use crate::pki::SIGNER_PORT;
 
 const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
 
@@ -80,7 +81,7 @@ fn evaluate_rules(manager: FirewallManager, ports: &BTreeSet<u16>, opens: Option
     }
 }
 
-/// The ports on which the server listens for other hosts.
+/// The ports on which the server and the signing service listen for other hosts.
 fn ports(spec: &Spec) -> BTreeSet<u16> {
     let listen = &spec.listen;
     let mut urls = Vec::from_iter(&listen.client);
@@ -94,10 +95,18 @@ fn ports(spec: &Spec) -> BTreeSet<u16> {
     if spec.cluster != Cluster::Single {
         urls.extend(&listen.peer);
     }
-    urls.into_iter()
+    let mut ports: BTreeSet<u16> = urls
+        .into_iter()
         .filter(|url| !url.is_loopback())
         .map(HttpUrl::port)
-        .collect()
+        .collect();
+
+    // Any host without certificates may become the one with the CA.
+    let may_sign = spec.tls.dir.as_path().join("ca.key").exists() || !spec.tls.ca_file().as_path().exists();
+    if spec.tls.mode == TlsMode::ClusterCa && spec.cluster != Cluster::Single && may_sign {
+        ports.insert(SIGNER_PORT);
+    }
+    ports
 }
 
 /// Whether firewalld opens `port`. `zone` is the output of `firewall-cmd --list-all`, and `service` returns the

@@ -218,16 +218,16 @@ checks! {
         why: "The server exits at once if another process uses its port.",
         measured: "The kernel's tables of listening sockets, with the process and unit that own each.",
         threshold: "ok: free, or in use by holdfast.service. Fails: in use by another process.",
-        fix: "systemctl disable --now UNIT, or set other ports in [listen]. Installing Debian's etcd-server starts etcd.service.",
+        fix: "systemctl disable --now UNIT, or set other ports in [listen]. Installing etcd's package may have started etcd.service.",
         source: "kubeadm's preflight checks",
     }
     NetFirewall {
         name: "net.firewall",
         question: "Does this host's firewall let clients and the other members in?",
         why: "Enterprise Linux closes all ports by default. A member that nobody reaches looks healthy from its own host.",
-        measured: "The rules of firewalld's default zone, or those of ufw, for the ports on which the server listens for other hosts. Rules that were written by hand are not judged.",
+        measured: "The rules of firewalld's default zone, or those of ufw, for the ports on which the server listens for other hosts. With the cluster's own CA, port 2382 counts too on a host that has the CA's key, or has no certificates yet. Rules that were written by hand are not judged.",
         threshold: "ok: the ports are open at least for some hosts, or neither firewalld nor ufw is active. Warns: a port is closed. Not determined: only root can read the rules.",
-        fix: "firewall-cmd --permanent --add-port=2379/tcp --add-port=2380/tcp, then firewall-cmd --reload; or ufw allow 2379:2380/tcp.",
+        fix: "firewall-cmd --permanent --add-port=2379/tcp --add-port=2380/tcp --add-port=2382/tcp, then firewall-cmd --reload; or ufw allow 2379,2380,2382/tcp.",
         source: "the defaults of Enterprise Linux 9 and Ubuntu 24.04",
     }
     NetReach {
@@ -344,7 +344,7 @@ checks! {
         why: "Holdfast relies on systemd for units, sandboxing, timers and accounts.",
         measured: "/run/systemd/system, systemctl --version, the kernel's release and its limits on namespaces.",
         threshold: "ok: systemd 249, Linux 4.19. Warns below. Fails: the host was not booted with systemd, or user.max_mnt_namespaces is 0.",
-        fix: "Use Debian 12 or Ubuntu 22.04, or later. Raise a limit of 0 in /etc/sysctl.d. For an image or a chroot: provision apply --root DIR.",
+        fix: "Use a newer release of the distribution. Raise a limit of 0 in /etc/sysctl.d. For an image or a chroot: provision apply --root DIR.",
         source: "the settings that Holdfast's units use",
     }
     SystemVirtual {
@@ -362,7 +362,7 @@ checks! {
         why: "A known vulnerability in the kernel, the C library or sshd exposes all data on the host.",
         measured: "A simulated upgrade with apt's present package lists, without network access, and the date of the security suite's list. Held packages and Holdfast's own do not count.",
         threshold: "ok: none. Warns: updates are pending, or the list is older than 14 days. Not determined: no apt, or no list of a security suite. Never fails.",
-        fix: "provision update-os refreshes the lists and installs the updates; with --plan it only refreshes and lists them. With os_updates.enabled a timer installs them.",
+        fix: "On Debian and Ubuntu, provision update-os refreshes the lists and installs the updates; with --plan it only refreshes and lists them. With os_updates.enabled a timer installs them.",
         source: "Debian and Ubuntu publish security updates several times a week",
     }
     SystemReboot {
@@ -371,7 +371,7 @@ checks! {
         why: "The previous kernel and libraries stay in use, with their vulnerabilities, until the host reboots.",
         measured: "/run/reboot-required, the kernels in /boot (not in a container), and replaced libraries in the memory maps of the server and systemd. Only root can read these maps, and the timer's sandbox cannot; provision update-os therefore creates /run/reboot-required.",
         threshold: "ok: no reboot is pending. Warns: one is. Never fails.",
-        fix: "provision update-os reboots the host when it is its turn.",
+        fix: "On Debian and Ubuntu, provision update-os reboots the host when it is its turn. Elsewhere, reboot one host at a time.",
         source: "needrestart, which compares kernels and libraries in a similar way",
     }
     SystemSizing {
