@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::remote::{ControlDir, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session};
+use super::remote::{
+    ControlDir, Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session,
+};
 use super::secrets::SecretsDir;
 use super::{ClusterFile, DeployError, HostEntry};
 use crate::client::parallel_map;
@@ -170,6 +172,14 @@ impl<'a> Context<'a> {
             context.package_error = Some(error);
             Vec::new()
         });
+        if let Some(other) = packages.iter().find(|package| package.version != packages[0].version) {
+            let text = format!(
+                "deploy.packages has different versions: {} and {}",
+                packages[0].version, other.version
+            );
+            context.warn("package", &text);
+        }
+
         context.log_in(&packages)?;
         context.refuse_same_machine()?;
         // The other run may have installed a package.
@@ -189,11 +199,10 @@ impl<'a> Context<'a> {
             }
             Ok((remote.clone(), probe))
         })?;
-        if let Some(package) = self.borrow_package() {
-            for (remote, probe) in &mut probes {
-                if remote.machine().presence == Presence::Bare {
-                    *probe = remote.probe(std::slice::from_ref(&package));
-                }
+        if self.options.packages != PackageUse::None {
+            // In this order, a host that can install both gets the Debian package.
+            for format in [Format::Deb, Format::Tarball] {
+                self.borrow_packages(format, &mut probes);
             }
         }
 
@@ -260,29 +269,29 @@ impl<'a> Context<'a> {
         ]
     }
 
-    /// The package of a host that has one, if another host needs it and this machine has none.
-    fn borrow_package(&self) -> Option<Package> {
-        let is_needed = self
-            .remotes
-            .iter()
-            .any(|remote| remote.machine().presence == Presence::Bare);
-        if !is_needed || self.options.packages == PackageUse::None {
-            return None;
-        }
-        for remote in self.remotes.iter().filter(|remote| remote.machine().is_packaged) {
-            match remote.fetch_installed_package() {
+    /// Gives the hosts for which this machine has no package that of another host, and updates their `probes`.
+    fn borrow_packages(&self, format: Format, probes: &mut [(Arc<Remote>, Result<(), DeployError>)]) {
+        for lender in &self.remotes {
+            let machine = lender.machine();
+            let is_borrower = |remote: &Arc<Remote>| remote.machine().wants(format, &machine.architecture);
+            if machine.installed != Some(format) || !self.remotes.iter().any(is_borrower) {
+                continue;
+            }
+
+            match lender.fetch_installed_package(format) {
                 Ok(package) => {
                     let text = format!(
                         "copied its package of version {}, for the hosts without one",
                         package.version
                     );
-                    self.show(StepStatus::Ok, remote.name(), "package", &text);
-                    return Some(package);
+                    self.show(StepStatus::Ok, lender.name(), "package", &text);
+                    for (remote, probe) in probes.iter_mut().filter(|(remote, _)| is_borrower(remote)) {
+                        *probe = remote.probe(std::slice::from_ref(&package));
+                    }
                 }
                 Err(error) => self.warn("package", &error.to_string()),
             }
         }
-        None
     }
 
     /// The path of the cluster's file, as a word of a hinted command.

@@ -158,7 +158,7 @@ impl Starter {
         // Writing to a string does not fail.
         let _ = writeln!(
             text,
-            "\n[deploy]\n# The package for each architecture (make deb); without one, hosts keep the version that they have.\n\
+            "\n[deploy]\n# The Debian package or tarball for each kind of host; without one, hosts keep the version that they have.\n\
              packages = {packages}"
         );
         for host in &self.hosts {

@@ -10,20 +10,22 @@ use crate::deploy::ClusterFile;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, PackageUse};
 use crate::deploy::kubernetes_size::KubernetesSize;
 use crate::deploy::observe::{PresentConfig, inspect};
+use crate::deploy::remote::Format;
 use crate::deploy::starter::{HostArgument, Starter};
 use crate::exit_code::Exit;
 use crate::host::file_error;
 use crate::output::Output;
 
 /// Where a package of this version is looked for.
-const PACKAGE_DIRS: [&str; 2] = [".", "target/deb"];
+const PACKAGE_DIRS: [&str; 3] = [".", "target/deb", "target/dist"];
+const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
 
 #[derive(Debug, Args)]
 pub(crate) struct StarterArguments {
     /// Print the file of a whole cluster instead, for provision deploy
     #[arg(long, value_name = "[NAME=][USER@]ADDRESS[:SSH_PORT]", num_args = 1..)]
     hosts: Vec<HostArgument>,
-    /// The package for the hosts; defaults to that of this version in . or target/deb
+    /// A Debian package or tarball for the hosts; defaults to those of this version in ., target/deb or target/dist
     #[arg(long, value_name = "FILE", requires = "hosts")]
     package: Vec<PathBuf>,
     /// Log in to the hosts, and take the names and settings of the holdfast or etcd members there
@@ -64,7 +66,12 @@ pub(crate) fn text(
         let context = Context::open(file, options, output)?;
         let members = context.on_all("inspect", |host, progress| {
             host.stage_package(progress)?;
-            let state = inspect(host, progress)?;
+            let mut state = inspect(host, progress)?;
+            // The file does not have etcd's directory and ports yet.
+            if let Some(other) = state.other_etcd.take() {
+                let etcd = other.map_err(|why| host.error(Exit::BadConfiguration, &why))?;
+                (state.name, state.etcd_config) = (etcd.name, Some(etcd.config));
+            }
             let present =
                 PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why.to_string()))?;
             let is_member = state.has_data || state.etcd_config.is_some();
@@ -92,16 +99,14 @@ fn output_dir() -> Option<PathBuf> {
 
 /// The absolute paths of the packages.
 fn packages(given: &[PathBuf]) -> Result<Vec<PathBuf>, CommandError> {
-    let prefix = format!("holdfast_{}_", crate::version::current());
-    let in_dir = |dir| {
-        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        let is_package = |name: &str| name.starts_with(&prefix) && name.ends_with(".deb");
-        let mut found: Vec<PathBuf> = entries
-            .filter(|entry| entry.file_name().to_str().is_some_and(is_package))
-            .map(|entry| entry.path())
-            .collect();
-        found.sort();
-        found
+    let version = crate::version::current();
+    let in_dir = |dir: &str| -> Vec<PathBuf> {
+        [Format::Deb, Format::Tarball]
+            .into_iter()
+            .flat_map(|format| ARCHITECTURES.map(|architecture| format.file_name(version, architecture)))
+            .map(|name| Path::new(dir).join(name))
+            .filter(|path| path.exists())
+            .collect()
     };
     let paths = [given.to_vec()]
         .into_iter()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use provision_base::package_manager::PackageManager;
 use serde_json::json;
 
 use crate::clock::{self, Deadline};
@@ -29,6 +30,9 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
         ..Options::changing()
     };
     let context = Context::open(ClusterFile::read(call.file)?, options, output)?;
+    DeployError::collect(context.remotes.iter().map(|host| require_apt(host)))
+        .map_err(DeployError::before_any_change)?;
+
     let mut hosts = context.on_all("inspect", |host, progress| Ok((host.clone(), inspect(host, progress)?)))?;
     let health = hosts.iter().map(|(host, state)| match unhealthy(state) {
         Some(why) if !is_plan => Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated"))),
@@ -81,6 +85,16 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
     }
     output.result(json!({ "hosts": results }));
     Ok(exit)
+}
+
+/// In a mixed cluster, the run would otherwise stop halfway.
+fn require_apt(host: &Remote) -> Result<(), DeployError> {
+    if host.machine().package_manager == PackageManager::Apt {
+        return Ok(());
+    }
+    Err(host
+        .error(Exit::Failed, "it has no apt; only Debian and Ubuntu can be updated")
+        .hint(Hint::text("update and reboot the hosts yourself, one at a time")))
 }
 
 /// Why the host's cluster cannot spare a member.

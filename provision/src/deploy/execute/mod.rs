@@ -148,6 +148,7 @@ impl Task<'_> {
                     .get("rolling.pause")
                     .map(|_| host.spec().rolling_pause),
                 is_unmanaged: context.options.is_unmanaged,
+                data_dir: host.state.etcd_data_dir.as_deref(),
             })?,
             Action::DiscardCertificates => self.run_script(&Script::MoveAside(host.spec().tls.dir.as_str()))?,
             Action::RestoreCa => self.restore_ca()?,
@@ -241,8 +242,7 @@ impl Task<'_> {
     }
 
     fn install(&self) -> Result<(), DeployError> {
-        let dir = self.host.remote.staged_package().unwrap_or_default();
-        self.run_script(&Script::InstallPackage { dir: &dir })
+        self.host.remote.install_package(self.progress)
     }
 
     fn install_secrets(&self) -> Result<(), DeployError> {

@@ -45,7 +45,7 @@ pub(crate) struct ClusterFile {
     pub(crate) name: ClusterToken,
     /// The settings for the certificates of clients. They are those of the first host; all hosts have the same mode.
     pub(crate) tls: Tls,
-    /// The Debian packages for the hosts, one for each architecture. Without any, hosts keep their version.
+    /// The Debian packages and tarballs for the hosts. Without any, hosts keep their version.
     pub(crate) packages: Vec<PathBuf>,
     pub(crate) ssh_config: Option<PathBuf>,
     /// Whether the operator's machine keeps a copy of the CA's key.

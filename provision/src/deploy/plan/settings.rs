@@ -1,5 +1,7 @@
 //! Refuses settings and packages that a host cannot take, or that would undo a change made on the host.
 
+use provision_base::package_manager::PackageManager;
+
 use super::{Intent, Plan};
 use crate::command::{Hint, rerun, shell_command};
 use crate::config::{self, Spec};
@@ -30,6 +32,12 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
             ));
         } else if !intent.overwrite_drift {
             check_drift(plan, host);
+        }
+        if host.spec().os_updates.enabled && host.remote.machine().package_manager != PackageManager::Apt {
+            plan.notes.push(format!(
+                "{}: it has no apt, so os_updates.enabled installs no updates there",
+                host.name()
+            ));
         }
         if host.needs_install && host.is_package_held {
             let text = "the package holdfast is on hold, so apt would refuse to replace it";

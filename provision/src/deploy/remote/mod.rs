@@ -8,7 +8,7 @@ mod script;
 mod ssh;
 
 pub(crate) use outcome::{Outcome, PROTOCOL, PlanWarning, exit_for};
-pub(crate) use package::Package;
+pub(crate) use package::{Format, Package};
 use probe::Machine;
 pub(crate) use probe::Presence;
 pub(crate) use request::{Execution, Request};
@@ -36,6 +36,8 @@ pub(crate) const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
 /// The time limit for a command that has its own timeouts, and may back up or copy a large database.
 pub(crate) const LONG_LIMIT: Duration = Duration::from_secs(6 * 3600);
 const INSTALLED_PROVISION: &str = "/usr/bin/provision";
+/// Removes a tarball that `deploy` has installed.
+pub(crate) const UNINSTALLER: &str = "/usr/lib/holdfast/uninstall";
 
 /// Receives the progress of a command.
 pub(crate) type Progress<'a> = &'a dyn Fn(&str);
@@ -144,10 +146,17 @@ impl Remote {
         self.ssh.login()
     }
 
-    /// Builds a package from the files that dpkg has installed on this host, and fetches it.
-    pub(crate) fn fetch_installed_package(&self) -> Result<Package, DeployError> {
-        let path = self.session.control.file("holdfast.deb");
-        let call = self.as_root(Call::script(script::REPACK, []));
+    /// Builds a package from the files that were installed on this host in `format`, and fetches it.
+    pub(crate) fn fetch_installed_package(&self, format: Format) -> Result<Package, DeployError> {
+        let architecture = self.machine().architecture;
+        let path = self
+            .session
+            .control
+            .file(&format!("{}.{}", self.name(), format.extension()));
+        let call = self.as_root(match format {
+            Format::Deb => Call::script(script::REPACK, []),
+            Format::Tarball => Call::script(script::REPACK_TARBALL, [architecture.as_str()]),
+        });
         File::create(&path)
             .and_then(|mut file| self.ssh.download(&call, &mut file))
             .map_err(|error| self.error(Exit::Failed, &format!("cannot copy its package: {error}")))?;
@@ -189,11 +198,28 @@ impl Remote {
             let script = Script::StagePackage {
                 dir: &dir,
                 file: &package.path,
+                format: package.format,
                 hash: &package.sha256,
             };
             self.run_with_progress(&script, progress)?;
         }
         Ok(())
+    }
+
+    /// Installs the staged package, if there is one.
+    pub(crate) fn install_package(&self, progress: Progress<'_>) -> Result<(), DeployError> {
+        let (Some(package), Some(dir)) = (self.machine().package, self.staged_package()) else {
+            return Ok(());
+        };
+        let script = match package.format {
+            Format::Deb => Script::InstallPackage { dir: &dir },
+            Format::Tarball => {
+                self.write_file(&format!("{dir}/postinst"), script::POSTINST, Readers::None)?;
+                self.write_file(&self.packaged(UNINSTALLER), script::UNINSTALL, Readers::None)?;
+                Script::InstallTarball { dir: &dir }
+            }
+        };
+        self.run_with_progress(&script, progress).map(drop)
     }
 
     /// Copies a configuration to the host's `/run`, for the requests that use it.

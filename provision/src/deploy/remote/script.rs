@@ -2,23 +2,44 @@
 
 use std::path::Path;
 
+use super::Format;
 use super::ssh::{Call, Input};
 use crate::config::LeafRole;
 use crate::host::state::Sha256Hex;
 use crate::paths;
 
-pub(super) const PROBE: &str = include_str!("scripts/probe.sh");
+/// The text of a script that uses the record of an installed tarball.
+macro_rules! with_tarball_record {
+    ($path:literal) => {
+        concat!(include_str!("scripts/tarball-record.sh"), include_str!($path))
+    };
+}
+
+pub(super) const PROBE: &str = with_tarball_record!("scripts/probe.sh");
 pub(super) const LOCK_STEP: &str = include_str!("scripts/lock-step.sh");
 pub(super) const LOCK_RUN: &str = include_str!("scripts/lock-run.sh");
 pub(super) const REPACK: &str = include_str!("scripts/repack.sh");
+pub(super) const REPACK_TARBALL: &str = with_tarball_record!("scripts/repack-tarball.sh");
 const STAGE_PACKAGE: &str = include_str!("scripts/stage-package.sh");
-const INSTALL_PACKAGE: &str = include_str!("scripts/install-package.sh");
+const INSTALL_PACKAGE: &str = with_tarball_record!("scripts/install-package.sh");
+const INSTALL_TARBALL: &str = with_tarball_record!("scripts/install-tarball.sh");
 const WRITE_FILE: &str = include_str!("scripts/write-file.sh");
 const READ_FILE: &str = include_str!("scripts/read-file.sh");
 const SET_ASIDE: &str = include_str!("scripts/set-aside.sh");
 const UNITS: &str = include_str!("scripts/units.sh");
 const FENCED_MEMBER: &str = include_str!("scripts/fenced-member.sh");
 const ISSUE: &str = include_str!("scripts/issue.sh");
+
+/// The tarball is installed and removed with the maintainer scripts of the Debian package, so that the two cannot diverge.
+pub(super) const POSTINST: &str = include_str!("../../../../packaging/debian/postinst");
+pub(super) const UNINSTALL: &str = concat!(
+    "#!/bin/sh\nset -e\n\nprerm() (\n",
+    include_str!("../../../../packaging/debian/prerm"),
+    ")\n\npostrm() (\n",
+    include_str!("../../../../packaging/debian/postrm"),
+    ")\n\n",
+    with_tarball_record!("scripts/uninstall.sh"),
+);
 
 /// Who besides root may read a file.
 #[derive(Clone, Copy, Debug)]
@@ -57,9 +78,14 @@ pub(crate) enum Script<'a> {
     StagePackage {
         dir: &'a str,
         file: &'a Path,
+        format: Format,
         hash: &'a Sha256Hex,
     },
     InstallPackage {
+        dir: &'a str,
+    },
+    /// `dir` must also have [`POSTINST`].
+    InstallTarball {
         dir: &'a str,
     },
     StopMember,
@@ -108,10 +134,14 @@ impl<'a> Script<'a> {
             Script::MoveAside(path) => Call::script(SET_ASIDE, ["move", path]),
             Script::KeepCopy(path) => Call::script(SET_ASIDE, ["copy", path]),
             Script::MoveDropInsAside => Call::script(SET_ASIDE, ["drop-ins", paths::CONFIG_LAYERS]),
-            Script::StagePackage { dir, file, hash } => {
-                Call::script(STAGE_PACKAGE, [dir, hash.as_str()]).with_input(Input::File(file))
-            }
+            Script::StagePackage {
+                dir,
+                file,
+                format,
+                hash,
+            } => Call::script(STAGE_PACKAGE, [dir, hash.as_str(), format.extension()]).with_input(Input::File(file)),
             Script::InstallPackage { dir } => Call::script(INSTALL_PACKAGE, [dir]),
+            Script::InstallTarball { dir } => Call::script(INSTALL_TARBALL, [dir]),
             Script::StopMember => Call::script(UNITS, ["stop-member"]),
             Script::DisableUnits => Call::script(UNITS, ["disable-all"]),
             Script::RestartArchiver => Call::script(UNITS, ["restart-archiver"]),

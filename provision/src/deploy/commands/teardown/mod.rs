@@ -2,6 +2,7 @@
 
 mod last_backup;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -18,7 +19,7 @@ use crate::deploy::execute::{BucketSecret, delete_bucket_secrets};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{ClusterMember, Host, observe};
 use crate::deploy::plan::refuse_foreign;
-use crate::deploy::remote::Script;
+use crate::deploy::remote::{Format, Script, UNINSTALLER};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 
@@ -124,8 +125,33 @@ pub(crate) fn run(request: &TeardownArguments, output: &Output) -> Result<Exit, 
         );
         return Err(unfinished(DeployError::new(Exit::PartlyDone, text)).into());
     }
-    output.line("The cluster is stopped, and provision deploy would start it again. To erase it, run apt purge holdfast on each host, and delete the paths that stay.");
+    output.line(&format!(
+"The cluster is stopped, and provision deploy would start it again. To erase it, {}, and delete the paths that stay.",
+removal_advice(&hosts)
+));
     Ok(Exit::Done)
+}
+
+/// How to remove Holdfast, which depends on how each host has got it.
+fn removal_advice(hosts: &[Host]) -> String {
+    let mut names_by_step: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for host in hosts {
+        let step = match host.remote.machine().installed {
+            Some(Format::Deb) => "run apt purge holdfast".to_owned(),
+            Some(Format::Tarball) => format!("run {UNINSTALLER}"),
+            None => "remove Holdfast's files".to_owned(),
+        };
+        names_by_step.entry(step).or_default().push(host.name());
+    }
+
+    let describe = |(step, names): (String, Vec<&str>)| {
+        if names.len() == hosts.len() {
+            format!("{step} on each host")
+        } else {
+            format!("{step} on {}", names.join(" and "))
+        }
+    };
+    names_by_step.into_iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
 /// The names of the hosts and members that the run cannot stop.
