@@ -12,6 +12,7 @@ use crate::host::render::PKI_UNIT;
 use crate::output::{Output, StepStatus};
 use crate::paths::SERVER_UNIT;
 use crate::pki::commands::token;
+use crate::setup::adopt::AdoptionRecord;
 use crate::setup::plan::{FinalStep, Goal, Plan};
 use crate::setup::{first_boot_state, wait_for_members};
 
@@ -53,6 +54,14 @@ pub(crate) fn find(prepared: &PreparedTarget, plan: &Plan, goal: Goal) -> Result
     };
     if may_differ {
         steps.push(FinalStep::UpdatePeerUrls(wanted));
+    }
+
+    // An earlier release has adopted the member, or an installer has run since. Only root can read the record.
+    if facts.is_live()
+        && let Ok(Some(adoption)) = AdoptionRecord::completed()
+        && !adoption.keeper.is_member_protected(spec.data_dir.as_path())
+    {
+        steps.push(FinalStep::ProtectAdoptedMember);
     }
 
     if is_bootstrap && first_boot_state::is_pending() {
@@ -97,6 +106,11 @@ pub(crate) fn execute(
             FinalStep::StartSigner => token::start_signing(spec, output),
             FinalStep::RecordMember => wait_for_members::record_member(prepared, status, output)?,
             FinalStep::FinishFirstBoot => first_boot_state::mark_done("an operator")?,
+            FinalStep::ProtectAdoptedMember => {
+                if let Some(adoption) = AdoptionRecord::completed()? {
+                    adoption.keeper.protect_member(spec.data_dir.as_path())?;
+                }
+            }
             // The member serves without this step, and the next plan has it again.
             FinalStep::UpdatePeerUrls(wanted) => {
                 outcome = update_peer_urls(spec, status, wanted).unwrap_or_else(|error| {

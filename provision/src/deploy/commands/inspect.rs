@@ -10,7 +10,7 @@ use crate::client::contact::contact_any;
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
 use crate::command::CommandError;
 use crate::config::{self, MemberId, Spec};
-use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, SeenClient};
+use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, OtherEtcd, SeenClient};
 use crate::deploy::remote::PROTOCOL;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
@@ -38,15 +38,22 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let spec = present.as_ref().unwrap_or(&wanted);
     let running = ServerBinary::running()?;
     let installed = ServerBinary::from_path(paths::SERVER_BINARY.as_ref()).ok();
-    let (etcd_config, adoption_notes) = adopt::preview()?.unzip();
-    let etcd = etcd_config.as_ref().map(|text| config::parse(text, None));
+    let adoption = adopt::preview(&wanted)?;
+    let parse = |text: &String| config::parse(text, None).ok();
+    let etcd = adoption.config.as_ref().and_then(parse);
     let name = |spec: &Spec| spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
+    let other_etcd = |config: String| OtherEtcd {
+        name: parse(&config).map(|spec| name(&spec)),
+        config,
+    };
     let mut state = HostState {
         protocol: PROTOCOL,
         config_files: config_files()?,
-        name: etcd.and_then(Result::ok).or(present.clone()).map(|it| name(&it)),
-        etcd_config,
-        adoption_notes: adoption_notes.unwrap_or_default(),
+        name: etcd.as_ref().or(present.as_ref()).map(name),
+        etcd_config: adoption.config,
+        etcd_data_dir: etcd.map(|spec| spec.data_dir.to_string()),
+        adoption_notes: adoption.notes,
+        other_etcd: adoption.other.map(|found| found.map(other_etcd)),
         is_adopting: adopt::is_unfinished()?,
         addresses: own_addresses(),
         has_data: has_data(spec) || has_data(&wanted) || is_data_disk_unmounted(&wanted),

@@ -12,6 +12,14 @@ use crate::config::{ClusterId, ClusterRecord, MemberId, Stage};
 use crate::diagnosis::{Condition, MemberState, Observation};
 use crate::pki::PkiInventory;
 
+/// An etcd that the cluster's file does not describe.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct OtherEtcd {
+    pub(crate) name: Option<String>,
+    /// The configuration that `provision adopt` derives.
+    pub(crate) config: String,
+}
+
 /// The two commands may be of different versions, so keep the keys, and add new ones with a default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HostState {
@@ -20,8 +28,15 @@ pub(crate) struct HostState {
     pub(crate) protocol: u32,
     /// The files of the present configuration; later ones override earlier ones.
     pub(crate) config_files: Vec<ConfigFile>,
-    /// The configuration that `provision adopt` derives, if an etcd runs on the host.
+    /// The configuration that `provision adopt` derives, if an etcd has the data or the ports of the host's member.
     pub(crate) etcd_config: Option<String>,
+    /// The data directory of that etcd. A release that reports it also has `adopt --data-dir`.
+    #[serde(default)]
+    pub(crate) etcd_data_dir: Option<String>,
+    /// On a host without a member: an etcd with other data and ports, or why it cannot be adopted. It matters only to
+    /// `--import` and `--adopt`.
+    #[serde(default)]
+    pub(crate) other_etcd: Option<Result<OtherEtcd, String>>,
     /// What the operator should know before that etcd is adopted.
     #[serde(default)]
     pub(crate) adoption_notes: Vec<String>,

@@ -7,7 +7,7 @@ mod recovery_record;
 pub(super) mod secret_files;
 
 pub(crate) use bucket::{Backups, NewestBackup, find_backups};
-pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, SeenClient};
+pub(crate) use host_state::{ClusterMember, ConfigFile, HostState, OtherEtcd, SeenClient};
 pub(crate) use present_config::{PresentConfig, SettingChange};
 pub(crate) use recovery_record::RecoveryRecord;
 

@@ -29,6 +29,14 @@ struct Planner<'a, 'p> {
 }
 
 pub(super) fn converge<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Intent) {
+    // An operator who asks for an adoption must not get an empty cluster beside etcd.
+    if intent.adopt && !hosts.iter().any(|host| host.runs_etcd() || host.state.has_data) {
+        for host in hosts.iter().filter(|host| host.state.other_etcd.is_some()) {
+            let text = "its etcd has neither the data directory nor the ports that the file describes; write the file with --import, or leave out --adopt";
+            plan.refuse(host, text);
+        }
+    }
+
     let mut planner = Planner { plan, hosts, intent };
     let etcd = select(hosts, Host::runs_etcd);
     if !etcd.is_empty() {

@@ -483,6 +483,20 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
 }
 
 #[test]
+fn unrelated_etcd_matters_only_to_an_adoption() {
+    let mut hosts = cluster(&file("a"), "", "a");
+    let without_etcd = outcome(&hosts, &Intent::default());
+    hosts[0].state.other_etcd = Some(Err("it runs in a container".to_owned()));
+    check(&hosts, &without_etcd);
+
+    let adopt = Intent {
+        adopt: true,
+        ..Intent::default()
+    };
+    check_refused(&hosts, &adopt, "--import");
+}
+
+#[test]
 fn single_member_is_reconfigured_before_others_join_but_two_cannot_restart() {
     let (three, two) = (file("abc"), file("ab"));
     let mut hosts = cluster(&three, "a", "");

@@ -30,6 +30,7 @@ pub(crate) enum Request<'a> {
         wait: TimeSpan,
         pause: Option<TimeSpan>,
         is_unmanaged: bool,
+        data_dir: Option<&'a str>,
     },
     Bootstrap {
         wait: TimeSpan,
@@ -148,7 +149,9 @@ impl<'a> Request<'a> {
                 wait,
                 pause,
                 is_unmanaged,
+                data_dir,
             } => Line::new("adopt --yes")
+                .values("--data-dir", data_dir)
                 .values("--wait", [wait])
                 .values("--pause", pause)
                 .switch("--unmanaged", is_unmanaged),

@@ -9,23 +9,15 @@ use nix::unistd::Pid;
 use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
-use super::{Dependents, shared_unit, stand_in};
+use super::next_start::{self, Source};
+use super::{Dependents, EtcdServer, ownership, shared_unit, stand_in};
+use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::host::dependents::UnitGraph;
-use crate::host::{
-    EtcdProcess, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file, sync_parent,
-    systemd,
-};
-use crate::{clock, paths};
+use crate::host::{EtcdProcess, HostError, Target, UnitAction, file_error, sync_parent, systemd};
 
 /// The static pod manifest that kubeadm writes for kubelet.
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
-/// A drop-in that keeps a unit from starting, by adding a condition that is never true.
-const BLOCKING_DROP_IN: &str = "\
-# Written by provision adopt: holdfast.service runs on this etcd's data. To return to etcd: provision adopt --back
-[Unit]
-ConditionPathExists=!/
-";
 /// The path to which the manifest is moved to stop etcd. Kubelet does not watch this path.
 const MANIFEST_ASIDE: &str = "/etc/kubernetes/etcd.yaml.before-holdfast";
 /// How long to wait for etcd to exit. Kubelet checks the manifests every 20 seconds, and then gives the member 30
@@ -59,23 +51,10 @@ pub(crate) struct ManualProcess {
 }
 
 impl RunningEtcd {
-    /// All running etcd processes.
-    ///
     /// # Errors
-    /// When the processes cannot be read, or an etcd runs in a container.
-    pub(crate) fn all() -> Result<Vec<RunningEtcd>, CommandError> {
-        let entries = std::fs::read_dir("/proc").map_err(file_error("read", "/proc"))?;
-        let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        let is_etcd = |pid: &u32| {
-            let read = |name: &str| std::fs::read(format!("/proc/{pid}/{name}"));
-            // Ignore processes that have exited meanwhile, and zombies, which have no arguments.
-            read("comm").is_ok_and(|name| name.trim_ascii() == b"etcd")
-                && read("cmdline").is_ok_and(|arguments| !arguments.is_empty())
-        };
-        pids.filter(is_etcd).map(RunningEtcd::read).collect()
-    }
-
-    fn read(pid: u32) -> Result<RunningEtcd, CommandError> {
+    /// When the process cannot be read, or runs in a container.
+    pub(crate) fn read(server: &EtcdServer) -> Result<RunningEtcd, CommandError> {
+        let pid = server.pid;
         let dir = PathBuf::from(format!("/proc/{pid}"));
         let parts = |name: &str| {
             let path = dir.join(name);
@@ -100,7 +79,9 @@ impl RunningEtcd {
         };
         let group = parts("cgroup")?.concat();
         let is_in_container = link(&dir.join("ns/pid"))? != link(Path::new("/proc/self/ns/pid"))?;
-        let kind = classify_cgroup(&group, is_in_container, Path::new(MANIFEST).exists());
+        // The pod of an application may have its own data at the same path as the static pod.
+        let has_manifest = server.runs_on(&server.data_dir) && has_manifest_for(&server.data_dir);
+        let kind = classify_cgroup(&group, is_in_container, has_manifest);
         let supervisor = match kind? {
             CgroupKind::Unit(unit) if !is_transient(&unit) => Supervisor::Unit(unit),
             CgroupKind::StaticPod => Supervisor::StaticPod,
@@ -151,6 +132,13 @@ impl RunningEtcd {
     }
 }
 
+/// Whether kubelet has a manifest for an etcd on this directory.
+fn has_manifest_for(data_dir: &Path) -> bool {
+    let manifest = std::fs::read_to_string(MANIFEST).unwrap_or_default();
+    let mut words = manifest.split(|character: char| character.is_whitespace() || "=\"',".contains(character));
+    words.any(|word| Path::new(word) == data_dir)
+}
+
 /// Whether systemd-run has made the unit, and would not restart it. Such an etcd counts as started by hand, because
 /// its unit vanishes when it exits.
 fn is_transient(unit: &str) -> bool {
@@ -184,30 +172,77 @@ impl Supervisor {
         })
     }
 
-    /// Stops etcd and keeps it from starting at boot. `pid` is etcd's process ID, if etcd is running.
+    /// Stops the etcd on `data_dir`, if it runs, and protects the member from its supervisor and its installer.
     ///
     /// # Errors
     /// When etcd cannot be stopped or disabled.
-    pub(crate) fn stop_and_disable(&self, pid: Option<u32>, dependents: &Dependents) -> Result<(), HostError> {
+    pub(crate) fn stop_and_disable(&self, data_dir: &Path) -> Result<(), HostError> {
+        let pid = EtcdServer::on(data_dir)?.map(|server| server.pid);
         match (self, pid) {
-            (Supervisor::Unit(unit), _) if !dependents.is_empty() => stand_in::replace_etcd(unit),
-            (Supervisor::Unit(unit), _) => {
-                block_unit(unit)?;
-                systemd::run_unit_action(&Target::Live, unit, UnitAction::Stop)?;
-                systemd::run_unit_action(&Target::Live, unit, UnitAction::Disable)?;
-                systemd::reload()
-            }
-            (Supervisor::StaticPod, pid) => {
-                move_file(MANIFEST, MANIFEST_ASIDE)?;
-                pid.map_or(Ok(()), |pid| wait_for_exit(pid, "kubelet did not stop etcd"))
-            }
-            (Supervisor::Hand(_), None) => Ok(()),
+            (Supervisor::Unit(unit), _) => stand_in::replace_etcd(unit)?,
+            (Supervisor::StaticPod, _) => move_file(MANIFEST, MANIFEST_ASIDE)?,
+            (Supervisor::Hand(_), None) => {}
             (Supervisor::Hand(_), Some(pid)) => {
                 // The process may have exited in the meantime, so an error is ignored.
                 let _ = kill(Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX)), Signal::SIGTERM);
-                wait_for_exit(pid, "etcd did not exit after SIGTERM")
             }
         }
+        if let Some(pid) = pid {
+            wait_for_exit(pid, &format!("{self} did not stop"))?;
+        }
+        self.protect_member(data_dir)
+    }
+
+    /// The name of the stand-in.
+    fn occupied_unit(&self) -> Option<&str> {
+        match self {
+            Supervisor::Unit(unit) if stand_in::occupies(unit) => Some(unit),
+            _ => None,
+        }
+    }
+
+    fn has_new_manifest(&self, data_dir: &Path) -> bool {
+        *self == Supervisor::StaticPod && has_manifest_for(data_dir)
+    }
+
+    /// Whether [`Supervisor::protect_member`] has nothing to do.
+    pub(crate) fn is_member_protected(&self, data_dir: &Path) -> bool {
+        let unit = self.occupied_unit();
+        unit.is_none_or(stand_in::is_complete) && !self.has_new_manifest(data_dir) && ownership::has_hooks(unit)
+    }
+
+    /// Lets the member on `data_dir` survive a run of etcd's installer. A running member is not interrupted.
+    pub(crate) fn protect_member(&self, data_dir: &Path) -> Result<(), HostError> {
+        let unit = self.occupied_unit();
+        if let Some(unit) = unit.filter(|unit| !stand_in::is_complete(unit)) {
+            stand_in::replace_etcd(unit)?;
+        }
+        self.set_new_manifest_aside(data_dir)?;
+        ownership::install_hooks(unit)?;
+        systemd::reload()
+    }
+
+    /// If kubeadm has written the manifest again, its pod would take the ports whenever the member restarts.
+    pub(crate) fn set_new_manifest_aside(&self, data_dir: &Path) -> Result<(), HostError> {
+        if !self.has_new_manifest(data_dir) {
+            return Ok(());
+        }
+        move_file(MANIFEST, MANIFEST_ASIDE)?;
+        EtcdServer::on(data_dir)?.map_or(Ok(()), |pod| wait_for_exit(pod.pid, "kubelet did not stop etcd"))
+    }
+
+    /// Fails if [`Supervisor::restore`] would start etcd with a setting that is meant for one start.
+    pub(crate) fn check_next_start(&self) -> Result<(), CommandError> {
+        let root = Path::new("/");
+        let found = match self {
+            Supervisor::Unit(unit) => next_start::find(next_start::unit_sources(unit)?, root),
+            Supervisor::StaticPod => {
+                let manifests = [MANIFEST, MANIFEST_ASIDE].map(|path| Source::file(path.as_ref()));
+                next_start::find(manifests.into_iter().flatten().collect(), root)
+            }
+            Supervisor::Hand(started) => next_start::find(vec![started.settings()], &started.process.folder),
+        };
+        found.map_or(Ok(()), |place| Err(next_start::refusal(&place)))
     }
 
     /// Whether systemd has given up trying to start etcd.
@@ -225,7 +260,6 @@ impl Supervisor {
     pub(crate) fn restore(&self) -> Result<(), HostError> {
         match self {
             Supervisor::Unit(unit) => {
-                unblock_unit(unit)?;
                 stand_in::remove(unit)?;
                 systemd::run_unit_action(&Target::Live, unit, UnitAction::Enable)?;
                 systemd::reload()?;
@@ -249,6 +283,23 @@ impl std::fmt::Display for Supervisor {
 }
 
 impl ManualProcess {
+    fn settings(&self) -> Source {
+        let variables = self
+            .process
+            .environment
+            .iter()
+            .filter(|(name, _)| name.starts_with("ETCD_"));
+        let mut lines = self.process.arguments.clone();
+        lines.extend(variables.map(|(name, value)| format!("{name}={value}")));
+        Source {
+            name: format!(
+                "etcd's command, which an adoption records in {}",
+                crate::paths::ADOPTED_FILE
+            ),
+            text: lines.join("\n"),
+        }
+    }
+
     /// Starts the process again as a transient systemd unit, because its terminal is gone.
     fn restart(&self) -> Result<(), HostError> {
         // Escape `$`, because systemd expands variables.
@@ -301,30 +352,6 @@ fn classify_cgroup(groups: &str, is_in_container: bool, has_manifest: bool) -> R
         .take_while(|part| !part.starts_with("user@"))
         .find(|part| part.ends_with(".service"));
     Ok(unit.map_or(CgroupKind::Unmanaged, |unit| CgroupKind::Unit(unit.to_owned())))
-}
-
-fn blocking_drop_in_path(unit: &str) -> PathBuf {
-    Path::new(paths::UNIT_DIR)
-        .join(format!("{unit}.d"))
-        .join("50-holdfast.conf")
-}
-
-/// Installs a drop-in that makes systemd skip the unit, so that etcd does not run on the data even if it is enabled or
-/// started again.
-fn block_unit(unit: &str) -> Result<(), HostError> {
-    let path = blocking_drop_in_path(unit);
-    let dir = path.parent().expect("it is in the unit's directory");
-    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
-    let ownership = Ownership::current_user(0o644);
-    replace_file(&path, BLOCKING_DROP_IN.as_bytes(), ownership)
-}
-
-fn unblock_unit(unit: &str) -> Result<(), HostError> {
-    let path = blocking_drop_in_path(unit);
-    remove_if_present(&path)?;
-    // Removal fails if the directory contains other drop-ins, so the error is ignored.
-    let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's directory"));
-    Ok(())
 }
 
 fn move_file(from: &str, to: &str) -> Result<(), HostError> {

@@ -17,7 +17,11 @@ use crate::host::EffectiveSettings;
 pub(crate) mod config_management;
 mod effective;
 pub(crate) mod etcd;
+mod next_start;
+pub(crate) mod ownership;
+mod record;
 mod refusal;
+mod servers;
 mod shared_unit;
 mod stand_in;
 #[cfg(test)]
@@ -30,6 +34,8 @@ pub(crate) use crate::host::dependents::{Dependents, UnitGraph};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
 pub(crate) use effective::{effective_settings, tool_message};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
+pub(crate) use record::{AdoptionRecord, write_private_file};
+pub(crate) use servers::EtcdServer;
 pub(crate) use tls::FileToCopy;
 pub(crate) use tmpfiles::tmpfiles_problem;
 
@@ -81,6 +87,14 @@ impl Settings {
 
     fn urls(&self, name: &str, default: &str) -> Vec<String> {
         urls(self.get(name).unwrap_or(default))
+    }
+
+    /// Fails if the process was started with a setting that is meant for one start.
+    pub(crate) fn refuse_one_start(&self) -> Result<(), CommandError> {
+        if self.is_on(next_start::ONE_START_FLAG) {
+            return Err(next_start::refusal("the running etcd"));
+        }
+        Ok(())
     }
 
     /// The data directory.

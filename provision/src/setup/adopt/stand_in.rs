@@ -4,6 +4,9 @@
 //! without it. The stand-in is only ordered after holdfast.service. So a restart of holdfast does not reach these
 //! units, and they cannot start a member that was disabled on purpose.
 //!
+//! It refuses `systemctl stop` and `restart`. These commands cannot do what the caller expects, because the member reads
+//! neither etcd's settings nor its binary. So a runbook for etcd fails at its first step, before it deletes the data.
+//!
 //! Its files are in the directory that systemd searches first. They hide etcd's own files, which stay where they are.
 
 use std::path::{Path, PathBuf};
@@ -13,7 +16,7 @@ use provision_base::subprocess::Subprocess;
 use crate::host::{HostError, Ownership, file_error, remove_if_present, replace_file, sync_parent, systemd};
 
 const DIR: &str = "/etc/systemd/system.control";
-const HEADER: &str = "# Written by provision adopt: holdfast.service runs on this etcd's data. To return to etcd: provision adopt --back\n";
+pub(super) const HEADER: &str = "# Written by provision adopt: holdfast.service runs on this etcd's data. To return to etcd: provision adopt --back\n";
 /// The dependencies of etcd's unit that start other units at a boot, or make them wait.
 const KEPT_DEPENDENCIES: [&str; 2] = ["Wants", "Before"];
 /// What follows those in the section `[Unit]`.
@@ -21,24 +24,54 @@ const UNIT: &str = "\
 Description=Stand-in for etcd, which holdfast.service has replaced
 After=holdfast.service
 
-[Service]
-Type=oneshot
-RemainAfterExit=yes
-# The exit of etcd, or of its wrapper shell, when this unit replaces it.
-SuccessExitStatus=SIGTERM 143
-
 [Install]
 WantedBy=multi-user.target
 ";
 /// The command is in a drop-in that sorts last, so that no other drop-in can start etcd.
-const COMMAND: &str = "[Service]\nExecStart=\nExecStart=/bin/true\n";
+const COMMAND: &str = "\
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+Restart=no
+ExecStartPre=
+ExecStart=
+ExecStart=/bin/true
+ExecStartPost=
+# The exit of etcd, or of its wrapper shell, when this unit replaces it.
+SuccessExitStatus=SIGTERM 143
+";
+/// Follows the command once the stand-in is active, because it also refuses the restart that replaces etcd.
+const REFUSAL: &str = "\n[Unit]\nRefuseManualStop=yes\n";
 const COMMAND_FILE: &str = "zzz-holdfast.conf";
 
 fn drop_in_dir(unit: &str) -> PathBuf {
     Path::new(DIR).join(format!("{unit}.d"))
 }
 
-/// Stops etcd, and leaves the stand-in active in its place.
+/// Up to release 0.2.0, a unit without dependents got no stand-in, but this drop-in, which made systemd skip it.
+fn blocking_drop_in(unit: &str) -> PathBuf {
+    Path::new(crate::paths::UNIT_DIR).join(format!("{unit}.d/50-holdfast.conf"))
+}
+
+fn remove_blocking_drop_in(unit: &str) -> Result<(), HostError> {
+    let path = blocking_drop_in(unit);
+    remove_if_present(&path)?;
+    // Removal fails if the directory contains other drop-ins, so the error is ignored.
+    let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's directory"));
+    Ok(())
+}
+
+/// Whether any release keeps etcd from running as `unit`. If not, the operator has freed the name for another use.
+pub(super) fn occupies(unit: &str) -> bool {
+    drop_in_dir(unit).join(COMMAND_FILE).exists() || blocking_drop_in(unit).exists()
+}
+
+/// Whether [`replace_etcd`] of this release has run to its end.
+pub(super) fn is_complete(unit: &str) -> bool {
+    std::fs::read_to_string(drop_in_dir(unit).join(COMMAND_FILE)).is_ok_and(|text| text.ends_with(REFUSAL))
+}
+
+/// Stops etcd, and leaves the stand-in active in its place. It refuses a stop from systemd's next reload on.
 pub(super) fn replace_etcd(unit: &str) -> Result<(), HostError> {
     let write = |path: PathBuf, text: &str| {
         replace_file(
@@ -68,13 +101,16 @@ pub(super) fn replace_etcd(unit: &str) -> Result<(), HostError> {
     for name in hidden.filter_map(Path::file_name) {
         write(dir.join(name), "")?;
     }
+    remove_blocking_drop_in(unit)?;
+
     systemd::reload()?;
     restart_alone(unit)?.run()?;
-    Ok(())
+    write(dir.join(COMMAND_FILE), &format!("{COMMAND}{REFUSAL}"))
 }
 
 /// Removes the files in the reverse order, if there are any.
 pub(super) fn remove(unit: &str) -> Result<(), HostError> {
+    remove_blocking_drop_in(unit)?;
     let dir = drop_in_dir(unit);
     let command = dir.join(COMMAND_FILE);
     if !command.exists() {

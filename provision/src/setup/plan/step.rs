@@ -272,6 +272,7 @@ pub(crate) enum FinalStep {
     RecordMember,
     UpdatePeerUrls(Vec<String>),
     FinishFirstBoot,
+    ProtectAdoptedMember,
 }
 
 impl FinalStep {
@@ -281,6 +282,7 @@ impl FinalStep {
             FinalStep::RecordMember => ("members", "record-member"),
             FinalStep::UpdatePeerUrls(_) => ("members", "update-peer-urls"),
             FinalStep::FinishFirstBoot => ("files", "finish-first-boot"),
+            FinalStep::ProtectAdoptedMember => ("adopt", "protect-member"),
         }
     }
 }
@@ -302,6 +304,8 @@ impl fmt::Display for FinalStep {
                 )
             }
             FinalStep::FinishFirstBoot => formatter.write_str("mark the first boot of this image as done"),
+            FinalStep::ProtectAdoptedMember => formatter
+                .write_str("protect this member from the installer and the runbooks of the etcd that it has replaced"),
         }
     }
 }

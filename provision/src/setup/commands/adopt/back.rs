@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::common::{AdoptArguments, major_minor, server_tool, to_rolling_error};
 use super::kubeadm::{self, ConfigUpdate};
-use super::rollback::AdoptionRecord;
+use super::rollback::list_members;
 use crate::backup::commands as backup;
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, peer_address, reach_member, runs_holdfast};
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
@@ -20,10 +20,10 @@ use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration, lock_host, prepare};
-use crate::host::{Host, HostError, file_error, sync_parent};
+use crate::host::{file_error, sync_parent};
 use crate::output::{Output, StepStatus};
 use crate::paths;
-use crate::setup::adopt::{Dependents, RunningEtcd, Supervisor, UnitGraph, tool_message};
+use crate::setup::adopt::{AdoptionRecord, Dependents, Supervisor, UnitGraph, ownership, tool_message};
 use crate::setup::plan::Goal;
 use crate::setup::planning;
 
@@ -77,6 +77,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     let _host = lock_host(global)?;
     // Units may have changed during the wait for the turn.
     rollback.dependents = check_surroundings(&rollback.keeper)?;
+    rollback.members = list_members(&endpoint)?;
     if let Some(level) = lower {
         set_level(&endpoint, &level)?;
     }
@@ -87,12 +88,15 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     };
     let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut work);
     let pause = arguments.pause.unwrap_or(spec.rolling_pause);
-    rolling::restart_or_roll_back(&mut cluster, pause.as_duration())?;
+    rolling::restart_or_roll_back(&mut cluster, pause.as_duration())
+        .map_err(|error| rollback.explain_failure(error.into(), &endpoint))?;
     finish(&rollback, &spec, output)
 }
 
-/// Returns the units that depend on etcd, or refuses a return that could leave units stopped.
+/// Returns the units that depend on etcd, or refuses a return that could leave units stopped or remove members.
 fn check_surroundings(etcd: &Supervisor) -> Result<Dependents, CommandError> {
+    etcd.check_next_start()
+        .map_err(|error| error.context("this host cannot return to etcd"))?;
     let units = UnitGraph::read()?;
     let (on_holdfast, dependents) = (units.requiring(paths::SERVER_UNIT), etcd.dependents()?);
     let problem = (!on_holdfast.is_empty()).then(|| {
@@ -163,6 +167,7 @@ fn finish(rollback: &AdoptionRecord, spec: &Spec, output: &Output) -> Result<Exi
     let (from, to) = (paths::CONFIG_FILE, saved_config_path());
     std::fs::rename(from, &to).map_err(file_error("move", from))?;
     sync_parent(&to)?;
+    rollback.require_members(&list_members(&MemberAddress::local(spec))?)?;
     if rollback.keeper == Supervisor::StaticPod {
         restore_kubeadm_record(spec, output);
     }
@@ -246,18 +251,10 @@ impl ReturnToEtcd<'_> {
     /// Stops etcd, and starts holdfast on the data again.
     fn restart_holdfast(&self) -> Result<(), CommandError> {
         self.rollback.write()?;
-        let running = RunningEtcd::all()?.pop().map(|etcd| etcd.pid);
-        self.rollback
-            .keeper
-            .stop_and_disable(running, &self.rollback.dependents)?;
+        let spec = configuration(self.global, WhenMissing::Refuse)?.spec;
+        self.rollback.keeper.stop_and_disable(spec.data_dir.as_path())?;
+        ownership::claim(&spec)?;
         let mut prepared = prepare(self.global, WhenMissing::Refuse)?;
-        let ids = prepared
-            .host
-            .service_ids()?
-            .ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
-        for dir in &self.rollback.folders {
-            dir.chown(ids.user, ids.group)?;
-        }
         let plan = planning::make(&prepared, Goal::Serving, false);
         planning::execute_plan(&mut prepared, &plan, self.output)?;
         self.rollback.start_dependents(self.output);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::cluster::rolling::RollingError;
 use crate::command::CommandError;
@@ -19,6 +19,9 @@ pub(crate) struct AdoptArguments {
     /// Return this host to the etcd that was taken over, with today's data; lowers the cluster's level if necessary
     #[arg(long, conflicts_with = "overwrite_drift")]
     pub(super) back: bool,
+    /// If several etcd servers run on this host: the data directory of the one to take over
+    #[arg(long, value_name = "DIR", conflicts_with = "back")]
+    pub(super) data_dir: Option<PathBuf>,
     /// Do not ask for confirmation
     #[arg(long)]
     pub(super) yes: bool,
@@ -34,6 +37,16 @@ pub(crate) struct AdoptArguments {
     /// In a cluster: the pause before the next host gets its turn [default: rolling.pause]
     #[arg(long, value_name = "TIME")]
     pub(super) pause: Option<TimeSpan>,
+    /// For holdfast.service: take the data back from etcd's installer
+    #[arg(long, hide = true, conflicts_with_all = ["plan", "back"])]
+    pub(super) hook: Option<Hook>,
+}
+
+/// When the unit of an adopted member runs provision: before the server's start, or after its exit.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Hook {
+    Start,
+    Exit,
 }
 
 /// The installed server binary or, if the server is not installed yet, the server binary next to this program.

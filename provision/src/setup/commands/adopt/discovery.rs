@@ -2,11 +2,12 @@
 
 use super::common::{major_minor, server_tool};
 use super::login::{self, JSON_CLIENT_WARNING, Login};
+use super::selection::{Candidates, Wanted, describe};
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CLIENT_HTTP_URLS, Spec};
 use crate::setup::adopt::{
-    Dependents, Derived, FileToCopy, RunningEtcd, Settings, effective_settings, tmpfiles_problem,
+    Dependents, Derived, FileToCopy, RunningEtcd, Settings, Supervisor, effective_settings, tmpfiles_problem,
 };
 use crate::setup::server_check;
 
@@ -29,14 +30,32 @@ pub(super) struct DiscoveredEtcd {
 
 const REFUSAL: &str = "this etcd cannot be taken over";
 
-pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
+/// Most installers leave no trace on a host, so every plan says this.
+const INSTALLER_WARNING: &str = "if a tool installed this etcd, remove this host from it: the member will not get the tool's settings and certificates, and restarts whenever the tool changes the owner of the data";
+
+/// Returns `None` if no etcd is the wanted one.
+pub(super) fn discover(candidates: &Candidates, wanted: Wanted<'_>) -> Result<Option<DiscoveredEtcd>, CommandError> {
+    let Some(selected) = candidates.select(wanted)? else {
+        return Ok(None);
+    };
     let refused = |error: CommandError| error.with_kind(ErrorKind::Usage).context(REFUSAL);
-    let etcd = only_etcd()?;
+    let etcd = RunningEtcd::read(selected)?;
     let dependents = check_surroundings(&etcd)?;
     let server = server_tool();
     let (effective, unread) = effective_settings(&server, &etcd.process, &etcd.program()).map_err(refused)?;
     let ignored = effective.ignored.clone();
     let settings = Settings::new(effective, &etcd.process.folder);
+    settings.refuse_one_start().map_err(|error| error.context(REFUSAL))?;
+    if !selected.runs_on(&settings.data_dir()) {
+        let cause = format!(
+            "it runs on {selected}, but its settings name {}",
+            settings.data_dir().display()
+        );
+        return Err(refused(
+            CommandError::usage(cause).hint(Hint::text("if its settings have changed since its start, restart it")),
+        ));
+    }
+
     let urls = settings.local_client_urls().map_err(refused)?;
     let mut login = login::log_in(&urls, &settings.logins().map_err(refused)?)?;
     let Derived { text, spec, changes } = settings
@@ -67,7 +86,12 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
     if may_break_json_clients(&mut login) {
         warnings.push(format!("authentication is enabled, and {JSON_CLIENT_WARNING}"));
     }
-    Ok(DiscoveredEtcd {
+    let others = describe(candidates.servers.iter().filter(|other| other.pid != selected.pid));
+    if !others.is_empty() {
+        warnings.push(format!("other etcd servers are left alone: {others}"));
+    }
+    warnings.push(INSTALLER_WARNING.to_owned());
+    Ok(Some(DiscoveredEtcd {
         spec,
         ignored,
         log_files: settings.log_files(),
@@ -78,25 +102,15 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
         endpoint,
         text,
         warnings,
-    })
+    }))
 }
 
-fn only_etcd() -> Result<RunningEtcd, CommandError> {
-    let mut all = RunningEtcd::all()?;
-    match (all.pop(), all.len()) {
-        (Some(etcd), 0) => Ok(etcd),
-        (None, _) => Err(CommandError::usage("no etcd runs on this host").hint(Hint::text(
-            "start it first, as its flags and members are read from the running process",
-        ))),
-        (Some(_), more) => Err(
-            CommandError::usage(format!("{} etcd processes run on this host", more + 1))
-                .hint(Hint::text("stop all but the one to take over")),
-        ),
-    }
-}
-
-/// Returns the units that depend on etcd, or refuses a takeover that could leave other programs stopped.
+/// Returns the units that depend on etcd, or refuses a takeover that could leave other programs stopped, or whose
+/// rollback would do harm.
 pub(super) fn check_surroundings(etcd: &RunningEtcd) -> Result<Dependents, CommandError> {
+    etcd.supervisor
+        .check_next_start()
+        .map_err(|error| error.context(REFUSAL))?;
     let dependents = etcd.supervisor.dependents()?;
     match etcd.unit_problem()?.or_else(|| dependents.problem()) {
         Some(why) => Err(CommandError::refused(why).context(REFUSAL)),
@@ -140,14 +154,18 @@ fn may_break_json_clients(login: &mut Login) -> bool {
 }
 
 impl DiscoveredEtcd {
-    /// What happens to the units that depend on etcd, if there are any.
-    pub(super) fn dependents_step(&self) -> Option<String> {
-        let unit = &self.etcd.supervisor;
-        (!self.dependents.is_empty()).then(|| {
-            format!(
-                "keep {unit} active as an empty unit, so that the units that depend on it keep running and can start: {}",
+    /// What happens to etcd's unit, if it has one.
+    pub(super) fn stand_in_step(&self) -> Option<String> {
+        let Supervisor::Unit(unit) = &self.etcd.supervisor else {
+            return None;
+        };
+        let mut step = format!("keep {unit} active as an empty unit that refuses to stop or restart");
+        if !self.dependents.is_empty() {
+            step += &format!(
+                "; the units that depend on it keep running and can start: {}",
                 self.dependents
-            )
-        })
+            );
+        }
+        Some(step)
     }
 }

@@ -6,41 +6,65 @@
 mod back;
 mod common;
 mod discovery;
+mod hook;
 mod kubeadm;
 mod login;
 mod rollback;
+mod selection;
 mod takeover;
 
 pub(crate) use common::AdoptArguments;
 
+use self::selection::{Candidates, Wanted};
 use crate::command::CommandError;
+use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::Output;
-use crate::setup::adopt::RunningEtcd;
+use crate::setup::adopt::AdoptionRecord;
 
 pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
-    if arguments.back {
+    if let Some(hook) = arguments.hook {
+        hook::run(hook, output)
+    } else if arguments.back {
         back::run(global, arguments, output)
     } else {
         takeover::run(global, arguments, output)
     }
 }
 
-/// The configuration that a takeover would write, and notes for the operator; `None` if no etcd runs on this host.
-pub(crate) fn preview() -> Result<Option<(String, Vec<String>)>, CommandError> {
-    if RunningEtcd::all()?.is_empty() {
-        return Ok(None);
-    }
-    let discovered = discovery::discover()?;
-    let dependents = discovered
-        .dependents_step()
+/// What `deploy` needs to know about the etcd servers of this host.
+#[derive(Default)]
+pub(crate) struct Preview {
+    /// The configuration that a takeover would write, if an etcd has the data or the ports of the wanted member.
+    pub(crate) config: Option<String>,
+    pub(crate) notes: Vec<String>,
+    /// Otherwise, on a host without a member: that of the etcd that `provision adopt` would choose, or its refusal.
+    pub(crate) other: Option<Result<String, String>>,
+}
+
+/// # Errors
+/// When an etcd is in the place of the `wanted` member, and cannot be taken over.
+pub(crate) fn preview(wanted: &Spec) -> Result<Preview, CommandError> {
+    let candidates = Candidates::find()?;
+    let Some(discovered) = discovery::discover(&candidates, Wanted::Member(wanted))? else {
+        let other = discovery::discover(&candidates, Wanted::Any).transpose();
+        return Ok(Preview {
+            other: other.map(|found| found.map(|etcd| etcd.text).map_err(|error| error.to_string())),
+            ..Preview::default()
+        });
+    };
+    let step = discovered
+        .stand_in_step()
         .map(|step| format!("the adoption will {step}"));
-    let notes = dependents.into_iter().chain(discovered.warnings).collect();
-    Ok(Some((discovered.text, notes)))
+    Ok(Preview {
+        config: Some(discovered.text),
+        notes: step.into_iter().chain(discovered.warnings).collect(),
+        other: None,
+    })
 }
 
 /// Whether a takeover was interrupted.
 pub(crate) fn is_unfinished() -> Result<bool, CommandError> {
-    Ok(rollback::AdoptionRecord::unfinished()?.is_some())
+    Ok(AdoptionRecord::unfinished()?.is_some())
 }

@@ -1,78 +1,55 @@
 //! Rolls back from holdfast to the etcd whose data it took over.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::client::{MemberAddress, health};
-use crate::command::CommandError;
+use crate::client::{MemberAddress, MemberClient, health};
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
-use crate::host::{Host, HostError, Ownership, SavedOwnership, UnitAction, file_error, replace_file, sync_parent};
+use crate::host::{Host, HostError, UnitAction, systemd};
 use crate::output::{Output, StepStatus};
-use crate::setup::adopt::{Dependents, Supervisor};
+use crate::setup::adopt::{AdoptionRecord, EtcdServer, ownership};
 use crate::{clock, paths};
 
 /// Timeout for etcd to start. Like holdfast, etcd needs minutes to read a large log.
 const ETCD_START_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The state needed to run etcd again on its data. Written to disk before anything is changed.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AdoptionRecord {
-    pub(crate) keeper: Supervisor,
-    /// The version of the etcd that was taken over. Earlier releases of provision did not record the version.
-    #[serde(default)]
-    pub(crate) version: Option<String>,
-    /// The data directories, with their previous owners.
-    pub(crate) folders: Vec<SavedOwnership>,
-    /// The units that depend on etcd, as they were before the takeover or the return to etcd began.
-    #[serde(default)]
-    pub(crate) dependents: Dependents,
+/// The names of the cluster's members, by ID.
+pub(super) fn list_members(endpoint: &MemberAddress) -> Result<BTreeMap<u64, String>, CommandError> {
+    let members = MemberClient::connect(endpoint)?.members()?;
+    Ok(members.into_iter().map(|member| (member.id, member.name)).collect())
 }
 
 impl AdoptionRecord {
-    /// The record of an interrupted takeover.
-    pub(crate) fn unfinished() -> Result<Option<AdoptionRecord>, HostError> {
-        AdoptionRecord::read(paths::ADOPTION_FILE)
-    }
-
-    /// The record of the completed takeover that created this host's member.
-    pub(crate) fn completed() -> Result<Option<AdoptionRecord>, HostError> {
-        AdoptionRecord::read(paths::ADOPTED_FILE)
-    }
-
-    fn read(path: &str) -> Result<Option<AdoptionRecord>, HostError> {
-        let read = match std::fs::read(path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(file_error("read", path))?,
-        };
-        let parsed = serde_json::from_slice(&read).map_err(std::io::Error::from);
-        parsed.map(Some).map_err(file_error("parse", path))
-    }
-
-    /// Marks the start of a takeover, or of its rollback.
-    pub(crate) fn write(&self) -> Result<(), HostError> {
-        let text = serde_json::to_vec_pretty(self).expect("paths and numbers serialize");
-        write_private_file(Path::new(paths::ADOPTION_FILE), &text)
-    }
-
-    /// Marks the takeover as complete, and keeps the record for `adopt --back`.
-    pub(crate) fn mark_finished() -> Result<(), HostError> {
-        let (from, to) = (paths::ADOPTION_FILE, paths::ADOPTED_FILE);
-        std::fs::rename(from, to).map_err(file_error("move", from))?;
-        sync_parent(Path::new(to))
-    }
-
-    fn remove_records() -> Result<(), HostError> {
-        for path in [paths::ADOPTED_FILE, paths::ADOPTION_FILE] {
-            match std::fs::remove_file(path) {
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-                removed => removed.map_err(file_error("remove", path))?,
-            }
+    /// Fails if the cluster had other members before the step. A cluster that has shrunk to one passes every health check.
+    pub(super) fn require_members(&self, now: &BTreeMap<u64, String>) -> Result<(), CommandError> {
+        if self.members.is_empty() || self.members.keys().eq(now.keys()) {
+            return Ok(());
         }
-        sync_parent(Path::new(paths::ADOPTION_FILE))
+        let describe = |members: &BTreeMap<u64, String>| {
+            let described = members.iter().map(|(id, name)| format!("{name} ({id:x})"));
+            described.collect::<Vec<_>>().join(", ")
+        };
+        let cause = format!(
+            "the list of members has changed during this step, from {} to {}",
+            describe(&self.members),
+            describe(now)
+        );
+        Err(CommandError::new(ErrorKind::PartlyDone, cause).hint(Hint::text(
+            "find the cause before you change another host. If etcd has started with --force-new-cluster, remove that setting, and add the other members again",
+        )))
+    }
+
+    /// The error of a failed step. Its rollback must not be reported as a success if it has changed the members.
+    pub(super) fn explain_failure(&self, error: CommandError, endpoint: &MemberAddress) -> CommandError {
+        match list_members(endpoint).map(|now| self.require_members(&now)) {
+            Ok(Err(changed)) => changed.context("the step has failed"),
+            _ => error,
+        }
     }
 
     /// Starts the dependent units that have stopped: an application may exit when its member is away, and systemd stops
@@ -107,7 +84,14 @@ impl AdoptionRecord {
 
     /// Returns the data to etcd, waits until etcd is healthy, and starts the dependent units that have stopped.
     pub(crate) fn roll_back(&self, global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
+        self.keeper.check_next_start()?;
         let mut prepared = prepare(global, WhenMissing::Refuse)?;
+
+        // A failing server is not active while its hook runs, but would start again and claim the data.
+        if systemd::unit_state(paths::SERVER_UNIT).is_some_and(|state| state != "inactive" && state != "failed") {
+            prepared.host.act_on_unit(paths::SERVER_UNIT, UnitAction::Stop)?;
+        }
+        ownership::remove_hooks()?;
         for unit in &prepared.desired.units {
             let facts = prepared.facts.unit(unit.name);
             if facts.active {
@@ -141,18 +125,17 @@ impl AdoptionRecord {
             let text = format!("etcd does not become healthy ({})", self.keeper);
             return Err(HostError::NotServing(text).into());
         }
+
+        // Since the takeover, an installer may have given etcd another directory.
+        let data_dir = &prepared.configuration.spec.data_dir;
+        if EtcdServer::on(data_dir.as_path())?.is_none() {
+            let text = format!(
+                "{} does not run on the data in {data_dir}; check its --data-dir",
+                self.keeper
+            );
+            return Err(HostError::NotServing(text).into());
+        }
         self.start_dependents(output);
         Ok(AdoptionRecord::remove_records()?)
     }
-}
-
-/// Writes a file that only root can read, because the service's group may not exist yet.
-pub(crate) fn write_private_file(path: &Path, content: &[u8]) -> Result<(), HostError> {
-    let dir = path.parent().unwrap_or(Path::new("/"));
-    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
-    let ownership = Ownership {
-        ids: Some((0, 0)),
-        mode: 0o600,
-    };
-    replace_file(path, content, ownership)
 }

@@ -9,9 +9,10 @@ use super::common::{AdoptArguments, to_rolling_error};
 use super::discovery::{DiscoveredEtcd, check_surroundings, discover};
 use super::kubeadm::{self, ConfigUpdate};
 use super::login;
-use super::rollback::{AdoptionRecord, write_private_file};
+use super::rollback::list_members;
+use super::selection::{Candidates, Wanted};
 use crate::backup::commands;
-use crate::client::{MemberAddress, MemberClient, MemberStatus, health};
+use crate::client::{MemberAddress, MemberClient, health};
 use crate::clock;
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
@@ -22,7 +23,9 @@ use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host
 use crate::host::{Host, HostError, Ownership, SavedOwnership, Target, file_error, replace_file};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
-use crate::setup::adopt::{ConfigManager, FileToCopy, RunningEtcd, Supervisor, detect_config_managers};
+use crate::setup::adopt::{
+    AdoptionRecord, ConfigManager, FileToCopy, Supervisor, detect_config_managers, ownership, write_private_file,
+};
 use crate::setup::plan::Goal;
 use crate::setup::{planning, sandbox, wait_for_members};
 
@@ -41,14 +44,13 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
             return Ok(exit);
         }
     }
-    if RunningEtcd::all()?.is_empty()
-        && let Some(status) = own_member(global)
-    {
-        output.result(json!({ "changed": false, "member_id": format!("{:x}", status.member_id) }));
-        output.line("Nothing changed: no etcd runs on this host, and holdfast is running. Next: provision status");
-        return Ok(Exit::Done);
-    }
-    let discovered = discover()?;
+
+    let candidates = Candidates::find()?;
+    let wanted = arguments.data_dir.as_deref().map_or(Wanted::Any, Wanted::DataDir);
+    candidates.refuse_second_adoption(wanted)?;
+    let Some(discovered) = discover(&candidates, wanted)? else {
+        return report_no_etcd(global, arguments, &candidates, output);
+    };
     show(&discovered, output);
     if arguments.plan {
         return Ok(finish_plan_only(Exit::ChangesPending, output));
@@ -79,6 +81,7 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
         folders: dirs.collect::<Result<_, _>>()?,
         // Units may have changed during the wait for the turn.
         dependents: check_surroundings(&discovered.etcd)?,
+        members: list_members(endpoint)?,
     };
     let mut takeover = Takeover {
         global,
@@ -89,12 +92,13 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     };
     let mut cluster = LiveCluster::new(spec, endpoint, &lock, output, &mut takeover);
     let pause = arguments.pause.unwrap_or(prepared.configuration.spec.rolling_pause);
-    rolling::restart_or_roll_back(&mut cluster, pause.as_duration())?;
+    rolling::restart_or_roll_back(&mut cluster, pause.as_duration())
+        .map_err(|error| rollback.explain_failure(error.into(), endpoint))?;
     finish(global, &rollback, output)
 }
 
 /// Refuses the takeover if a configuration management tool controls etcd. The tool would chown the data back to etcd's
-/// user at its next run, and the member would stop.
+/// user at each of its runs, and the member would restart each time.
 fn refuse_managed(arguments: &AdoptArguments, supervisor: &Supervisor) -> Result<(), CommandError> {
     let managers = detect_config_managers(supervisor);
     if arguments.unmanaged || managers.is_empty() {
@@ -111,10 +115,28 @@ fn manager_warning(manager: &ConfigManager) -> String {
     )
 }
 
-/// The status of the holdfast member on this host, if there is one.
-fn own_member(global: &GlobalArguments) -> Option<MemberStatus> {
-    let spec = configuration(global, WhenMissing::Refuse).ok()?.spec;
-    MemberClient::status_at(&MemberAddress::local(&spec)).ok()
+/// Succeeds only if the wanted member runs holdfast already.
+fn report_no_etcd(
+    global: &GlobalArguments,
+    arguments: &AdoptArguments,
+    candidates: &Candidates,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let data_dir = arguments.data_dir.as_deref();
+    if candidates.has_member
+        && let Ok(own) = configuration(global, WhenMissing::Refuse)
+        && data_dir.is_none_or(|dir| dir == own.spec.data_dir.as_path())
+        && let Ok(status) = MemberClient::status_at(&MemberAddress::local(&own.spec))
+    {
+        output.result(json!({ "changed": false, "member_id": format!("{:x}", status.member_id) }));
+        output.line("Nothing changed: this host's member already runs holdfast. Next: provision status");
+        return Ok(Exit::Done);
+    }
+
+    let place = data_dir.map_or_else(|| "this host".to_owned(), |dir| dir.display().to_string());
+    Err(CommandError::usage(format!("no etcd runs on {place}")).hint(Hint::text(
+        "start it first, and run this as root, as its flags and members are read from the running process",
+    )))
 }
 
 /// Records that this host's member now runs holdfast.
@@ -123,6 +145,7 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
     let spec = prepared.configuration.spec.clone();
     let mut client = MemberClient::connect(&MemberAddress::local(&spec))?;
     let status = client.status()?;
+    let members = list_members(&MemberAddress::local(&spec))?;
     wait_for_members::record_member(&mut prepared, &status, output)?;
     commands::fix_ownership(&spec)?;
     if record.keeper == Supervisor::StaticPod {
@@ -134,10 +157,11 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
     // The record keeps the list of the dependent units for a run that is interrupted before they have started.
     let dependents = record.require_dependents("holdfast has replaced etcd", output);
     AdoptionRecord::mark_finished()?;
+    record.require_members(&members)?;
     dependents?;
-    if !record.dependents.is_empty() {
+    if matches!(record.keeper, Supervisor::Unit(_)) {
         let text = format!(
-            "{} stays active as an empty unit. Stopping it, as the removal of etcd's package does, also stops the units that require it",
+            "{} stays active as an empty unit, and refuses to stop or restart. Use holdfast.service in your runbooks",
             record.keeper
         );
         output.log(StepStatus::Warning, PHASE, &text, json!({}));
@@ -191,6 +215,7 @@ fn resume(global: &GlobalArguments, rollback: &AdoptionRecord, output: &Output) 
     }
     output.progress("holdfast is not healthy: etcd gets its data back first");
     rollback.roll_back(global, output)?;
+    rollback.require_members(&list_members(&endpoint)?)?;
     // The next attempt would take these units for ones that the operator has stopped.
     rollback.require_dependents("etcd runs again", output)?;
     Ok(None)
@@ -246,7 +271,7 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
     steps.extend(conflicts.map(|conflict| format!("stop here: {conflict}")));
     steps.extend([
         "wait for this host's turn, and make a backup".to_owned(),
-        match discovered.dependents_step() {
+        match discovered.stand_in_step() {
             Some(step) => format!("stop etcd, and {step}"),
             None => format!("stop and disable {}", etcd.supervisor),
         },
@@ -304,16 +329,15 @@ impl Takeover<'_> {
 
     fn take_over(&self) -> Result<(), CommandError> {
         self.rollback.write()?;
-        let RunningEtcd { supervisor, pid, .. } = &self.discovered.etcd;
-        supervisor.stop_and_disable(Some(*pid), &self.rollback.dependents)?;
+        self.rollback
+            .keeper
+            .stop_and_disable(self.discovered.spec.data_dir.as_path())?;
         let prepared = self.apply(Goal::Configured)?;
         let ids = prepared
             .host
             .service_ids()?
             .ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
-        for dir in &self.rollback.folders {
-            dir.chown(ids.user, ids.group)?;
-        }
+        ownership::claim(&self.discovered.spec)?;
         let dir = self.discovered.spec.tls.dir.as_path();
         for certificate in &self.discovered.certificates {
             let path = dir.join(&certificate.name);
