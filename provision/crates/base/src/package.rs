@@ -11,8 +11,10 @@ pub enum PackageFormat {
     /// Debian packages for hosts and for the image builder
     #[default]
     Deb,
-    /// The binaries, units and manual pages for any Linux with glibc 2.34
+    /// The binaries, units and manual pages for hosts without dpkg
     Tar,
+    /// A tarball with the server as etcd, etcdctl and etcdutl, for installers that download etcd
+    Etcd,
     /// A container image of the server, as an OCI archive
     Container,
     /// All of these, with an SBOM and checksums

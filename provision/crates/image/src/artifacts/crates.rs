@@ -12,6 +12,7 @@ use provision_base::subprocess::Subprocess;
 use provision_base::version;
 use serde::Deserialize;
 
+use crate::support::binary::Binary;
 use crate::support::error::ImageError;
 
 /// The packages whose binaries are in an image.
@@ -57,7 +58,7 @@ pub(crate) fn of_binaries(binaries: &[PathBuf; 2]) -> Result<[LinkedCrates; 2], 
 }
 
 fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageError> {
-    let printed = Subprocess::new(binary).arg("--version").run()?.text();
+    let printed = Binary::open(binary)?.version_output()?;
     let version = version::from_output(&printed);
     let release = version::release(version);
     let visible = visible_crates(binary)?;

@@ -23,6 +23,7 @@ use crate::bake::packer::{FinishOptions, PreparedInputs};
 use crate::base::BOOT_LOADER_PACKAGES;
 use crate::description::ImageDescription;
 use crate::support::architecture::Architecture;
+use crate::support::binary::Binary;
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 use crate::support::lock::DirLock;
@@ -228,7 +229,7 @@ fn write_provenance(artifacts: &ImageArtifacts, work: &Path) -> Result<(), Image
 }
 
 pub(crate) fn program(path: &Path) -> Result<BinaryInfo, ImageError> {
-    let version_output = Subprocess::new(path).arg("--version").run()?.text();
+    let version_output = Binary::open(path)?.version_output()?;
     Ok(BinaryInfo {
         version: version_output.lines().next().unwrap_or_default().to_owned(),
         sha256: digest::of_file(path)?,

@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 
 use provision_base::hint::Hint;
 use provision_base::package::PackageRequest;
-use provision_base::subprocess::Subprocess;
 use serde_json::{Value, json};
 
-use super::build_time;
-use super::tree::{Program, archive, gzip, install_program, make_parent, set_mode, write_file};
+use super::tree::{Program, archive, gzip, install_program, link_as, make_parent, set_mode, write_file};
+use super::{build_time, etcd_version};
 use crate::artifacts::manifest::{self, Package};
-use crate::support::architecture::Architecture;
+use crate::support::binary::Binary;
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 
@@ -48,19 +47,7 @@ pub(super) struct ContainerImage {
 pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Result<ContainerImage, ImageError> {
     let server = Program::read(SERVER, &request.holdfast)?;
     let architecture = server.architecture;
-    if architecture != Architecture::HOST.debian() {
-        let message = format!(
-            "is for {architecture}; the image takes its libraries from this machine, so build it on such a one"
-        );
-        return Err(ImageError::invalid(server.source, message));
-    }
-    let command = Subprocess::new(std::path::absolute(server.source).unwrap_or_default()).arg("--version");
-    if !command.run()?.text().starts_with("holdfast Version") {
-        return Err(ImageError::invalid(
-            server.source,
-            "is not the server; name it with --holdfast",
-        ));
-    }
+    let names = names(version, &etcd_version(server.source)?);
     let (root, layout) = (work.join("container"), work.join("layout"));
     fill_root(&root, &server, request)?;
 
@@ -77,17 +64,21 @@ pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Res
         "config": config,
         "layers": [layer],
     });
-    let mut manifest = add_blob(&layout, "manifest.v1+json", manifest.to_string().as_bytes())?;
-    // A tag cannot contain `+`. The label and the name of the file have the commit.
-    let name = format!("localhost/holdfast:{}", provision_base::version::release(version));
-    manifest["annotations"] = json!({
-        "org.opencontainers.image.ref.name": name,
-        "io.containerd.image.name": name,
+    let manifest = add_blob(&layout, "manifest.v1+json", manifest.to_string().as_bytes())?;
+
+    // An index gives a manifest one name, so it lists the manifest once for each.
+    let manifests = names.each_ref().map(|name| {
+        let mut entry = manifest.clone();
+        entry["annotations"] = json!({
+            "org.opencontainers.image.ref.name": name,
+            "io.containerd.image.name": name,
+        });
+        entry
     });
-    let for_docker = json!({ "Config": blob_path(&config), "RepoTags": [name], "Layers": [blob_path(&layer)] });
+    let for_docker = json!({ "Config": blob_path(&config), "RepoTags": names, "Layers": [blob_path(&layer)] });
     let documents = [
         ("oci-layout", json!({ "imageLayoutVersion": "1.0.0" })),
-        ("index.json", json!({ "schemaVersion": 2, "manifests": [manifest] })),
+        ("index.json", json!({ "schemaVersion": 2, "manifests": manifests })),
         ("manifest.json", json!([for_docker])),
     ];
     for (path, document) in &documents {
@@ -101,8 +92,12 @@ pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Res
         let message = format!("the image has {bytes} bytes, more than {limit}");
         return Err(ImageError::description("--container-limit", message));
     }
-    let mut packages = manifest::packages(&fs::read_to_string("/var/lib/dpkg/status").unwrap_or_default());
-    packages.retain(|it| PACKAGES.contains(&&*it.name) && [architecture, "all"].contains(&&*it.architecture));
+
+    let mut packages = installed_packages(Path::new("/"), "all");
+    packages.extend(installed_packages(
+        &Binary::open(server.source)?.system_root(),
+        architecture,
+    ));
     Ok(ContainerImage {
         archive: file,
         architecture,
@@ -110,29 +105,47 @@ pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Res
     })
 }
 
+/// Our own name, and one for kubeadm and etcd's operator: kubeadm appends `/etcd` to a repository, and both read the tag
+/// as etcd's version.
+fn names(version: &str, etcd_version: &str) -> [String; 2] {
+    // A tag cannot contain `+`. The label and the name of the file have the commit.
+    let release = provision_base::version::release(version);
+    [
+        format!("localhost/holdfast:{release}"),
+        format!("localhost/holdfast/etcd:v{etcd_version}-holdfast.{release}"),
+    ]
+}
+
+/// Those of [`PACKAGES`] that the system at `root` has for this architecture.
+fn installed_packages(root: &Path, architecture: &str) -> Vec<Package> {
+    let status = fs::read_to_string(root.join("var/lib/dpkg/status")).unwrap_or_default();
+    let mut packages = manifest::packages(&status);
+    packages.retain(|package| PACKAGES.contains(&&*package.name) && package.architecture == architecture);
+    packages
+}
+
 fn fill_root(root: &Path, server: &Program<'_>, request: &PackageRequest) -> Result<(), ImageError> {
     install_program(root, server)?;
-    for alias in ALIASES {
-        let link = root.join(SERVER).with_file_name(alias);
-        std::os::unix::fs::symlink("holdfast", &link).map_err(file_error("link", &link))?;
-    }
-    let copy = |path: &str, mode| {
-        let content = fs::read(path).map_err(file_error("read", Path::new(path)))?;
-        write_file(root, path.trim_start_matches('/'), &content, mode)
+    link_as(&root.join(SERVER), &ALIASES)?;
+
+    let copy = |system: &Path, path: &str, mode| {
+        let source = system.join(path);
+        let content = fs::read(&source).map_err(file_error("read", &source))?;
+        write_file(root, path, &content, mode)
     };
-    let libraries = Subprocess::new("ldd").arg(root.join(SERVER)).run()?.text();
-    if let Some(line) = libraries.lines().find(|line| line.contains("not found")) {
-        let message = format!("does not run on this machine: {}", line.trim());
-        return Err(ImageError::invalid(server.source, message));
+    let binary = Binary::open(server.source)?;
+    for library in binary.libraries()? {
+        copy(&binary.system_root(), &library, 0o755)?;
     }
-    for library in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
-        copy(library, 0o755)?;
-    }
-    let licences = PACKAGES.map(|package| format!("/usr/share/doc/{package}/copyright"));
-    for licence in licences.iter().filter(|path| Path::new(path).exists()) {
-        copy(licence, 0o644)?;
+
+    // The licences and the certificates are the same for all architectures.
+    let this_system = Path::new("/");
+    let licences = PACKAGES.map(|package| format!("usr/share/doc/{package}/copyright"));
+    for licence in licences.iter().filter(|path| this_system.join(path).exists()) {
+        copy(this_system, licence, 0o644)?;
     }
     write_file(root, "etc/ssl/certs/ca-certificates.crt", &public_cas()?, 0o644)?;
+
     let own = request
         .host_files
         .iter()

@@ -1,4 +1,4 @@
-//! Assembles what `provision package` requests: Debian packages, a tarball, a container image, or all of them.
+//! Assembles what `provision package` requests: Debian packages, tarballs, a container image, or all of them.
 //!
 //! Everything is built in a scratch directory, and moved to its final name only when all has succeeded.
 
@@ -16,11 +16,11 @@ use std::path::{Path, PathBuf};
 use provision_base::clock;
 use provision_base::output::Output;
 use provision_base::package::{PackageFormat, PackageRequest};
-use provision_base::subprocess::Subprocess;
 use provision_base::version;
 use serde_json::{Map, Value};
 
 use self::tree::Program;
+use crate::support::binary::Binary;
 use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 
@@ -71,15 +71,20 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
     let mut others = vec![request.provision.as_path()];
     others.extend(request.builder.as_deref().filter(|_| wants(PackageFormat::Deb)));
     let version = &match request.format {
-        // The container image has only the server.
-        PackageFormat::Container => common_version(&request.holdfast, &[])?,
+        // These have only the server.
+        PackageFormat::Container | PackageFormat::Etcd => common_version(&request.holdfast, &[])?,
         _ => common_version(&request.holdfast, &others)?,
     };
+
     let mut artifacts = Vec::new();
     let mut add = |key, path, advice| artifacts.push(Artifact { key, path, advice });
     if wants(PackageFormat::Tar) {
         let advice = ". Next, on a host: tar -C /usr --no-overwrite-dir --strip-components=1 -xf FILE";
         add("tarball", tarball::build(request, version, work)?, advice);
+    }
+    if wants(PackageFormat::Etcd) {
+        let advice = ", for installers that download etcd";
+        add("etcd_tarball", tarball::build_in_etcd_layout(request, work)?, advice);
     }
     let mut image = None;
     if wants(PackageFormat::Container) {
@@ -98,7 +103,9 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
             add("image_package", builder, ", for machines that bake images");
         }
     }
-    if let Some(image) = image.filter(|_| request.format == PackageFormat::Release) {
+
+    // These describe the other files, so they come last.
+    if let (Some(image), PackageFormat::Release) = (image, request.format) {
         add("sbom", release::write_sbom(&image, version, work)?, "");
         let sums = release::write_sums(artifacts.iter().map(|it| it.path.as_path()), work)?;
         artifacts.push(Artifact {
@@ -115,8 +122,7 @@ fn common_version(server: &Path, others: &[&Path]) -> Result<String, ImageError>
     let version_of = |binary: &Path| -> Result<String, ImageError> {
         // Gives a missing file, or one that is not a binary, a better error than running it would.
         Program::read("", binary)?;
-        let command = Subprocess::new(std::path::absolute(binary).map_err(file_error("find", binary))?);
-        let output = command.without_variables("ETCD").arg("--version").run()?.text();
+        let output = Binary::open(binary)?.version_output()?;
         Ok(version::from_output(&output).to_owned())
     };
     let version = version_of(server)?;
@@ -129,6 +135,19 @@ fn common_version(server: &Path, others: &[&Path]) -> Result<String, ImageError>
         }
     }
     Ok(version)
+}
+
+/// The release of etcd that the server reports. Installers and operators compare it with the one that they requested.
+fn etcd_version(server: &Path) -> Result<String, ImageError> {
+    let output = Binary::open(server)?.version_output()?;
+    let version = output.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    match version {
+        Some(version) if output.starts_with("holdfast Version") => Ok(version.to_owned()),
+        _ => Err(ImageError::invalid(
+            server,
+            "is not the server; name it with --holdfast",
+        )),
+    }
 }
 
 /// Moves the files into `out`. The checksums are last, and the old ones are removed first, so that they never describe
@@ -182,7 +201,7 @@ mod tests {
         let out = tempfile::tempdir().expect("temporary directory");
         let earlier = out.path().join(release::SUMS);
         fs::write(&earlier, "earlier").expect("file");
-        // The tarball is complete by the time that the container image fails.
+        // The first tarball is complete by the time that the second one fails.
         let request = PackageRequest {
             format: PackageFormat::Release,
             holdfast: "/bin/true".into(),

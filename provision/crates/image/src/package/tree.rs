@@ -8,6 +8,7 @@ use provision_base::elf;
 use provision_base::package::PackagedFile;
 use provision_base::subprocess::Subprocess;
 
+use crate::support::binary::Binary;
 use crate::support::error::{ImageError, file_error};
 
 /// Compressing debug builds on a slow machine takes several minutes.
@@ -64,12 +65,17 @@ pub(super) fn common_architecture<'a>(
 pub(super) fn install_program(root: &Path, program: &Program<'_>) -> Result<(), ImageError> {
     let target = root.join(program.path);
     make_parent(&target)?;
-    Subprocess::new("strip")
-        .args(["--strip-unneeded", "--remove-section=.comment", "-o"])
-        .arg(&target)
-        .arg(program.source)
-        .run()?;
+    Binary::open(program.source)?.strip_to(&target)?;
     set_mode(&target, 0o755)?;
+    Ok(())
+}
+
+/// Creates symbolic links to `file` beside it.
+pub(super) fn link_as(file: &Path, names: &[&str]) -> Result<(), ImageError> {
+    for name in names {
+        let link = file.with_file_name(name);
+        std::os::unix::fs::symlink(file.file_name().unwrap_or_default(), &link).map_err(file_error("link", &link))?;
+    }
     Ok(())
 }
 

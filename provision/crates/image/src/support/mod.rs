@@ -3,6 +3,7 @@
 pub(crate) mod accelerator;
 pub(crate) mod activity;
 pub(crate) mod architecture;
+pub(crate) mod binary;
 pub(crate) mod digest;
 pub(crate) mod error;
 pub(crate) mod lock;
