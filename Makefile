@@ -58,11 +58,18 @@ STARTED := $(shell date --utc +%FT%TZ)
 # FORMATS=raw,vmdk,vhdx writes them in these formats too.
 BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
 # The size limit applies only to optimised binaries.
-PACKAGE := SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
-    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast $(if $(filter release,$(BUILD)),--container-limit 15000000)
+PACKAGE = SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
+    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --provision $(PROGRAMS)/provision \
+    $(if $(filter release,$(BUILD)),--container-limit 15000000)
 # $(call package,FORMAT,DIRECTORY) then removes the files of other commits, so that a pattern such as *.deb matches one.
 package = earlier=$$(mktemp); trap 'rm $$earlier' EXIT; $(PACKAGE) --format $(1) --out $(2); \
-    find $(2) -maxdepth 1 -type f -name 'holdfast[-_]*' -not -cnewer $$earlier -delete
+    find $(2) -maxdepth 1 -type f \( -name 'holdfast[-_]*' -o -name 'etcd-v*' \) -not -cnewer $$earlier -delete
+# For `make dist`: ARCH=arm64 cross-builds, and PORTABLE=no links with this machine's glibc instead of 2.28.
+HOST_ARCH := $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
+ARCH := $(HOST_ARCH)
+PORTABLE := $(if $(filter release,$(BUILD)),yes,no)
+DIST_TARGET_DIR := $(CARGO_TARGET_DIR)$(if $(filter-out no,$(PORTABLE)),/portable/$(HOST_ARCH))
+WITH_DIST_TOOLCHAIN := $(if $(filter-out no,$(PORTABLE)),packaging/tools/with-toolchain $(HOST_ARCH))
 
 # In .ci/run, the build itself runs clippy and rustdoc.
 BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
@@ -150,9 +157,24 @@ bench: etcd-stable release ## Benchmark against etcd on this machine; prints the
 ##@ Images, hosts and packages
 
 .PHONY: dist
-dist: ## Build the files to publish, with PGO: Debian packages, tarball, container image, SBOM and checksums: target/dist
-	@$(MAKE) PGO=$(or $(PGO),$(if $(filter release,$(BUILD)),yes,no)) programs
+dist: $(if $(filter $(HOST_ARCH),$(ARCH)),native-dist,cross-dist) ## Build the files to publish, with PGO, for glibc 2.28: target/dist; ARCH=arm64 cross-builds target/dist-arm64
+
+.PHONY: native-dist
+native-dist: PROGRAMS := $(DIST_TARGET_DIR)/$(BUILD)
+native-dist: PROVISION := $(DIST_TARGET_DIR)/$(BUILD)/provision
+native-dist:
+	@$(WITH_DIST_TOOLCHAIN) $(MAKE) CARGO_TARGET_DIR=$(DIST_TARGET_DIR) PGO=$(or $(PGO),$(if $(filter release,$(BUILD)),yes,no)) programs
 	@$(call package,release,target/dist)
+
+# Without PGO, whose training would run under emulation. The provisioner and the builder of this machine pack the files.
+.PHONY: cross-dist
+cross-dist: PROGRAMS := $(CARGO_TARGET_DIR)/portable/$(ARCH)/aarch64-unknown-linux-gnu/$(BUILD)
+cross-dist: PROVISION := packaging/tools/with-toolchain $(ARCH) $(DIST_TARGET_DIR)/$(BUILD)/provision
+cross-dist:
+	$(if $(WITH_PGO),$(error PGO=$(PGO) does not work with ARCH=$(ARCH)))
+	packaging/tools/with-toolchain $(ARCH) env $(CARGO_BUILD_$(BUILD)) --bin holdfast --bin provision --bin provision-image
+	$(WITH_DIST_TOOLCHAIN) env $(CARGO_BUILD_$(BUILD)) --bin provision --bin provision-image
+	@$(call package,release,target/dist-$(ARCH))
 
 .PHONY: release-pgo
 release-pgo: ## Build the binaries and the Debian packages with PGO; PGO=yes does this for other targets
