@@ -7,7 +7,7 @@ use std::path::Path;
 use provision_base::subprocess::Subprocess;
 
 use crate::config::{Cluster, HttpUrl, Spec, TlsMode};
-use crate::pki::SIGNER_PORT;
+use crate::pki::{CertDir, SIGNER_PORT};
 
 const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
 
@@ -102,7 +102,7 @@ fn ports(spec: &Spec) -> BTreeSet<u16> {
         .collect();
 
     // Any host without certificates may become the one with the CA.
-    let may_sign = spec.tls.dir.as_path().join("ca.key").exists() || !spec.tls.ca_file().as_path().exists();
+    let may_sign = CertDir::for_host(&spec.tls).has_authority() || !spec.tls.ca_file().as_path().exists();
     if spec.tls.mode == TlsMode::ClusterCa && spec.cluster != Cluster::Single && may_sign {
         ports.insert(SIGNER_PORT);
     }
