@@ -49,6 +49,15 @@ one_start_setting_is_refused() {
     inside systemctl restart dcs
 }
 
+shared_and_linked_directories_are_refused() {
+    inside sh -c 'mkdir /srv/dcs/data/nested && ln -s /srv/dcs/data/nested /srv/n4'
+    inside systemd-run --quiet --unit=nested --service-type=notify /opt/etcd-3.7/etcd $(etcd_flags 4) \
+        --initial-cluster=n4=http://127.0.0.1:24380
+    expect 8 "is inside its directory" -- provision adopt --yes
+    expect 8 "/srv/n4 is a symbolic link" -- provision adopt --yes --data-dir /srv/n4
+    inside sh -c 'systemctl stop nested && rm -r /srv/dcs/data/nested /srv/n4'
+}
+
 other_etcds_are_left_alone() {
     inside systemd-run --quiet --unit=events --service-type=notify /opt/etcd-3.7/etcd $(etcd_flags 3) \
         --initial-cluster=n3=http://127.0.0.1:23380

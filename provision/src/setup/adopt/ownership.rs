@@ -57,7 +57,7 @@ pub(crate) fn remove_hooks() -> Result<(), HostError> {
 
 /// Gives the member's directories to the service's account, unless an etcd runs on them.
 pub(crate) fn claim(spec: &Spec) -> Result<(), HostError> {
-    if let Some(etcd) = EtcdServer::on(spec.data_dir.as_path())? {
+    if let Some(etcd) = EtcdServer::all()?.iter().find(|etcd| etcd.shares_directory_with(spec)) {
         return Err(HostError::NotServing(format!("an etcd runs on the data in {etcd}")));
     }
     let ids = RealHost::open(None)?

@@ -70,6 +70,18 @@ impl EtcdServer {
         inode(&data_dir.join(DATABASE)) == Some(self.database)
     }
 
+    /// Whether its data is in or below a directory of the member of `spec`, and would get a new owner with it.
+    pub(crate) fn shares_directory_with(&self, spec: &Spec) -> bool {
+        let is_host_path = self.runs_on(&self.data_dir);
+        std::iter::once(&spec.data_dir).chain(&spec.wal_dir).any(|dir| {
+            let is_below = dir
+                .as_path()
+                .canonicalize()
+                .is_ok_and(|dir| self.data_dir.starts_with(dir));
+            self.runs_on(dir.as_path()) || (is_host_path && is_below)
+        })
+    }
+
     /// The addresses at which it listens in the host's network.
     pub(crate) fn listeners(&self) -> Vec<SocketAddr> {
         let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| std::fs::read_to_string(path).unwrap_or_default());

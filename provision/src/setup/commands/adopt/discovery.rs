@@ -7,7 +7,8 @@ use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CLIENT_HTTP_URLS, Spec};
 use crate::setup::adopt::{
-    Dependents, Derived, FileToCopy, RunningEtcd, Settings, Supervisor, effective_settings, tmpfiles_problem,
+    Dependents, Derived, EtcdServer, FileToCopy, RunningEtcd, Settings, Supervisor, effective_settings,
+    tmpfiles_problem,
 };
 use crate::setup::server_check;
 
@@ -73,6 +74,8 @@ pub(super) fn discover(candidates: &Candidates, wanted: Wanted<'_>) -> Result<Op
     if let Some(why) = tmpfiles_problem(&spec)? {
         return Err(CommandError::refused(why).context(REFUSAL));
     }
+    let others = Vec::from_iter(candidates.servers.iter().filter(|other| other.pid != selected.pid));
+    check_directories(&spec, &others).map_err(|error| error.context(REFUSAL))?;
     let endpoint = MemberAddress::with_files(&spec, spec.local_client(), login.tls.as_ref());
     check_reachable(&spec, &endpoint, login.status.member_id).map_err(refused)?;
 
@@ -86,9 +89,8 @@ pub(super) fn discover(candidates: &Candidates, wanted: Wanted<'_>) -> Result<Op
     if may_break_json_clients(&mut login) {
         warnings.push(format!("authentication is enabled, and {JSON_CLIENT_WARNING}"));
     }
-    let others = describe(candidates.servers.iter().filter(|other| other.pid != selected.pid));
     if !others.is_empty() {
-        warnings.push(format!("other etcd servers are left alone: {others}"));
+        warnings.push(format!("other etcd servers are left alone: {}", describe(others)));
     }
     warnings.push(INSTALLER_WARNING.to_owned());
     Ok(Some(DiscoveredEtcd {
@@ -116,6 +118,27 @@ pub(super) fn check_surroundings(etcd: &RunningEtcd) -> Result<Dependents, Comma
         Some(why) => Err(CommandError::refused(why).context(REFUSAL)),
         None => Ok(dependents),
     }
+}
+
+/// Refuses directories that cannot be given to the member as a whole.
+fn check_directories(spec: &Spec, others: &[&EtcdServer]) -> Result<(), CommandError> {
+    if let Some(other) = others.iter().find(|other| other.shares_directory_with(spec)) {
+        let cause = format!("the etcd on {other} is inside its directory, and would lose access to its data");
+        return Err(
+            CommandError::refused(cause).hint(Hint::text("move the data of that etcd to a directory of its own"))
+        );
+    }
+
+    // If the link were only resolved, a restore that replaces it would succeed without effect.
+    for dir in std::iter::once(&spec.data_dir).chain(&spec.wal_dir) {
+        if let Ok(target) = std::fs::read_link(dir.as_path()) {
+            let cause = format!("{dir} is a symbolic link to {}", target.display());
+            return Err(CommandError::refused(cause).hint(Hint::text(
+                "name the real directory in etcd's settings, and restart etcd",
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Makes the requests to etcd with which provision will check holdfast, at the same addresses and with the same

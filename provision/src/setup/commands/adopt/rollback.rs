@@ -113,6 +113,7 @@ impl AdoptionRecord {
         }
         self.keeper.restore()?;
         let endpoint = MemberAddress::local(&prepared.configuration.spec);
+        output.progress(&format!("Waiting until etcd is healthy at {endpoint}"));
         let is_healthy = || health(&endpoint).is_ok_and(|health| health.is_healthy());
         let came_up = clock::wait_for(ETCD_START_TIMEOUT, || {
             if is_healthy() {
@@ -122,7 +123,7 @@ impl AdoptionRecord {
             }
         });
         if came_up != Some(true) {
-            let text = format!("etcd does not become healthy ({})", self.keeper);
+            let text = format!("etcd does not become healthy ({}) at {endpoint}", self.keeper);
             return Err(HostError::NotServing(text).into());
         }
 
