@@ -143,6 +143,7 @@ fn blocking_reason(
             "to bring this host back",
             shell_command!["provision", "recover"],
         ))
+.hint(Hint::text("if the server's log says that the members began from different data, first stop it, and move the directory member out of its data directory"))
         .hint(abandon_cluster()),
         PeerState::Unknown(why) => CommandError::refused(format!(
             "a server responds at {peer}, but it is unknown whether it is a member with a leader ({why})"

@@ -128,7 +128,7 @@ impl Situation {
             let summary = "the server runs, but is still starting or does not respond";
             return self.on_host(only, Finding::new(State::NoLeader, summary, server_log()));
         }
-        let summary = "enough members run for a quorum, but they have no leader, so the network or their certificates may be at fault";
+        let summary = "enough members run for a quorum, but they have no leader, so the network, their certificates or a restore from different backups may be at fault";
         Finding::new(
             State::NoLeader,
             summary,

@@ -212,7 +212,8 @@ impl Transport {
         match (settings.origin.as_deref(), theirs) {
             (Some(own), Some(theirs)) if own != theirs => Err(format!(
                 "the members began from different data: member {} from {own}, and the other from {theirs} (an empty \
-                 store has revision 1); stop all members, and restore all of them from one file with the same \
+                 store has revision 1). If a majority serves the right data, move the other member's data aside, and \
+                 replace that member. Otherwise stop all members, and restore all of them from one file with the same \
                  --bump-revision",
                 settings.id
             )),

@@ -6,8 +6,9 @@ use storage::{DAMAGE_ADVICE, StorageError, without_advice};
 
 /// Replaces [`DAMAGE_ADVICE`] while [`member::Origin::is_unconfirmed_restore`].
 pub(crate) const RESTORE_ADVICE: &str = "this member was restored from a backup, and the members may have begun from \
-    different data. Keep its data, stop all members, and restore all of them from one file with the same \
-    --bump-revision. If they already were, remove the file member/restored from the data directory, and start again";
+    different data. Keep its data. If the others serve the right data, add this member again. Otherwise stop all members, \
+    and restore all of them from one file with the same --bump-revision. \
+    If they already were, remove the file member/restored from the data directory, and start again";
 
 /// Why a thread, and so the member, stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
