@@ -23,6 +23,7 @@ async fn passwords_are_read_from_standard_input_in_the_order_of_etcdctl() {
     for (text, line, succeeds) in [
         ("secret", "--user=root put key value", true),
         ("secret\r\n", "--user=root user list", true),
+        (" secret \n", "--user=root user list", true),
         ("wrong\n", "--user=root user list", false),
         ("secret\nvalue\n", "--user=root put key", false),
         ("secret\n\nput a b\n\n\n", "--user=root txn", true),

@@ -29,7 +29,7 @@ const DATABASE: FileKind = kind("a backup or database file", "");
 const AGE: FileKind = kind("a file encrypted with age", "decrypt it with `age --decrypt`");
 
 /// The offset and the bytes by which each kind is recognized. The first match counts.
-const SIGNATURES: [(usize, &[u8], FileKind); 11] = [
+const SIGNATURES: [(usize, &[u8], FileKind); 12] = [
     (16, b"\xed\xda\x0c\xed", DATABASE),
     (0, b"age-encryption.org/", AGE),
     (0, b"-----BEGIN AGE ENCRYPTED", AGE),
@@ -40,6 +40,7 @@ const SIGNATURES: [(usize, &[u8], FileKind); 11] = [
     (0, b"PK\x03\x04", kind("a zip archive", "unpack it with `unzip`")),
     (257, b"ustar", kind("a tar archive", "unpack it with `tar -xf`")),
     (0, b"SQLite format 3\0", kind("an SQLite database", USE_BACKUP)),
+    (0, b"\x7fELF", kind("a program", USE_BACKUP)),
     // The length of the first frame is followed by a CRC record.
     (8, b"\x08\x04\x10", kind("a segment of a write-ahead log", USE_BACKUP)),
 ];
@@ -104,9 +105,13 @@ fn identify(disk: &dyn Disk, file: &dyn File, path: &Path) -> Option<FileKind> {
     if head[0] == 0x08 && path.extension().is_some_and(|extension| extension == "snap") {
         return Some(kind("a raft snapshot without keys", USE_BACKUP));
     }
-    let is_text = head
-        .iter()
-        .all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+    // The last character may be cut off.
+    let text = String::from_utf8_lossy(&head);
+    let text = text.strip_suffix(char::REPLACEMENT_CHARACTER).unwrap_or(&text);
+    let is_printable = |letter: char| letter != char::REPLACEMENT_CHARACTER && !letter.is_control();
+    let is_text = text
+        .chars()
+        .all(|letter| is_printable(letter) || letter.is_whitespace());
     is_text.then_some(kind("a text file", USE_BACKUP))
 }
 

@@ -9,12 +9,12 @@ use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 /// A longer line is not a password.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// Reads the next line of a pipe or file on standard input, as etcdctl does. Prompts if there is none.
+/// Reads and trims the next line of a pipe or file on standard input, as etcdctl does. Prompts if there is none.
 pub(crate) fn read_or_prompt(user: &str) -> Option<String> {
     if io::stdin().is_terminal() {
         prompt(user)
     } else {
-        read().or_else(|| prompt(user))
+        read().map(|line| line.trim().to_owned()).or_else(|| prompt(user))
     }
 }
 

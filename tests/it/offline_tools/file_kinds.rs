@@ -36,6 +36,8 @@ async fn wrong_kind_of_file_is_named() {
         (file("b", b"age-encryption.org/v1\n"), "a file encrypted with age"),
         (file("c", b"{\"revision\": 7}\n"), "a text file"),
         (file("d", b""), "an empty file"),
+        (file("program", b"\x7fELF\x02\x01"), "a program"),
+        (file("notes", "Größe: 7\n".as_bytes()), "a text file"),
         (dir.segments().remove(0), "a segment of a write-ahead log"),
         (raft_snapshot, "a raft snapshot"),
         (foreign, "a bbolt file of another program"),
