@@ -1,5 +1,6 @@
 # Scenarios of adopt-in-container, to be sourced: an etcd whose installer runs again, the runbooks for that etcd, and
 # other etcd processes on the same host.
+# shellcheck disable=SC2046 # etcd_flags prints several words
 
 # etcd_flags N: the name, the directory and the addresses of a further etcd.
 etcd_flags() {
