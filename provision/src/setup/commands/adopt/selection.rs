@@ -100,7 +100,7 @@ impl Candidates {
             Wanted::Any => Some(match RunningEtcd::read(server).map(|etcd| etcd.supervisor) {
                 Ok(Supervisor::Unit(_) | Supervisor::StaticPod) => 3,
                 Ok(Supervisor::Hand(_)) => 4,
-                // It is in a container. If there is no other, the operator is told how to move it.
+                // This etcd runs in a container. If it is selected, the error explains how to move it.
                 Err(_) => 5,
             }),
         }
