@@ -220,7 +220,7 @@ test-image: etcd-release ## Boot the baked image and test it; reports are in tar
 
 .PHONY: test-image-own
 test-image-own: deps-bake etcd-release ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
-	@$(WITH_TIMEOUT) 40m provision/tests/bake-own-image $(IMAGES)/bake target/image-own
+	@$(WITH_TIMEOUT) 40m provision/tests/images/bake-own-image $(IMAGES)/bake target/image-own
 	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) target/image-own/out/company-etcd.qcow2 \
 		--image "target/image-own/our image" --work target/image-own/test
 
@@ -230,7 +230,7 @@ test-image-raw: image-raw ## Check that the qcow2 and raw images have the same c
 
 .PHONY: test-image-platforms
 test-image-platforms: deps-platforms image-formats ## Boot the image with every disk controller, network card, file format and kind of seed
-	@$(WITH_TIMEOUT) 90m provision/tests/boot-on-platforms $(IMAGE) target/image-platforms
+	@$(WITH_TIMEOUT) 90m provision/tests/images/boot-on-platforms $(IMAGE) target/image-platforms
 
 .PHONY: test-image-cluster
 test-image-cluster: image-cluster etcd-release ## Boot a cluster from the cluster image (20 minutes without KVM)
@@ -244,7 +244,7 @@ image-on-debian-12: deps-bake
 
 .PHONY: test-image-update
 test-image-update: image-on-debian-12 ## After `make image-cluster`, bake it on Debian 12 too, and move three VMs from that image to the default one
-	@$(WITH_TIMEOUT) 60m provision/tests/replace-image $(PROGRAMS) target/image-update/older.qcow2 $(CLUSTER_IMAGE) \
+	@$(WITH_TIMEOUT) 60m provision/tests/images/replace-image $(PROGRAMS) target/image-update/older.qcow2 $(CLUSTER_IMAGE) \
 	    target/image-update/$(SCENARIO)
 
 .PHONY: test-reproducible
@@ -257,7 +257,7 @@ test-reproducible: image ## Bake the single-node image and its base again, and c
 
 .PHONY: test-host
 test-host: programs ## Set up a host in a container with systemd: SUITE=bookworm, trixie, jammy or noble
-	$(WITH_TIMEOUT) 60m provision/tests/bootstrap-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	$(WITH_TIMEOUT) 60m provision/tests/hosts/bootstrap $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-other-host
 test-other-host: programs ## Like `make test-host`, on another release (default: trixie)
@@ -265,32 +265,32 @@ test-other-host: programs ## Like `make test-host`, on another release (default:
 
 .PHONY: test-clusters
 test-clusters: programs etcd-release ## Set up clusters in containers, and adopt an etcd cluster
-	@$(WITH_TIMEOUT) 60m provision/tests/cluster-in-containers $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
+	@$(WITH_TIMEOUT) 60m provision/tests/clusters/chains $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
 
 .PHONY: test-deploy
 test-deploy: programs etcd-release ## Deploy, change and repair a cluster over ssh, in containers
 	$(CARGO_BUILD_debug) --example s3_server
-	@S3_SERVER=$(CARGO_TARGET_DIR)/debug/examples/s3_server $(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
+	@S3_SERVER=$(CARGO_TARGET_DIR)/debug/examples/s3_server $(WITH_TIMEOUT) 60m provision/tests/deploy/chains $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
 
 .PHONY: test-adoption
 test-adoption: programs etcd-stable ## Adopt common etcd installations, and hand them back
-	@$(WITH_TIMEOUT) 60m provision/tests/adopt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/etcd target/container
+	@$(WITH_TIMEOUT) 60m provision/tests/hosts/adopt $(PROVISION) $(PROGRAMS)/holdfast target/etcd target/container
 
 .PHONY: test-cuts
 test-cuts: programs ## Kill provision commands at random system calls, and check that they resume
-	@$(WITH_TIMEOUT) 60m provision/tests/interrupt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	@$(WITH_TIMEOUT) 60m provision/tests/hosts/interrupt $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-deb
 test-deb: programs ## Install, upgrade, remove and purge the packages in a container with systemd
-	@$(WITH_TIMEOUT) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	@$(WITH_TIMEOUT) 60m provision/tests/packages/deb $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-reload
 test-reload: programs ## Set up a host with Ansible, and change it with systemctl reload, in a container
-	@$(WITH_TIMEOUT) 30m provision/tests/reload-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	@$(WITH_TIMEOUT) 30m provision/tests/hosts/reload $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-container
 test-container: programs etcd-release kubeadm ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
-	@$(WITH_TIMEOUT) 30m provision/tests/image-in-podman $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcdctl
+	@$(WITH_TIMEOUT) 30m provision/tests/packages/container-image $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcdctl
 
 ##@ Code
 

@@ -1,0 +1,195 @@
+# shellcheck shell=bash
+# The scenarios of deploy/chains about clients, expiry and the withdrawal of access. The operator's machine also
+# runs the application web, with its files in /srv/web.
+
+deploy_with_clients() {
+    write_file_with_names
+    cat >>"$HOME_DIR/cluster.toml" <<'CONFIG'
+
+[[clients]]
+name = "kube-apiserver"
+kubernetes = true
+validity = "365d"
+
+[[clients]]
+name = "web"
+read = ["/shared/"]
+write = ["/web/"]
+budget = "1MiB"
+CONFIG
+    install -m 0755 "$(dirname "$ETCD")/etcdctl" "$WORK/operator/usr/bin/etcdctl"
+    operate 0 "enable authentication" "provision deploy cluster.toml"
+    install_web
+}
+
+install_web() {
+    operate 0 ".timer renews it" \
+        "cp -r cluster.secrets/clients/web /srv && provision pki renew-client /srv/web --install"
+    WEB_TIMER=$(grep -o 'holdfast-client-renew-[^.]*' <<<"$OUTPUT")
+}
+
+# with_files DIR CODE WORDS COMMAND-LINE: runs a client with the settings in DIR.
+with_files() {
+    operate "$2" "$3" ". $1/client.env && $4 --dial-timeout=${STATE_SECONDS}s --command-timeout=${STATE_SECONDS}s"
+}
+
+clients_get_their_access() {
+    deploy_with_clients
+    start_writer
+    with_files /srv/web 0 OK "holdfast put /web/a 1"
+    with_files /srv/web 0 "" "holdfast get /shared/a"
+    with_files /srv/web 1 "permission denied" "holdfast put /shared/a 1"
+    with_files /srv/web 1 "permission denied" "holdfast get /web0"
+    with_files cluster.secrets/clients/kube-apiserver 0 compacted "etcdctl compaction 2"
+    operate 0 "" "cd cluster.secrets/clients/kube-apiserver && ls etcd/ca.crt apiserver-etcd-client.{crt,key}"
+    operate 0 "" '[ -z "$(find cluster.secrets -perm /077)" ]'
+    wait_for 'the certificate of "web"' db-2 provision status
+    wait_for "/web/ uses" db-2 provision status
+    operate 0 "In sync" "provision deploy cluster.toml --plan"
+
+    on db-1 systemctl stop holdfast-pki
+    expect 0 "a renewal would fail: db-1.$DOMAIN:2382" db-2 provision pki status
+    expect 0 "holdfast_cert_renewable 0" db-2 provision metrics --stdout
+    on db-1 systemctl start holdfast-pki
+    wait_for "holdfast_cert_renewable 1" db-2 provision metrics --stdout
+}
+
+# is_accepted PAIR NODE PORT: whether a listener responds to the holder of PAIR.crt and PAIR.key.
+is_accepted() {
+    curl --silent --noproxy '*' --max-time "$STATE_SECONDS" --cacert "$CLIENT_PKI/ca.crt" --cert "$1.crt" --key "$1.key" \
+        --resolve "$2.$DOMAIN:$3:$(address "$2")" --output /dev/null "https://$2.$DOMAIN:$3/version"
+}
+
+no_old_credential_survives_the_remedy_for_a_leak() {
+    local leak=$WORK/leak node key port token
+    require curl curl
+    mkdir "$leak"
+    for node in "${NODES[@]}"; do
+        cp -r "$WORK/$node/etc/holdfast/pki" "$leak/$node"
+    done
+    cp -r "$HOME_DIR/cluster.secrets" "$leak"
+    on db-2 cp -a /etc/holdfast/pki /srv/leaked
+    on operator cp -a /srv/web /srv/leaked
+    token=$(on db-1 provision token create --allow '*' | grep NT1)
+    is_accepted "$leak/db-2/client" db-3 2379 || fail "the copy does not work in the first place"
+    operate 0 "" "provision pki renew-client /srv/leaked &&
+        systemd-run --quiet --unit=spy bash -c '. /srv/leaked/client.env; etcdctl watch --rev=2 --prefix /web/ >/root/seen'"
+    wait_for /web/a operator cat /root/seen
+
+    # As after a run that was interrupted at its start.
+    expect 0 "" db-1 provision pki rotate-ca --start-with-new-keys
+    operate 0 "is unfinished" "provision deploy cluster.toml"
+    operate 7 "Paused" "provision pki rotate-ca --cluster cluster.toml"
+    with_files /srv/web 0 OK "holdfast put /web/old-files 1"
+    install_web
+    with_files /srv/web 0 OK "holdfast put /web/new-files 1"
+    expect 0 "is unfinished" db-1 provision pki status
+    # The holders of the copies try to follow.
+    expect 1 "no host has joined" db-2 provision --tls-dir=/srv/leaked pki renew --all
+    expect 1 "" db-2 provision --tls-dir=/srv/leaked pki join "$token@db-1.$DOMAIN:2382"
+    operate 0 "" "provision pki renew-client /srv/leaked --now"
+    cp -r "$WORK/operator/srv/leaked" "$leak/web"
+
+    operate 7 "web still uses the old CA" "provision pki rotate-ca --cluster cluster.toml"
+    operate 0 "The CA and all keys are replaced" \
+        "provision pki rotate-ca --cluster cluster.toml --allow revoke:web --allow revoke:kube-apiserver"
+    with_files /srv/web 0 OK "holdfast put /web/afterwards 1"
+    operate 0 "is valid until" "provision pki renew-client /srv/web --now"
+    operate 1 "no host renews" "provision pki renew-client /srv/leaked --now"
+    while read -r key; do
+        ! grep -rqF -e "$(sed -n 2p "$key")" "$WORK"/db-[123]/etc/holdfast "$HOME_DIR"/cluster.secrets/client* ||
+            fail "$key is still in use"
+        for node in "${NODES[@]}"; do
+            for port in 2379 2380; do
+                ! is_accepted "${key%.key}" "$node" "$port" || fail "$node:$port accepts $key"
+            done
+        done
+    done < <(find "$leak" -name '*.key')
+    is_accepted "$CLIENT_PKI/client" db-3 2379 || fail "the operator's new certificate does not work"
+    ! grep afterwards "$HOME_DIR/seen" || fail "an open connection has outlived its CA"
+    on operator systemctl kill spy || true
+    ok "no old key works"
+}
+
+removed_client_and_host_lose_their_access() {
+    with_files cluster.secrets/client 0 "" "etcdctl user add ann --no-password"
+    on operator cp -a /root/cluster.secrets/clients/kube-apiserver /srv/kube
+    operate 0 "" "provision pki renew-client /srv/kube"
+    edit -z 's/\[\[clients\]\]\nname = "kube-apiserver"\n[^[]*//'
+    delete_host db-1
+    NODES=(db-2 db-3)
+    operate 0 "delete the user kube-apiserver" "provision deploy cluster.toml --remove db-1 --allow revoke:kube-apiserver"
+    said "db-1: disabled its units and deleted its keys"
+    [[ "$OUTPUT" != *"nothing to remove"* ]] || fail "a false warning: $OUTPUT"
+    [ -z "$(find "$WORK/db-1/etc/holdfast" -name '*.key')" ] || fail "db-1 has kept a key"
+    expect 3 "" db-1 systemctl is-active holdfast-pki holdfast-backup.timer holdfast-cert-renew.timer
+    with_files cluster.secrets/client 0 ann "etcdctl user list"
+    with_files /srv/kube 1 "permission denied" "holdfast get /web/a"
+    wait_for "is valid until" operator provision pki renew-client /srv/web --now
+    operate 1 "has no client" "provision pki renew-client /srv/kube --now"
+    operate 1 "" "grep db-1 /srv/web/client.env"
+}
+
+# Gives all units, and all commands under sudo, one wall clock. Its file is a hard link, so all hosts jump at once.
+install_clock() {
+    local node library=/usr/lib/libfaketimeMT.so.1
+    CLOCK="LD_PRELOAD=$library FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1"
+    set_day 0
+    for node in operator "${NODES[@]}"; do
+        cp /usr/lib/*/faketime/libfaketimeMT.so.1 "$WORK/$node$library" || fail "install the Debian package libfaketime"
+        ln "$WORK/clock" "$WORK/$node/etc/faketimerc"
+        tr ' ' '\n' <<<"$CLOCK" >"$WORK/$node/etc/sudo.env"
+        echo 'Defaults env_file=/etc/sudo.env' >"$WORK/$node/etc/sudoers.d/clock"
+        on "$node" sh -c "systemctl set-environment $CLOCK"
+    done
+}
+
+set_day() {
+    printf '+%04dd\n' "$1" | dd of="$WORK/clock" conv=notrunc status=none
+}
+
+# run_timer NODE NAME: systemd itself keeps the real clock, so the test starts what an active timer would.
+run_timer() {
+    on "$1" sh -c "systemctl is-active --quiet $2.timer && systemctl start $2.service" ||
+        fail "$1: $2: $(on "$1" journalctl --no-pager -n 20 -u "$2")"
+}
+
+two_years_pass_without_a_manual_step() {
+    local day node
+    install_clock
+    deploy_with_clients
+    cat >"$HOME_DIR/web" <<'SCRIPT'
+while . /srv/web/client.env && holdfast put /web/day "$(date +%F)" --dial-timeout=1m --command-timeout=1m; do
+    sleep 0.1
+done >/root/web.log 2>&1
+SCRIPT
+    on operator systemd-run --quiet --unit=web bash /root/web
+    for ((day = 20; day <= 740; day += 20)); do
+        set_day "$day"
+        for node in "${NODES[@]}"; do
+            run_timer "$node" holdfast-cert-renew
+        done
+        run_timer operator "$WEB_TIMER"
+        # systemd allows five starts of a unit in ten seconds.
+        sleep 2
+    done
+    on operator systemctl is-active --quiet web || fail "a request has failed: $(tail -n 3 "$HOME_DIR/web.log")"
+    wait_for "$(date -d '+740 days' +%Y)" db-2 holdfast get /web/day
+    on operator systemctl stop web
+    ok "$(grep -c OK "$HOME_DIR/web.log") requests in 740 days, and none has failed"
+}
+
+expired_members_are_repaired() {
+    local node
+    set_day 800
+    wait_for "its renewal is overdue" db-2 provision status
+    set_day 900
+    for node in "${NODES[@]}"; do
+        on "$node" systemctl restart --no-block holdfast
+    done
+    expect 6 "expired at" db-2 provision status
+    expect 1 "expired on" db-2 provision pki renew
+    operate 0 "is healthy" "$CLOCK provision deploy cluster.toml"
+    with_files /srv/web 1 "expired on" "$CLOCK holdfast get /web/day"
+    with_files cluster.secrets/clients/web 0 OK "$CLOCK holdfast put /web/day 900"
+}

@@ -1,0 +1,41 @@
+# shellcheck shell=bash
+# Compares the example output in the manual with what the commands of deploy/chains print.
+
+# Replaces what differs between runs: durations, times, IDs, commits, quantities, and which member leads. Names, addresses
+# and releases stay.
+mask_output() {
+    sed -E -e 's/ +\([0-9][0-9a-z. ]*\)$//' \
+        -e 's/\+[0-9]{14}\.g[0-9a-f]{8}//g' \
+        -e 's/[0-9-]{8,10}T[0-9:]{6,8}Z(-r[0-9]+)?/TIME/g' \
+        -e 's/\<[0-9a-f]{8,16}\>/N/g' \
+        -e 's/(^|[ (])[0-9]+(\.[0-9]+)?( ?[KMGT]?i?B| [mu]?s)?\>([^.]|\. |\.?$)/\1N\4/g' \
+        -e 's/ +/ /g; s/ [0-9]+\>([ ,]|$)/ N\1/g' \
+        -e 's/N (keys|entries|entry|key)\>/N items/g' \
+        -e 's/(backup of TIME), .*, N items/\1, N items/' \
+        -e 's/\<(leader|follower)\>/ROLE/g' \
+        -e 's/^Healthy, with warnings/Healthy/'
+}
+
+# matches_example GUIDE NAME: the lines of the block after `<!-- example: NAME -->` are in $OUTPUT, in the same order.
+# The output may have further lines, such as progress, and warnings about the machine that runs the test.
+matches_example() {
+    local page example line rest
+    page=$(dirname "$0")/../../../docs/guides/$1
+    example=$(sed -n "/^<!-- example: $2 -->\$/,/^\`\`\`\$/p" "$page" | sed '1,/^```text$/d;/^```$/d;/^…$/d;/^$/d' | mask_output)
+    [ -n "$example" ] || fail "$1 has no example $2"
+    rest=$'\n'$(mask_output <<<"$OUTPUT")$'\n'
+    while IFS= read -r line; do
+        [[ "$rest" == *$'\n'"$line"$'\n'* ]] || fail "the example $2 in $1 is outdated at '$line':"$'\n'"$OUTPUT"
+        rest=$'\n'${rest#*$'\n'"$line"$'\n'}
+    done <<<"$example"
+    ok "the example $2 in $1 is current"
+}
+
+examples_of_a_host_are_current() {
+    local login="ssh admin@$NETWORK.1 sudo"
+    operate 0 "" "$login provision check"
+    matches_example hosts.md check
+    operate 0 "" "$login provision backup create --local"
+    operate 4 "" "$login provision restore --plan"
+    matches_example backups.md restore-plan
+}

@@ -1,0 +1,188 @@
+# shellcheck shell=bash
+# The scenarios of deploy/chains in which hosts are lost under a writer. Each takes two commands: `status`, and the
+# one that it names.
+
+# follow_status WORDS [DIR]: the diagnosis must have the words. Its command runs on a terminal, and may ask one question.
+follow_status() {
+    local command
+    operate 6 "$1" "cd ${2:-.} && provision status --cluster cluster.toml"
+    command=$(sed -n 's/^Next[^:]*: //p' <<<"$OUTPUT")
+    operate 0 "is healthy" "cd ${2:-.} && echo $CLUSTER_NAME | NO_COLOR=1 script --quiet --return --command '$command 2>stderr' /dev/null || { cat stderr; false; }"
+    [ "$(grep -c "Type the cluster's name" "$HOME_DIR/${2:-.}/stderr")" -le 1 ] || fail "$command asked twice"
+}
+
+# chose WORDS: the row of the chosen source has the words.
+chose() {
+    grep chosen <<<"$OUTPUT" | grep -qE "$1" || fail "the command did not choose '$1':"$'\n'"$OUTPUT"
+}
+
+wait_for_writes() {
+    wait_for enough operator sh -c "[ \$(wc -l </root/acknowledged) -ge $(($(wc -l <"$HOME_DIR/acknowledged") + 6)) ] && echo enough"
+}
+
+# wait_until_archived NODE: waits until the archive has the writes so far, and lists those in $WORK/safe.
+wait_until_archived() {
+    local second
+    cp "$HOME_DIR/acknowledged" "$WORK/safe"
+    second=$(date +%s)
+    STATE_SECONDS=$COMMAND_SECONDS wait_for archived "$1" sh -c \
+        "[ \$(date +%s -d \"\$(provision status | sed -n 's/.* to \(.*\) can be restored/\1/p')\") -gt $second ] && echo archived"
+}
+
+# count_lost_writes NAME SAFE: prints how many acknowledged writes are lost. None of those in the file SAFE may be.
+count_lost_writes() {
+    local lost
+    touch "$HOME_DIR/stop"
+    wait_for_state inactive operator writer
+    lost=$(comm -23 <(sort "$HOME_DIR/acknowledged") <(on db-3 holdfast get --prefix --keys-only /load/ | sort))
+    echo "figure: $1 lost $(wc -w <<<"$lost") of $(wc -l <"$HOME_DIR/acknowledged") acknowledged writes"
+    ! grep -xFf "$2" <<<"$lost" || fail "these writes could have been kept"
+    wait_for "Healthy: 3 of 3 members serving." operator provision status --cluster /root/cluster.toml
+
+    expect 0 "" db-3 holdfast del --prefix /load/
+    rm "$HOME_DIR/stop"
+    : >"$HOME_DIR/acknowledged"
+    start_writer
+    wait_for_writes
+}
+
+cluster_with_archive_serves_a_writer() {
+    write_file_with_bucket credential:s3
+    edit 's/^archive = .*/archive = { enabled = true, interval = "2s" }/'
+    : >"$HOME_DIR/acknowledged"
+    deploy_and_start_writer
+    CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")
+    wait_for_writes
+}
+
+# A scenario belongs to one chain.
+cluster_for_returning_hosts_serves() {
+    cluster_with_archive_serves_a_writer
+}
+
+# The colleague has neither the package nor the credentials of the bucket.
+one_lost_host_needs_only_the_file() {
+    check_out colleague
+    reinstall db-3
+    follow_status "db-3 has no data" colleague
+    said "copied its package"
+    count_lost_writes "one lost host" "$HOME_DIR/acknowledged"
+}
+
+two_lost_hosts_with_the_archive_ahead() {
+    expect 0 "" db-1 systemctl stop holdfast
+    wait_for_writes
+    wait_until_archived db-2
+    discard db-2
+    reinstall db-3 db-2
+    follow_status "the quorum is lost"
+    chose "db-1 +its member and the log archive"
+    count_lost_writes "two lost hosts with the archive ahead" "$WORK/safe"
+}
+
+two_lost_hosts_with_the_survivor_ahead() {
+    local node
+    for node in "${NODES[@]}"; do
+        expect 0 "" "$node" systemctl stop holdfast-archive
+    done
+    printf '[Unit]\nRequires=holdfast.service\nAfter=holdfast.service\n[Service]\nExecStart=sleep infinity\n' \
+        >"$WORK/db-2/etc/systemd/system/application.service"
+    expect 0 "" db-2 systemctl start application
+
+    # From here on, db-2 is part of every quorum.
+    discard db-1
+    wait_for_writes
+    reinstall db-3 db-1
+    operate 8 "--allow discard:db-2" "provision deploy cluster.toml --restore latest --confirm $CLUSTER_NAME"
+    follow_status "the quorum is lost"
+    chose "db-2 +its member  "
+    wait_for_state active db-2 application
+    count_lost_writes "two lost hosts with the survivor ahead" "$HOME_DIR/acknowledged"
+}
+
+all_hosts_are_lost() {
+    wait_until_archived db-2
+    reinstall "${NODES[@]}"
+    follow_status "no host that responds has usable data"
+    chose "backup .* and the log archive"
+    count_lost_writes "a total loss" "$WORK/safe"
+}
+
+former_members_return_as_a_second_cluster() {
+    local recover="provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
+    verify_writes
+    expect 0 "" db-2 systemctl stop ssh holdfast
+    expect 0 "" db-3 systemctl stop ssh holdfast
+    wait_for "db-2 and db-3 cannot be observed" operator sh -c 'provision status --cluster /root/cluster.toml; true'
+    operate 8 "cannot be observed" "$recover"
+
+    kill_container db-2
+    kill_container db-3
+    operate 7 "Still missing: db-2, db-3" "$recover"
+    expect 0 OK db-1 holdfast put side recovered
+    boot_without_quorum db-2
+    boot_all db-3
+    wait_for OK db-2 holdfast put side former
+    operate 6 "two clusters are serving" "provision members --cluster cluster.toml"
+    expect 0 "two clusters are serving" db-3 provision greet
+    operate 8 "that the chosen data lacks" "$recover"
+    follow_status "two clusters are serving"
+    expect 0 recovered db-3 holdfast get side
+}
+
+# The commands of a host, without the file.
+member_recovers_on_its_own_host() {
+    expect 0 "" db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member'
+    expect 6 "Next: provision recover" db-3 provision status
+    expect 0 "Healthy: 3 of 3 members serving" db-3 provision recover
+    expect 0 "nothing to recover" db-3 provision recover
+
+    # A disk that was rolled back has intact files, so a start is not enough.
+    expect 0 "" db-3 sh -c 'systemctl stop holdfast && cp -a /var/lib/holdfast/member /root && systemctl start holdfast'
+    expect 0 OK db-3 holdfast put after-the-copy x
+    lead_from db-1
+    expect 0 "" db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member && mv /root/member /var/lib/holdfast'
+    expect 1 "" db-3 systemctl start holdfast
+    follow_status "db-3 has damaged data"
+}
+
+# A fresh db-4 with the package, and with the settings and the credentials for the cluster's bucket.
+install_single_host() {
+    reinstall db-4
+    cp "$HOME_DIR"/holdfast_*.deb "$WORK/db-4/root/holdfast.deb"
+    expect 0 "" db-4 dpkg --install /root/holdfast.deb
+    install -D -m 0600 "$HOME_DIR/s3.keys" "$WORK/db-4/etc/credstore/s3"
+    {
+        printf 'profile = "dev"\n[backup]\n'
+        grep -E '^(archive|remote) = ' "$HOME_DIR/cluster.toml"
+    } >"$WORK/db-4/etc/holdfast/provision.toml"
+}
+
+single_host_loses_its_disk() {
+    local lost
+    install_single_host
+    expect 0 "" db-4 provision bootstrap
+    echo 'for n in $(seq 9999); do holdfast put /load/$n x && echo /load/$n >>/root/acknowledged; sleep 0.5; done' >"$WORK/db-4/root/writer"
+    on db-4 systemd-run --quiet --unit=writer sh /root/writer
+    wait_for /load/12 db-4 cat /root/acknowledged
+    HOME_DIR=$WORK/db-4/root wait_until_archived db-4
+
+    on db-4 sh -c 'systemctl kill --signal=KILL holdfast-archive holdfast; rm -r /var/lib/holdfast/member'
+    wait_for_state failed db-4 holdfast
+    expect 6 $'the member has lost its data.\nNext: provision recover' db-4 provision status
+    expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster
+    on db-4 systemctl stop writer
+    lost=$(comm -23 <(sort "$WORK/db-4/root/acknowledged") <(on db-4 holdfast get --prefix --keys-only /load/ | sort))
+    echo "figure: a single host lost $(wc -w <<<"$lost") of $(wc -l <"$WORK/db-4/root/acknowledged") acknowledged writes"
+    ! grep -xFf "$WORK/safe" <<<"$lost" || fail "these writes could have been kept"
+    wait_for "Healthy: 1 of 1" db-4 provision status
+
+    # After a reinstallation, only the bucket remembers.
+    install_single_host
+    expect 8 "the bucket has backups" db-4 provision bootstrap
+    expect 6 "Next: provision recover" db-4 provision status
+    expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster
+    expect 0 x db-4 holdfast get /load/12
+    wait_for "Healthy: 1 of 1" db-4 provision status
+    discard db-4
+}

@@ -1,0 +1,86 @@
+# Scenarios of deploy/chains: hosts and whole clusters leave.
+
+# last_backup_has_all_writes: stops the writer, and looks for its keys in the newest backup of any host.
+last_backup_has_all_writes() {
+    local newest lost
+    touch "$HOME_DIR/stop"
+    wait_for_state inactive operator writer
+    newest=$(find "$WORK"/db-*/var/backups/holdfast -maxdepth 1 -name 'holdfast-*' -printf '%f %p\n' | sort | tail -n 1)
+    lost=$(comm -23 <(sort -u "$HOME_DIR/acknowledged") <(grep -aoE '/load/[0-9]+' "${newest#* }/snapshot.db" | sort -u))
+    [ -z "$lost" ] || fail "the last backup lacks acknowledged keys: $lost"
+    compgen -G "$WORK/operator/srv/s3/backups/*/${newest%% *}/SHA256SUMS" >/dev/null || fail "the bucket lacks $newest"
+    ok "the last backup has the $(wc -l <"$HOME_DIR/acknowledged") acknowledged writes"
+}
+
+teardown_with_a_host_down_saves_every_write() {
+    local recipient teardown
+    write_file_with_bucket /etc/holdfast/s3.keys
+    operate 0 "" "provision backup keygen --out backup.key"
+    recipient=$(grep -o 'age1[a-z0-9]*' <<<"$OUTPUT")
+    edit "/^remote = /s| }|, identity = \"credential:key\", encrypt_to = [\"$recipient\"] }|"
+    edit 's/^\[deploy\]/&\nbackup_identity = "backup.key"/'
+    deploy_and_start_writer
+    CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")
+    teardown="provision teardown --cluster cluster.toml --confirm $CLUSTER_NAME"
+    wait_for /load/2 operator cat /root/acknowledged
+
+    # Members that the operator cannot reach would keep acknowledging writes.
+    in_network operator ip route add unreachable "$(address db-3)"
+    operate 8 "db-3 serves clients" "$teardown"
+    in_network operator ip route add unreachable "$(address db-2)"
+    operate 8 "could still form a quorum" "$teardown --no-backup"
+    in_network operator ip route del unreachable "$(address db-2)"
+    in_network operator ip route del unreachable "$(address db-3)"
+
+    # The hosts now have the only copy of the decryption key.
+    rm "$HOME_DIR/backup.key"
+    kill_container db-3
+    operate 7 "db-3 could not be stopped" "$teardown"
+    said "made a last backup"
+    said "/etc/credstore/key stay"
+    last_backup_has_all_writes
+    expect 0 "" db-1 test ! -e /etc/holdfast/s3.keys -a -s /etc/credstore/key
+
+    # The host returns. Its boot does not finish, because its member waits for a quorum.
+    boot_without_quorum db-3
+    wait_for uid= operator ssh "admin@db-3.$DOMAIN" id
+    on operator mv /srv/s3/backups /srv/s3/away
+    operate 7 "NoSuchBucket" "$teardown"
+    on operator mv /srv/s3/away /srv/s3/backups
+
+    # The lock keeps the run at its backup until it is killed.
+    on db-1 systemd-run --quiet --unit=busy flock /var/lib/provision/maintenance/lock sleep infinity
+    on operator systemd-run --quiet --collect --unit=teardown --working-directory=/root sh -c "exec $teardown"
+    wait_for_state active db-1 holdfast-fenced
+    on operator systemctl kill --signal=KILL teardown
+    wait_for_state inactive db-1 holdfast-fenced
+    on db-1 systemctl stop busy
+
+    operate 0 "made a last backup" "$teardown"
+    last_backup_has_all_writes
+    operate 0 "is healthy" "provision deploy cluster.toml"
+}
+
+removed_hosts_keep_no_secrets_of_the_bucket() {
+    delete_host db-2
+    delete_host db-3
+    # shellcheck disable=SC2034 # The functions of deploy/chains read it.
+    NODES=(db-1)
+    operate 0 "db-3: deleted /etc/holdfast/s3.keys" "provision deploy cluster.toml --remove db-2 --remove db-3"
+    expect 0 "" db-3 test ! -e /etc/holdfast/s3.keys -a ! -e /etc/credstore/key
+}
+
+teardown_of_a_single_member_saves_every_write() {
+    rm "$HOME_DIR"/{stop,acknowledged}
+    sed -i 's/number = 0/number = 100000/' "$HOME_DIR/writer"
+    on operator systemd-run --quiet --unit=writer bash /root/writer
+    wait_for /load/100002 operator cat /root/acknowledged
+    operate 0 "made a last backup" "provision teardown cluster.toml --confirm $CLUSTER_NAME"
+    last_backup_has_all_writes
+
+    cp "$WORK/db-1/etc/credstore/key" "$HOME_DIR/backup.key"
+    reinstall db-1
+    operate 0 "is restored" "provision deploy cluster.toml --restore latest"
+    rm "$HOME_DIR/stop"
+    verify_writes
+}

@@ -1,0 +1,100 @@
+# shellcheck shell=bash
+# The scenarios of deploy/chains that start from the real package of the previous release, which
+# tests/tools/build-previous-release builds.
+
+# switch_operator_to PACKAGE: the operator runs its provision, and has no other package in the home directory.
+switch_operator_to() {
+    rm -f "$HOME_DIR"/holdfast_*.deb
+    cp "$1" "$HOME_DIR"
+    dpkg-deb --extract "$1" "$WORK/operator"
+}
+
+# expect_version VERSION: all hosts have this package, and none of its services runs a binary that was replaced.
+expect_version() {
+    local node
+    for node in "${NODES[@]}"; do
+        expect 0 "Version: $1" "$node" dpkg --status holdfast
+        expect_installed_binary "$node" holdfast /usr/bin/holdfast
+        expect_installed_binary "$node" holdfast-archive /usr/bin/provision
+    done
+    expect_installed_binary db-1 holdfast-pki /usr/bin/provision
+}
+
+# expect_installed_binary NODE UNIT FILE
+expect_installed_binary() {
+    wait_for same "$1" sh -c 'cmp -s "/proc/$(systemctl show --property=MainPID --value "$0")/exe" "$1" && echo same' "$2" "$3"
+}
+
+# archive_value VALUE: writes it, and restarts the archivers, which then store all that they have.
+archive_value() {
+    local node
+    expect 0 OK db-2 holdfast put secret "$1"
+    for node in "${NODES[@]}"; do
+        expect 0 "" "$node" systemctl restart holdfast-archive
+    done
+}
+
+# bucket_shows TEXT: whether an object has the text in clear, compressed or not.
+bucket_shows() {
+    find "$WORK/operator/srv/s3/backups" -type f -exec gunzip --force --stdout {} + >"$WORK/bucket" 2>/dev/null || true
+    grep -aqF "$1" "$WORK/bucket"
+}
+
+previous_release_is_upgraded_under_load() {
+    local version
+    PREVIOUS_PACKAGE=$(previous_package)
+    mkdir "$WORK/current"
+    mv "$HOME_DIR"/holdfast_*.deb "$WORK/current"
+    version=$(dpkg-deb --field "$WORK"/current/*.deb Version)
+    switch_operator_to "$PREVIOUS_PACKAGE"
+    deploy_with_bucket credential:s3
+    expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
+
+    switch_operator_to "$WORK"/current/*.deb
+    edit "s/^packages = .*/packages = [\"$(basename "$WORK"/current/*.deb)\"]/"
+    operate 0 "is healthy" "provision deploy cluster.toml"
+    expect_version "$version"
+    operate 0 "$version" "provision status --cluster cluster.toml"
+    operate 0 '"changed":0' "provision deploy cluster.toml --json"
+}
+
+encryption_applies_after_the_upgrade() {
+    local key
+    wait_for "any second from" "$(leader_name)" provision status
+    archive_value written-before-encryption
+    bucket_shows written-before-encryption || fail "the archive lacks a value"
+    operate 0 age1 "provision backup keygen --out backup.key"
+    key=$(grep -om 1 'age1[a-z0-9]*' <<<"$OUTPUT" | head -n 1)
+    edit "s/bucket = \"backups\"/&, encrypt_to = [\"$key\"]/"
+    operate 0 "is healthy" "provision deploy cluster.toml"
+    expect 0 OK db-2 holdfast put secret written-after-encryption
+    wait_for found operator sh -c 'grep -rlaq age-encryption.org /srv/s3/backups/log && echo found'
+    archive_value also-written-after-encryption
+    ! bucket_shows written-after-encryption || fail "the bucket has a value in clear text"
+}
+
+upgraded_member_does_not_start_without_data() {
+    on db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member'
+    expect_refusal_without_data db-3
+    operate 0 "is healthy" "provision deploy cluster.toml"
+}
+
+previous_release_needs_downgrade_flag() {
+    cp "$PREVIOUS_PACKAGE" "$HOME_DIR/previous.deb"
+    edit 's/^packages = .*/packages = ["previous.deb"]/'
+    operate 8 " --downgrade" "provision deploy cluster.toml"
+    operate 0 "is healthy" "provision deploy cluster.toml --downgrade"
+    expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
+}
+
+# The operator's machine is often upgraded before the hosts.
+hosts_of_the_previous_release_are_recovered() {
+    verify_writes
+    wait_for "3 of 3 members serving" operator provision status --cluster /root/cluster.toml
+    discard db-3
+    wait_for OK db-1 holdfast put precious kept
+    expect 0 kept db-1 holdfast get precious
+    reinstall db-2 db-3
+    follow_status "the quorum is lost"
+    expect 0 kept db-3 holdfast get precious
+}
