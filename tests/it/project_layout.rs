@@ -13,6 +13,7 @@ const TEXT_BYTES_MAX: u64 = 1024 * 1024;
 fn crate_dependencies_follow_the_layering() {
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("raft_types", &[][..]),
+        ("etcd_types", &[]),
         ("build_version", &[]),
         ("consensus", &["raft_types"]),
         ("prerequisites", &[]),
@@ -21,11 +22,11 @@ fn crate_dependencies_follow_the_layering() {
         ("dialer", &["certificates"]),
         ("timespec", &[]),
         ("majority", &[]),
-        ("storage", &["raft_types"]),
+        ("storage", &["etcd_types", "raft_types"]),
         ("transport", &[]),
         ("mvcc", &["storage"]),
         ("watchers", &["mvcc"]),
-        ("state_machine", &["mvcc", "storage", "proto"]),
+        ("state_machine", &["etcd_types", "mvcc", "storage", "proto"]),
         ("member", &["consensus", "mvcc", "state_machine", "storage"]),
         (
             "holdfast",
@@ -46,6 +47,7 @@ fn crate_dependencies_follow_the_layering() {
         (
             "holdfast-server",
             &[
+                "etcd_types",
                 "majority",
                 "certificates",
                 "consensus",
@@ -68,6 +70,7 @@ fn crate_dependencies_follow_the_layering() {
                 "build_version",
                 "certificates",
                 "dialer",
+                "etcd_types",
                 "majority",
                 "provision-base",
                 "timespec",
@@ -84,6 +87,7 @@ fn crate_dependencies_follow_the_layering() {
     ]);
     // The core crates never block and have no side effects, so they must not depend on a runtime or on the network.
     let pure = [
+        "etcd_types",
         "raft_types",
         "consensus",
         "member",

@@ -49,7 +49,7 @@ impl Comparison<'_> {
             Verdict::Unconfirmed if self.damage.is_empty() || votes.len() >= self.voters / 2 => return Ok(false),
             Verdict::Unconfirmed => self.damage.to_owned(),
             Verdict::Disputed | Verdict::Outvoted => {
-                let differs = |witness: &&Witness| votes.iter().any(|it| it.member == witness.id && it.hash != hash);
+                let differs = |witness: &&Witness| votes.iter().any(|it| it.member == witness.id.0 && it.hash != hash);
                 let names: Vec<&str> = self.witnesses.iter().filter(differs).map(|it| &*it.name).collect();
                 format!("its data differs from that of {}", names.join(" and "))
             }
@@ -69,7 +69,7 @@ pub(crate) fn create_confirmed(
     let own = source.status()?;
     let members = source.members()?;
     let listed = members.iter().find(|member| member.id == own.member_id);
-    let name = listed.map_or_else(|| format!("{:x}", own.member_id), |member| member.name.clone());
+    let name = listed.map_or_else(|| own.member_id.to_string(), |member| member.name.clone());
     let suspect = |why: &str| BackupError::SuspectSource {
         name: name.clone(),
         why: why.to_owned(),
@@ -105,7 +105,7 @@ pub(crate) fn create_confirmed(
             voters: voters().count(),
             name: &name,
             source: Vote {
-                member: own.member_id,
+                member: own.member_id.0,
                 is_voter: listed.is_some_and(|it| !it.is_learner),
                 hash: None,
                 copy_of: conditions.copy_of,

@@ -11,9 +11,7 @@ use crate::backup::{BackupError, MemberDirs, NewMember};
 use crate::client::contact::own_peer;
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{
-    AdvertisedUrl, Cluster, ClusterId, ClusterRecord, MemberId, NodeName, RecordedMember, Spec, Stage,
-};
+use crate::config::{AdvertisedUrl, Cluster, ClusterRecord, NodeName, RecordedMember, Spec, Stage};
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::{recorded_state, write_state};
 use crate::host::prepare::lock_host;
@@ -179,7 +177,7 @@ impl<'a> LocalMember<'a> {
         let status = self.status()?;
         let leader = status.leader_id?;
         Some(format!(
-            "member {:x} of cluster {:x}, revision {}, led by {leader:x}",
+            "member {} of cluster {}, revision {}, led by {leader}",
             status.member_id, status.cluster_id, status.revision
         ))
     }
@@ -224,8 +222,8 @@ impl<'a> LocalMember<'a> {
             });
         state.cluster = Some(ClusterRecord {
             stage: Stage::Member,
-            cluster_id: Some(ClusterId(new.cluster_id())),
-            member_id: Some(MemberId(new.member_id())),
+            cluster_id: Some(new.cluster_id()),
+            member_id: Some(new.member_id()),
             // The former members stay on record, so that another restore finds them if they run.
             members: state.cluster.map_or_else(|| initial.collect(), |record| record.members),
         });

@@ -289,7 +289,7 @@ impl<'a> Rebuild<'a> {
             bump: (bump > 0).then_some(bump),
         };
 
-        if let Err(error) = self.record_lineage(recovery, selected, ClusterId(new.cluster_id())) {
+        if let Err(error) = self.record_lineage(recovery, selected, new.cluster_id()) {
             let text = format!(
                 "another restore of the previous cluster may need --from-cluster: {}",
                 error.with_advice()
@@ -301,8 +301,8 @@ impl<'a> Rebuild<'a> {
         self.member.start(self.is_alone())?;
         Ok(Rebuilt {
             data,
-            member: MemberId(new.member_id()),
-            cluster: ClusterId(new.cluster_id()),
+            member: new.member_id(),
+            cluster: new.cluster_id(),
             token,
         })
     }

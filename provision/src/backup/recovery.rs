@@ -1,5 +1,6 @@
 //! Replaces a member's data with a snapshot, and keeps the data that it replaces.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use super::BackupError;
 use super::name::format_compact;
 use super::snapshot::{check_free_space, remove_tree};
 use crate::clock::{self, Deadline};
-use crate::config::{ByteSize, cluster_id_from_flags, member_id};
+use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
 use crate::host::{
     CheckSummary, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent, tree_bytes,
 };
@@ -51,11 +52,13 @@ pub(crate) struct NewMember<'a> {
 }
 
 impl NewMember<'_> {
-    pub(crate) fn member_id(&self) -> u64 {
-        member_id(&self.advertised.split(',').collect(), self.token)
+    pub(crate) fn member_id(&self) -> MemberId {
+        // The server counts a repeated URL only once.
+        let peer_urls: BTreeSet<&str> = self.advertised.split(',').collect();
+        MemberId::from_peer_urls(&Vec::from_iter(peer_urls), self.token)
     }
 
-    pub(crate) fn cluster_id(&self) -> u64 {
+    pub(crate) fn cluster_id(&self) -> ClusterId {
         cluster_id_from_flags(self.initial_cluster, self.token)
     }
 }

@@ -97,18 +97,18 @@ pub(crate) fn connect(address: &MemberAddress) -> Result<MemberClient, MemberErr
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::config::ByteSize;
+    use crate::config::{ByteSize, ClusterId, MemberId};
 
     pub(crate) fn status(member_id: u64, leader_id: Option<u64>, applied_index: u64) -> MemberStatus {
         MemberStatus {
             version: "3.6.0".to_owned(),
-            cluster_id: 9,
-            member_id,
+            cluster_id: ClusterId(9),
+            member_id: MemberId(member_id),
             revision: 1,
             size: ByteSize::from_mib(1),
             in_use: ByteSize::from_mib(1),
             quota: None,
-            leader_id,
+            leader_id: leader_id.map(MemberId),
             is_learner: false,
             term: 1,
             applied_index,
@@ -140,7 +140,7 @@ pub(crate) mod tests {
         assert!(!is_suitable(&status(2, None, 50_000), &first), "cut off");
         for mutate in [
             |status: &mut MemberStatus| status.is_learner = true,
-            |status: &mut MemberStatus| status.cluster_id = 8,
+            |status: &mut MemberStatus| status.cluster_id = ClusterId(8),
             |status: &mut MemberStatus| status.errors.push("NOSPACE".to_owned()),
         ] {
             let mut other = status(2, Some(1), 50_000);

@@ -10,7 +10,7 @@ use crate::client::{
     MemberAddress, MemberClient, PeerMember, ProbeResult, client_urls, parallel_map, peer_address, probe_peer,
 };
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{HttpUrl, MEMBERS_MAX, Spec, quorum};
+use crate::config::{ClusterId, HttpUrl, MEMBERS_MAX, MemberId, Spec, quorum};
 use crate::output::Output;
 
 /// Timeout for probing a member. A member that has just started on a slow host needs a while to respond, whereas a
@@ -25,11 +25,11 @@ enum PeerState {
     /// Nothing responds at the URL.
     Unreachable,
     /// The member runs, but has no leader.
-    NoLeader { cluster: u64 },
+    NoLeader { cluster: ClusterId },
     /// The member runs and has a leader.
-    HasLeader { cluster: u64, leader: u64 },
+    HasLeader { cluster: ClusterId, leader: MemberId },
     /// The member runs, but has not read its log yet.
-    Starting { cluster: u64 },
+    Starting { cluster: ClusterId },
     /// The member runs, but its state cannot be determined.
     Unknown(String),
 }
@@ -37,7 +37,7 @@ enum PeerState {
 /// The cluster that a restore is about to create. Other hosts may have created it already, because restoring the same
 /// backup gives the same cluster on every host.
 pub(crate) struct NewCluster<'a> {
-    pub(crate) id: u64,
+    pub(crate) id: ClusterId,
     /// This host's peer URLs in the new cluster, as `URL,...`.
     pub(crate) own: &'a str,
 }
@@ -77,7 +77,7 @@ pub(crate) fn refuse_if_cluster_is_running(
                 leaderless.insert(peer);
                 if is_quorum(&leaderless, &members) {
                     let why = format!(
-                        "a majority of cluster {cluster:x} is running without this host, and may be electing a leader"
+                        "a majority of cluster {cluster} is running without this host, and may be electing a leader"
                     );
                     return Err(CommandError::refused(why)
                         .hint(Hint::run("see", shell_command!["provision", "members"]))
@@ -111,7 +111,7 @@ fn blocking_reason(
     members: &[PeerMember],
     allowed: Option<&NewCluster<'_>>,
 ) -> Option<CommandError> {
-    let is_new = |cluster: &u64| allowed.is_some_and(|new| new.id == *cluster);
+    let is_new = |cluster: &ClusterId| allowed.is_some_and(|new| new.id == *cluster);
     let own = allowed.map_or("", |new| new.own);
     let is_own = |url: &String| own.split(',').any(|own| own == url);
     let has_served = |it: &PeerMember| !it.client_urls.is_empty() && it.peer_urls.iter().any(is_own);
@@ -119,7 +119,7 @@ fn blocking_reason(
         PeerState::Unreachable | PeerState::NoLeader { .. } => return None,
         PeerState::HasLeader { cluster, .. } if is_new(cluster) && members.iter().any(has_served) => {
             CommandError::refused(format!(
-                "according to the member at {peer}, this host already serves in cluster {cluster:x}, which is the \
+                "according to the member at {peer}, this host already serves in cluster {cluster}, which is the \
                  one that this restore would create"
             ))
             .hint(Hint::run(
@@ -131,12 +131,12 @@ fn blocking_reason(
             return None;
         }
         PeerState::Starting { cluster } => {
-            CommandError::refused(format!("the member at {peer} of cluster {cluster:x} is starting"))
+            CommandError::refused(format!("the member at {peer} of cluster {cluster} is starting"))
                 .hint(Hint::text("run this again when it has started"))
                 .hint(abandon_cluster())
         }
         PeerState::HasLeader { cluster, leader } => CommandError::refused(format!(
-            "the member at {peer} has a leader, {leader:x} of cluster {cluster:x}: the cluster is running without \
+            "the member at {peer} has a leader, {leader} of cluster {cluster}: the cluster is running without \
              this host"
         ))
         .hint(Hint::run(
@@ -175,7 +175,7 @@ fn probe(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
     }
 }
 
-fn leader(spec: &Spec, peer: &str, cluster: u64, members: &[PeerMember]) -> PeerState {
+fn leader(spec: &Spec, peer: &str, cluster: ClusterId, members: &[PeerMember]) -> PeerState {
     let own = members
         .iter()
         .filter(|member| member.peer_urls.iter().any(|url| url == peer));
@@ -213,17 +213,20 @@ mod tests {
     #[test]
     fn repeated_restore_is_refused_once_member_has_served() {
         let member = |peer: &str, clients: &[&str]| PeerMember {
-            id: 1,
+            id: MemberId(1),
             peer_urls: vec![peer.to_owned()],
             client_urls: clients.iter().map(|&url| url.to_owned()).collect(),
             ..PeerMember::default()
         };
         let new = NewCluster {
-            id: 5,
+            id: ClusterId(5),
             own: "http://a:2380,http://a:3380",
         };
         let refused = |cluster, members: &[PeerMember]| {
-            let state = PeerState::HasLeader { cluster, leader: 2 };
+            let state = PeerState::HasLeader {
+                cluster: ClusterId(cluster),
+                leader: MemberId(2),
+            };
             blocking_reason("http://b:2380", &state, members, Some(&new)).is_some()
         };
         let other = member("http://b:2380", &["http://b:2379"]);

@@ -3,6 +3,9 @@
 use std::io::Read;
 use std::path::Path;
 
+use etcd_types::meta::{META_SIZE, find_meta, has_magic};
+use etcd_types::page::PAGE_SIZE_RANGE;
+
 use crate::config::Spec;
 use crate::host::is_set_aside;
 
@@ -57,50 +60,34 @@ pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
 /// page is an empty database.
 fn is_database(path: &Path) -> bool {
     // An unreadable file is not reported as damaged.
-    read_head(path).map_or(true, |head| head.is_empty() || meta_pages(&head).next().is_some())
+    read_head(path).map_or(true, |head| {
+        head.is_empty() || has_magic(|offset| meta_bytes(&head, offset))
+    })
 }
 
 /// The size that the server compares with its quota. The file can be longer, because it grows in large steps. If the
 /// meta pages cannot be read, the result is the file's length, which is an upper bound.
 pub(crate) fn database_size(path: &Path) -> std::io::Result<u64> {
-    const PAGE_SIZE_OFFSET: usize = 24;
-    const PAGE_COUNT_OFFSET: usize = 56;
-    let size_in = |page: &[u8]| {
-        let page_size = u32::from_le_bytes(*page.get(PAGE_SIZE_OFFSET..)?.first_chunk()?);
-        let pages = u64::from_le_bytes(*page.get(PAGE_COUNT_OFFSET..)?.first_chunk()?);
-        pages.checked_mul(page_size.into())
-    };
-    // Either meta page can be the current one, so take the larger size.
-    let size = meta_pages(&read_head(path).unwrap_or_default())
-        .filter_map(size_in)
-        .max();
+    let head = read_head(path).unwrap_or_default();
+    let meta = find_meta(|offset| meta_bytes(&head, offset));
+    let size = meta.and_then(|meta| meta.high_water.0.checked_mul(meta.page_size.into()));
     let length = path.metadata()?.len();
     Ok(size.map_or(length, |size| size.min(length)))
 }
 
 /// The beginning of a database, with two pages of any size.
 fn read_head(path: &Path) -> std::io::Result<Vec<u8>> {
-    const PAGE_BYTES_MAX: u64 = 1 << 16;
     let mut head = Vec::new();
     std::fs::File::open(path)?
-        .take(2 * PAGE_BYTES_MAX)
+        .take(2 * u64::from(*PAGE_SIZE_RANGE.end()))
         .read_to_end(&mut head)?;
     Ok(head)
 }
 
-/// Those of the first two pages that have the magic number of a database.
-///
-/// ```text
-/// page header 16 | magic 4 | version 4 | page size 4 | flags 4 | root 16 | free list 8 | page count 8 | …
-/// ```
-fn meta_pages(head: &[u8]) -> impl Iterator<Item = &[u8]> {
-    const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
-    const MAGIC_OFFSET: usize = 16;
-    let second_pages = (10..=16).map(|power| 1_usize << power);
-    std::iter::once(0)
-        .chain(second_pages)
-        .filter_map(|offset| head.get(offset..))
-        .filter(|page| page.get(MAGIC_OFFSET..).is_some_and(|body| body.starts_with(&MAGIC)))
+/// The bytes of `head` that a meta page at `offset` would have.
+fn meta_bytes(head: &[u8], offset: u64) -> Option<Vec<u8>> {
+    let start = usize::try_from(offset).ok()?;
+    head.get(start..start + META_SIZE).map(<[u8]>::to_vec)
 }
 
 pub(crate) fn has_data(spec: &Spec) -> bool {

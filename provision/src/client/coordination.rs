@@ -15,6 +15,7 @@ use proto::mvccpb::KeyValue;
 use tonic::codegen::tokio_stream;
 
 use super::{MemberClient, MemberError, PeerMember};
+use crate::config::MemberId;
 
 /// The timeout for a call that changes the cluster's state. Such a call waits for a quorum, and possibly for an
 /// election.
@@ -36,7 +37,7 @@ impl MemberClient {
     }
 
     /// Clears the NOSPACE alarm of a member.
-    pub(crate) fn disarm_no_space(&mut self, member: u64) -> Result<(), MemberError> {
+    pub(crate) fn disarm_no_space(&mut self, member: MemberId) -> Result<(), MemberError> {
         let action = alarm_request::AlarmAction::Deactivate;
         self.alarm_call(action, member, AlarmType::Nospace).map(drop)
     }
@@ -166,9 +167,9 @@ impl MemberClient {
     ///
     /// # Errors
     /// When this member is not the leader, or the other member does not take over in time.
-    pub(crate) fn move_leader(&mut self, to: u64) -> Result<(), MemberError> {
+    pub(crate) fn move_leader(&mut self, to: MemberId) -> Result<(), MemberError> {
         let mut maintenance = self.maintenance();
-        let request = MoveLeaderRequest { target_id: to };
+        let request = MoveLeaderRequest { target_id: to.0 };
         let call = maintenance.move_leader(request);
         self.call("Maintenance.MoveLeader", CHANGE_TIMEOUT, call)?;
         Ok(())
@@ -188,13 +189,13 @@ impl MemberClient {
     fn alarm_call(
         &mut self,
         action: alarm_request::AlarmAction,
-        member_id: u64,
+        member_id: MemberId,
         alarm: AlarmType,
     ) -> Result<proto::etcdserverpb::AlarmResponse, MemberError> {
         let mut maintenance = self.maintenance();
         let request = AlarmRequest {
             action: action.into(),
-            member_id,
+            member_id: member_id.0,
             alarm: alarm.into(),
         };
         let call = maintenance.alarm(request);

@@ -8,7 +8,7 @@ use super::slow_disk::slow_disk;
 use super::view::{ClusterView, MemberView};
 use super::{MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, parallel_map};
 use crate::clock;
-use crate::config::{HttpUrl, Spec};
+use crate::config::{ClusterId, HttpUrl, MemberId, Spec};
 
 /// The usual timeout for the connection to a member, and for each call.
 pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -87,7 +87,7 @@ pub(crate) fn client_urls(member: &PeerMember) -> Vec<HttpUrl> {
     urls
 }
 
-fn reach_at(address: MemberAddress, id: u64, timeout: Duration) -> Result<ReachedMember, ReachError> {
+fn reach_at(address: MemberAddress, id: MemberId, timeout: Duration) -> Result<ReachedMember, ReachError> {
     let mut client = MemberClient::connect_for_probe(&address, timeout)?;
     let started = clock::now();
     let status = client.status()?;
@@ -128,7 +128,7 @@ pub(crate) fn inspect_cluster(spec: &Spec, endpoint: &MemberAddress) -> Result<C
     })
 }
 
-fn inspect_member(listed: PeerMember, reached: Result<ReachedMember, ReachError>, cluster_id: u64) -> MemberView {
+fn inspect_member(listed: PeerMember, reached: Result<ReachedMember, ReachError>, cluster_id: ClusterId) -> MemberView {
     let ReachedMember {
         address,
         mut client,
@@ -214,7 +214,7 @@ mod tests {
         let error = reach(&[&refusing, other]).expect_err("no URL").to_string();
         assert!(error.contains(&refusing) && error.contains(other), "{error}");
 
-        let other_cluster = reached.status.cluster_id ^ 1;
+        let other_cluster = ClusterId(reached.status.cluster_id.0 ^ 1);
         let view = inspect_member(members[0].clone(), Ok(reached), other_cluster);
         assert!(
             view.status

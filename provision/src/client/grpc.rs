@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::{MemberAddress, TlsError};
 use crate::client::net::root_cause;
 use crate::command::{ErrorKind, Failure};
-use crate::config::ByteSize;
+use crate::config::{ByteSize, ClusterId, MemberId};
 
 pub(crate) mod access;
 mod hash;
@@ -43,8 +43,8 @@ pub(crate) struct MemberClient {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberStatus {
     pub(crate) version: String,
-    pub(crate) cluster_id: u64,
-    pub(crate) member_id: u64,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) member_id: MemberId,
     pub(crate) revision: i64,
     /// Size of the database file.
     pub(crate) size: ByteSize,
@@ -53,7 +53,7 @@ pub(crate) struct MemberStatus {
     /// The storage quota; absent if the member does not report it (etcd before 3.6).
     pub(crate) quota: Option<ByteSize>,
     /// The leader's ID; absent if there is no leader.
-    pub(crate) leader_id: Option<u64>,
+    pub(crate) leader_id: Option<MemberId>,
     pub(crate) is_learner: bool,
     pub(crate) term: u64,
     pub(crate) applied_index: u64,
@@ -109,7 +109,7 @@ impl Failure for MemberError {
 impl MemberStatus {
     /// The alarms of the cluster, each with the member for which it was raised. A member reports them among the errors
     /// in its status, in the form `memberID:1 alarm:NOSPACE `. An ID of 0 is omitted.
-    pub(crate) fn raised_alarms(&self) -> Vec<(u64, Alarm)> {
+    pub(crate) fn raised_alarms(&self) -> Vec<(MemberId, Alarm)> {
         let parse = |error: &String| {
             let field = |name: &str| error.split_whitespace().find_map(|word| word.strip_prefix(name));
             let alarm = match field("alarm:")? {
@@ -117,7 +117,9 @@ impl MemberStatus {
                 "CORRUPT" => Alarm::Corrupt,
                 number => Alarm::Unknown(number.parse().ok()?),
             };
-            Some((field("memberID:").and_then(|id| id.parse().ok()).unwrap_or(0), alarm))
+            // Unlike elsewhere, the ID is decimal.
+            let id = field("memberID:").and_then(|id| id.parse::<u64>().ok());
+            Some((MemberId(id.unwrap_or(0)), alarm))
         };
         self.errors.iter().filter_map(parse).collect()
     }
@@ -210,13 +212,13 @@ impl MemberClient {
         let header = response.header.unwrap_or_default();
         Ok(MemberStatus {
             version: response.version,
-            cluster_id: header.cluster_id,
-            member_id: header.member_id,
+            cluster_id: ClusterId(header.cluster_id),
+            member_id: MemberId(header.member_id),
             revision: header.revision,
             size: size(response.db_size),
             in_use: size(response.db_size_in_use),
             quota: (response.db_size_quota > 0).then(|| size(response.db_size_quota)),
-            leader_id: (response.leader != 0).then_some(response.leader),
+            leader_id: (response.leader != 0).then_some(MemberId(response.leader)),
             is_learner: response.is_learner,
             term: response.raft_term,
             applied_index: response.raft_applied_index,

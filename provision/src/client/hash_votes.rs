@@ -5,6 +5,7 @@ use std::time::Duration;
 use majority::Vote;
 
 use super::{KeyHash, MemberClient, MemberError};
+use crate::config::MemberId;
 
 /// A compaction makes two hashes incomparable, and all are then requested again.
 const ATTEMPTS: usize = 5;
@@ -12,7 +13,7 @@ const ATTEMPTS: usize = 5;
 /// A voter that is asked for its hash.
 pub(crate) struct Witness {
     pub(crate) name: String,
-    pub(crate) id: u64,
+    pub(crate) id: MemberId,
     pub(crate) client: MemberClient,
 }
 
@@ -37,7 +38,7 @@ pub(crate) fn collect_votes(witnesses: &mut [Witness], timeout: impl Fn() -> Dur
                 Ok(Some(first)) => {
                     let votes = Vec::new();
                     collected.get_or_insert(HashVotes { first, votes }).votes.push(Vote {
-                        member: *id,
+                        member: id.0,
                         is_voter: true,
                         hash: Some(first.hash),
                         copy_of: conditions.copy_of,

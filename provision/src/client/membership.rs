@@ -8,6 +8,7 @@ use proto::etcdserverpb::{
 };
 
 use super::{MemberAddress, MemberClient, MemberError, PeerMember};
+use crate::config::{ClusterId, MemberId};
 
 /// The connection timeout. It is short because callers can try another member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,9 +31,9 @@ pub(crate) struct MembershipClient {
 /// The members of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberList {
-    pub(crate) cluster_id: u64,
+    pub(crate) cluster_id: ClusterId,
     /// The member that responded.
-    pub(crate) member_id: u64,
+    pub(crate) member_id: MemberId,
     pub(crate) members: Vec<PeerMember>,
 }
 
@@ -54,14 +55,14 @@ impl MembershipClient {
         let response = self.call("Cluster.MemberList", cluster.member_list(request))?;
         let header = response.header.unwrap_or_default();
         Ok(MemberList {
-            cluster_id: header.cluster_id,
-            member_id: header.member_id,
+            cluster_id: ClusterId(header.cluster_id),
+            member_id: MemberId(header.member_id),
             members: self.client.convert_members(response.members)?,
         })
     }
 
     /// Adds a learner and returns its id.
-    pub(crate) fn add_learner(&mut self, peer: &str) -> Result<u64, MemberError> {
+    pub(crate) fn add_learner(&mut self, peer: &str) -> Result<MemberId, MemberError> {
         let cluster = ClusterClient::new(self.client.channel());
         let request = MemberAddRequest {
             peer_urls: vec![peer.to_owned()],
@@ -69,32 +70,32 @@ impl MembershipClient {
         };
         let add = async || cluster.clone().member_add(request.clone()).await;
         let response = self.call("Cluster.MemberAdd", retry_until_settled(add))?;
-        Ok(response.member.map_or(0, |member| member.id))
+        Ok(MemberId(response.member.map_or(0, |member| member.id)))
     }
 
     /// Promotes a learner to a voting member.
     ///
     /// # Errors
     /// When the call fails, for example because the learner has not caught up with the leader yet.
-    pub(crate) fn promote(&mut self, id: u64) -> Result<(), MemberError> {
+    pub(crate) fn promote(&mut self, id: MemberId) -> Result<(), MemberError> {
         let mut cluster = ClusterClient::new(self.client.channel());
-        let request = MemberPromoteRequest { id };
+        let request = MemberPromoteRequest { id: id.0 };
         self.call("Cluster.MemberPromote", cluster.member_promote(request))?;
         Ok(())
     }
 
     /// Changes the peer URLs of a member in the cluster.
-    pub(crate) fn update(&mut self, id: u64, peer_urls: Vec<String>) -> Result<(), MemberError> {
+    pub(crate) fn update(&mut self, id: MemberId, peer_urls: Vec<String>) -> Result<(), MemberError> {
         let mut cluster = ClusterClient::new(self.client.channel());
-        let request = MemberUpdateRequest { id, peer_urls };
+        let request = MemberUpdateRequest { id: id.0, peer_urls };
         self.call("Cluster.MemberUpdate", cluster.member_update(request))?;
         Ok(())
     }
 
     /// Removes a member.
-    pub(crate) fn remove(&mut self, id: u64) -> Result<(), MemberError> {
+    pub(crate) fn remove(&mut self, id: MemberId) -> Result<(), MemberError> {
         let cluster = ClusterClient::new(self.client.channel());
-        let request = MemberRemoveRequest { id };
+        let request = MemberRemoveRequest { id: id.0 };
         let remove = async || cluster.clone().member_remove(request).await;
         self.call("Cluster.MemberRemove", retry_until_settled(remove))?;
         Ok(())

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::http_get::{HttpGetError, http_get};
 use super::{MemberAddress, TlsFiles};
 use crate::client::net::HttpError;
-use crate::config::{HttpUrl, LeafRole, MEMBERS_MAX, Spec};
+use crate::config::{ClusterId, HttpUrl, LeafRole, MEMBERS_MAX, MemberId, Spec};
 
 /// The HTTP path that a host serves when it is ready to start.
 pub(crate) const READY_PATH: &str = "/provision/ready";
@@ -20,7 +20,8 @@ const CLUSTER_ID: &str = "X-Etcd-Cluster-Id";
 /// A member, as listed by the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct PeerMember {
-    pub(crate) id: u64,
+    #[serde(with = "etcd_types::as_number")]
+    pub(crate) id: MemberId,
     /// The member's name. Empty if the member was added to a running cluster and has not started yet.
     #[serde(default)]
     pub(crate) name: String,
@@ -37,8 +38,8 @@ pub(crate) struct PeerMember {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootstrapReady {
     pub(crate) name: String,
-    /// The id of the cluster that the host is about to create, in hexadecimal digits.
-    pub(crate) founds: String,
+    /// The id of the cluster that the host is about to create.
+    pub(crate) founds: ClusterId,
 }
 
 /// The result of a request to a peer URL.
@@ -52,7 +53,10 @@ pub(crate) enum ProbeResult {
     /// No server is running, and the host has no data from which a server could start.
     Ready(BootstrapReady),
     /// A server is running. It lists no members until it has applied the start of its log.
-    Member { cluster_id: u64, members: Vec<PeerMember> },
+    Member {
+        cluster_id: ClusterId,
+        members: Vec<PeerMember>,
+    },
 }
 
 /// The peer URL of another member, with the certificates that members use among each other.
@@ -91,7 +95,7 @@ fn probe_members(peer: &MemberAddress, timeout: Duration) -> Result<Option<Probe
     }
     let unrecognized = || ProbeResult::Unrecognized("the server there is neither holdfast nor etcd".to_owned());
     let id = response.header(CLUSTER_ID).ok_or_else(unrecognized)?;
-    let cluster_id = u64::from_str_radix(id, 16).map_err(|_| unrecognized())?;
+    let cluster_id = id.parse::<ClusterId>().map_err(|_| unrecognized())?;
     // A server that has not read its log yet sends `null`.
     let members: Option<Vec<PeerMember>> = serde_json::from_str(&response.body).map_err(|_| unrecognized())?;
     let members = members.unwrap_or_default();

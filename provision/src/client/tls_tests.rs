@@ -57,7 +57,7 @@ fn health_and_status_work_over_tls() {
     let address = MemberAddress::local(&fixture.spec);
     assert!(health(&address).expect("a response").is_healthy());
     let mut client = MemberClient::connect(&address).expect("connected");
-    assert_ne!(client.status().expect("status").member_id, 0);
+    assert_ne!(client.status().expect("status").member_id.0, 0);
     // The certificate is valid for the host name as well as for the IP address.
     let by_name: HttpUrl = address
         .to_string()

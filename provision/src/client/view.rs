@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use super::ReachError;
 use crate::client::{Alarm, MemberAddress, MemberStatus, PeerMember, SlowDisk};
+use crate::config::{ClusterId, MemberId};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
-    pub(crate) cluster_id: u64,
+    pub(crate) cluster_id: ClusterId,
     /// The member that was queried first: this host's member, or the member given on the command line.
-    pub(crate) local_id: u64,
+    pub(crate) local_id: MemberId,
     pub(crate) members: Vec<MemberView>,
-    pub(crate) alarms: Vec<(u64, Alarm)>,
+    pub(crate) alarms: Vec<(MemberId, Alarm)>,
 }
 
 /// A member with its status.
@@ -80,7 +81,7 @@ impl MemberView {
     /// The name, or the id if the member has no name yet.
     pub(crate) fn name(&self) -> String {
         if self.listed.name.is_empty() {
-            format!("{:x}", self.listed.id)
+            self.listed.id.to_string()
         } else {
             self.listed.name.clone()
         }
@@ -99,7 +100,7 @@ impl ClusterView {
     }
 
     /// The members that now count towards the quorum.
-    pub(crate) fn serving(&self) -> BTreeSet<u64> {
+    pub(crate) fn serving(&self) -> BTreeSet<MemberId> {
         self.members
             .iter()
             .filter(|member| member.health().is_serving())
@@ -107,7 +108,7 @@ impl ClusterView {
             .collect()
     }
 
-    pub(crate) fn member(&self, id: u64) -> Option<&MemberView> {
+    pub(crate) fn member(&self, id: MemberId) -> Option<&MemberView> {
         self.members.iter().find(|member| member.listed.id == id)
     }
 
@@ -131,9 +132,9 @@ impl ClusterView {
     /// The names of the members for which the alarm is raised.
     pub(crate) fn raised_for(&self, alarm: Alarm) -> Vec<String> {
         let raised = self.alarms.iter().filter(|(_, other)| *other == alarm);
-        let name = |id: &u64| self.member(*id).map(MemberView::name);
+        let name = |id: &MemberId| self.member(*id).map(MemberView::name);
         raised
-            .map(|(id, _)| name(id).unwrap_or_else(|| format!("{id:x}")))
+            .map(|(id, _)| name(id).unwrap_or_else(|| id.to_string()))
             .collect()
     }
 

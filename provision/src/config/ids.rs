@@ -1,51 +1,44 @@
-//! The IDs of clusters and members. Files, JSON and messages have them in hexadecimal, as etcdctl prints them.
+//! The IDs of incarnations and of their backups. Files, JSON and messages have them in hexadecimal.
 
 use std::fmt;
 use std::str::FromStr;
 
+use etcd_types::ClusterId;
 use serde::{Deserialize, Serialize};
 
-macro_rules! hexadecimal_id {
-    ($name:ident, $subject:literal, $format:literal) => {
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[serde(try_from = "String", into = "String")]
-        pub(crate) struct $name(pub(crate) u64);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct IncarnationId(pub(crate) u64);
 
-        impl FromStr for $name {
-            type Err = String;
+impl FromStr for IncarnationId {
+    type Err = String;
 
-            fn from_str(text: &str) -> Result<$name, String> {
-                let id = u64::from_str_radix(text, 16);
-                id.map($name)
-                    .map_err(|_| format!("{text:?} is not the hexadecimal ID of {}", $subject))
-            }
-        }
-
-        impl TryFrom<String> for $name {
-            type Error = String;
-
-            fn try_from(text: String) -> Result<$name, String> {
-                text.parse()
-            }
-        }
-
-        impl From<$name> for String {
-            fn from(id: $name) -> String {
-                id.to_string()
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(formatter, $format, self.0)
-            }
-        }
-    };
+    fn from_str(text: &str) -> Result<IncarnationId, String> {
+        let id = u64::from_str_radix(text, 16);
+        id.map(IncarnationId)
+            .map_err(|_| format!("{text:?} is not the hexadecimal ID of an incarnation"))
+    }
 }
 
-hexadecimal_id!(ClusterId, "a cluster", "{:x}");
-hexadecimal_id!(MemberId, "a member", "{:x}");
-hexadecimal_id!(IncarnationId, "an incarnation", "{:016x}");
+impl TryFrom<String> for IncarnationId {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<IncarnationId, String> {
+        text.parse()
+    }
+}
+
+impl From<IncarnationId> for String {
+    fn from(id: IncarnationId) -> String {
+        id.to_string()
+    }
+}
+
+impl fmt::Display for IncarnationId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:016x}", self.0)
+    }
+}
 
 /// Names the directories of one incarnation's backups and log archive: `CLUSTER-INCARNATION`, or `CLUSTER` if the member
 /// had no incarnation.

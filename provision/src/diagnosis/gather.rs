@@ -12,7 +12,7 @@ use crate::client::{
     probe_peer, reach_member, write_refusals,
 };
 use crate::clock;
-use crate::config::{ClusterId, ClusterRecord, MemberId, Spec, Stage};
+use crate::config::{ClusterRecord, MemberId, Spec, Stage};
 use crate::host::facts::recorded_state;
 use crate::host::{RealHost, is_data_disk_unmounted, main_pid, server_damage, unit_failure};
 use crate::paths::SERVER_UNIT;
@@ -59,7 +59,7 @@ pub(crate) fn observe_in(spec: &Spec, dirs: MemberDirs<'_>) -> Observation {
 /// The ID of this host's member, and the members that it lists.
 #[derive(Default)]
 struct OwnView {
-    id: Option<u64>,
+    id: Option<MemberId>,
     members: Vec<PeerMember>,
 }
 
@@ -67,10 +67,10 @@ fn query_member(spec: &Spec, observation: &mut Observation) -> Result<OwnView, M
     let mut client = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT)?;
     let status = client.status()?;
     observation.condition = condition_of(&status);
-    observation.cluster = Some(ClusterId(status.cluster_id));
+    observation.cluster = Some(status.cluster_id);
     observation.member = status.leader_id.map(|leader| MemberState {
-        id: MemberId(status.member_id),
-        cluster_id: ClusterId(status.cluster_id),
+        id: status.member_id,
+        cluster_id: status.cluster_id,
         is_leader: leader == status.member_id,
         database_bytes: status.size.bytes(),
         revision: Some(status.revision.cast_unsigned()),
@@ -198,7 +198,7 @@ fn probe(spec: &Spec, member: &PeerMember) -> Probed {
             members: listed,
         } = probe_peer(&peer_address(spec, url), TIMEOUT)
     {
-        (peer.condition, peer.cluster, members) = (Condition::NoLeader, Some(ClusterId(cluster_id)), listed);
+        (peer.condition, peer.cluster, members) = (Condition::NoLeader, Some(cluster_id), listed);
         let present = members
             .iter()
             .find(|other| other.peer_urls.contains(&peer.url) && other.id != member.id);
@@ -207,7 +207,7 @@ fn probe(spec: &Spec, member: &PeerMember) -> Probed {
 
     if let Some(mut reached) = reached {
         peer.condition = condition_of(&reached.status);
-        peer.cluster = Some(ClusterId(reached.status.cluster_id));
+        peer.cluster = Some(reached.status.cluster_id);
         peer.revision = Some(reached.status.revision.cast_unsigned());
         members = reached.client.members().unwrap_or(members);
     }
@@ -237,7 +237,7 @@ fn known_name<'a>(spec: &'a Spec, record: Option<&'a ClusterRecord>, url: &str) 
 /// The name, or the ID of a member that has never started.
 fn label(member: &PeerMember) -> String {
     if member.name.is_empty() {
-        MemberId(member.id).to_string()
+        member.id.to_string()
     } else {
         member.name.clone()
     }

@@ -6,7 +6,7 @@ use crate::backup::local_member::OwnUrls;
 use crate::checks::has_data;
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
 use crate::command::CommandError;
-use crate::config::{Cluster, ClusterId, MemberId, Spec, Stage, TlsMode};
+use crate::config::{Cluster, Spec, Stage, TlsMode};
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::PKI_UNIT;
 use crate::output::{Output, StepStatus};
@@ -79,8 +79,8 @@ fn is_recorded(prepared: &PreparedTarget, status: Option<&MemberStatus>) -> bool
         (_, Some(status)) if status.is_learner => true,
         (Some(record), Some(status)) => {
             record.stage == Stage::Member
-                && record.cluster_id == Some(ClusterId(status.cluster_id))
-                && record.member_id == Some(MemberId(status.member_id))
+                && record.cluster_id == Some(status.cluster_id)
+                && record.member_id == Some(status.member_id)
         }
         _ => false,
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::hash_votes::{Witness, collect_votes};
 use crate::client::{ClusterView, MemberClient, MemberHealth};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::quorum;
+use crate::config::{MemberId, quorum};
 use crate::host::HostError;
 use crate::host::maintenance::runs::{read_history, write_history};
 use crate::paths;
@@ -23,7 +23,8 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) struct LastRepair {
     pub(crate) damage: String,
     /// The damaged member.
-    pub(crate) member_id: u64,
+    #[serde(with = "etcd_types::as_number")]
+    pub(crate) member_id: MemberId,
     pub(crate) started: u64,
     /// Whether the repair itself has removed the damaged member. Recorded afterwards, so never true for an operator's removal.
     #[serde(default)]
@@ -46,7 +47,7 @@ impl LastRepair {
 
     /// Whether somebody else has removed the damaged member, or the one that this repair has added in its place. `own` is
     /// the member in the host's record.
-    pub(crate) fn was_overruled(&self, own: Option<u64>, is_member: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn was_overruled(&self, own: Option<MemberId>, is_member: impl Fn(MemberId) -> bool) -> bool {
         let added = own.filter(|id| *id != self.member_id);
         (!self.has_removed && !is_member(self.member_id)) || added.is_some_and(|id| !is_member(id))
     }
@@ -59,7 +60,7 @@ impl LastRepair {
 
 /// Checks that a majority is healthy without the member `damaged`, and that all healthy members have the same data.
 /// The new member gets the data of whichever of them leads.
-pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: u64) -> Result<(), CommandError> {
+pub(crate) fn require_agreeing_majority(view: &ClusterView, damaged: MemberId) -> Result<(), CommandError> {
     let others = || view.members.iter().filter(|it| it.listed.id != damaged);
     if let Some(learner) = others().find(|it| it.listed.is_learner) {
         return Err(
@@ -130,9 +131,17 @@ mod tests {
     use crate::client::{MemberAddress, inspect_cluster};
 
     #[test]
+    fn record_has_the_member_id_as_a_number() {
+        let text = r#"{"damage":"","member_id":16,"started":1,"has_removed":false,"finished":null}"#;
+        let repair: LastRepair = serde_json::from_str(text).expect("valid");
+        assert_eq!(repair.member_id, MemberId(16));
+        assert_eq!(serde_json::to_string(&repair).expect("plain data"), text);
+    }
+
+    #[test]
     fn repair_resumes_only_after_its_own_removal() {
-        let (damaged, added) = (1, 2);
-        let is_overruled = |has_removed, own, members: &[u64]| {
+        let (damaged, added) = (MemberId(1), MemberId(2));
+        let is_overruled = |has_removed, own, members: &[MemberId]| {
             let repair = LastRepair {
                 damage: String::new(),
                 member_id: damaged,
@@ -158,7 +167,10 @@ mod tests {
             flip(&cluster.members[2].dir().database(), "replicas=1000", Bit::InText);
             cluster.members[2].launch();
             cluster.wait_until_ready().await;
-            (cluster.members[0].id().await, cluster.members[2].id().await)
+            (
+                MemberId(cluster.members[0].id().await),
+                MemberId(cluster.members[2].id().await),
+            )
         });
         let spec = spec_of(&cluster.members[0]);
         let mut view = inspect_cluster(&spec, &MemberAddress::local(&spec)).expect("a quorum");

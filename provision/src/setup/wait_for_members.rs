@@ -11,9 +11,7 @@ use crate::client::{
 };
 use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::{
-    Cluster, ClusterId, ClusterRecord, ListedMember, MemberId, RecordedMember, Spec, Stage, initial_cluster_id, quorum,
-};
+use crate::config::{Cluster, ClusterRecord, ListedMember, RecordedMember, Spec, Stage, initial_cluster_id, quorum};
 use crate::host::facts::recorded_state;
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepLine, StepStatus};
@@ -123,7 +121,7 @@ pub(crate) fn wait_for_others(
     let members = bootstrap.members;
     let ready = BootstrapReady {
         name: bootstrap.own.name.to_string(),
-        founds: format!("{:x}", bootstrap.cluster_id),
+        founds: bootstrap.cluster_id,
     };
     let cluster_id = bootstrap.cluster_id;
     let own = peer_address(spec, bootstrap.own.peer.clone());
@@ -137,7 +135,7 @@ pub(crate) fn wait_for_others(
     drop(listener);
     let record = ClusterRecord {
         stage: Stage::Founding,
-        cluster_id: Some(ClusterId(bootstrap.cluster_id)),
+        cluster_id: Some(bootstrap.cluster_id),
         member_id: None,
         members: members.iter().map(recorded).collect(),
     };
@@ -147,7 +145,7 @@ pub(crate) fn wait_for_others(
     output.step(&StepLine {
         status: StepStatus::Ok,
         phase: "cluster",
-        detail: &format!("{ready} of {of} members are ready to create cluster {cluster_id:x}"),
+        detail: &format!("{ready} of {of} members are ready to create cluster {cluster_id}"),
         elapsed: Some(start_time.elapsed()),
         facts: json!({ "ready": ready, "members": of }),
     });
@@ -257,7 +255,7 @@ pub(crate) fn require_own_cluster(
     client: &mut MemberClient,
     status: &MemberStatus,
 ) -> Result<(), CommandError> {
-    let cluster = ClusterId(status.cluster_id);
+    let cluster = status.cluster_id;
     let record = prepared.facts.state.cluster.as_ref();
     // An earlier run already verified this cluster. Its members may have changed since, so they are not compared again.
     if record.is_some_and(|record| record.cluster_id == Some(cluster)) {
@@ -296,8 +294,8 @@ pub(crate) fn record_member(
     };
     let record = ClusterRecord {
         stage: Stage::Member,
-        cluster_id: Some(ClusterId(status.cluster_id)),
-        member_id: Some(MemberId(status.member_id)),
+        cluster_id: Some(status.cluster_id),
+        member_id: Some(status.member_id),
         members,
     };
     if before.as_ref() != Some(&record) {

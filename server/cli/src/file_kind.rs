@@ -7,6 +7,7 @@ use std::path::Path;
 use state_machine::schema;
 use storage::disk::real::RealDisk;
 use storage::disk::{Disk, File, OpenMode};
+use storage::page::{HEADER_SIZE, META_MAGIC};
 
 use crate::CommandError;
 
@@ -30,7 +31,7 @@ const AGE: FileKind = kind("a file encrypted with age", "decrypt it with `age --
 
 /// The offset and the bytes by which each kind is recognized. The first match counts.
 const SIGNATURES: [(usize, &[u8], FileKind); 12] = [
-    (16, b"\xed\xda\x0c\xed", DATABASE),
+    (HEADER_SIZE, &META_MAGIC, DATABASE),
     (0, b"age-encryption.org/", AGE),
     (0, b"-----BEGIN AGE ENCRYPTED", AGE),
     (0, b"\x1f\x8b", kind("a gzip file", "unpack it with `gunzip`")),

@@ -19,7 +19,6 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::audit::Audit;
 use crate::config::PeerUrl;
-use crate::config::identity::member_id;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::{BadRequest, from_request_error};
 use crate::sys::clock;
@@ -177,7 +176,7 @@ impl cluster_server::Cluster for ClusterService {
         peer_urls.sort_unstable();
         let seconds = clock::since_unix_epoch().as_secs();
         let added = Member {
-            id: member_id(&peer_urls, &seconds.to_string()),
+            id: MemberId::from_peer_urls(&peer_urls, &seconds.to_string()),
             peer_urls,
             learner: request.get_ref().is_learner,
             name: String::new(),

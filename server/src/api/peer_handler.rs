@@ -146,7 +146,7 @@ impl TransportHandler for PeerHandler {
             let mut response = self.route(request).await.unwrap_or_else(HttpError::into_response);
             let member = self.member.get().and_then(Weak::upgrade);
             if let Some(member) = member {
-                let cluster = format!("{:x}", member.identity().cluster.0);
+                let cluster = member.identity().cluster.to_string();
                 let cluster = HeaderValue::try_from(cluster).expect("hex digits are valid");
                 response.headers_mut().insert(CLUSTER_ID, cluster);
             }
@@ -343,7 +343,7 @@ async fn hash_kv(member: &LocalMember, request: &Request<Bytes>) -> Result<Respo
         #[serde(default)]
         revision: i64,
     }
-    let own = format!("{:x}", member.identity().cluster.0);
+    let own = member.identity().cluster.to_string();
     let cluster = request.headers().get(CLUSTER_ID);
     if cluster.is_some_and(|cluster| cluster.as_bytes() != own.as_bytes()) {
         let text = "cluster ID mismatch";

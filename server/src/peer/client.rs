@@ -187,7 +187,7 @@ impl PeerClient {
         json: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
-        let own = format!("{:x}", cluster.0);
+        let own = cluster.to_string();
         let request = Request::get(path)
             .header(HOST, authority(url))
             .header(CLUSTER_ID, &own)

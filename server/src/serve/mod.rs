@@ -236,7 +236,7 @@ async fn serve(
     reloader.report_start(node.member());
     tracing::info!(
         "local-member-id" = %identity.member,
-        "cluster-id" = format!("{:x}", identity.cluster.0),
+        "cluster-id" = identity.cluster.to_string(),
         new = node.is_new(),
         "opened the data directory"
     );

@@ -13,7 +13,7 @@ use state_machine::{Command, LogPosition, Member, MemberId, StateMachine, StateM
 use storage::disk::Disk;
 use storage::{StorageError, Store, wal};
 
-use crate::config::identity::{ClusterId, NodeIdentity};
+use crate::config::identity::NodeIdentity;
 use crate::config::{Config, ETCD_VERSION};
 use crate::revision_log::Incarnation;
 use crate::startup::bootstrap::{self, BootstrapState, ClusterQuerier, ForceNewClusterPlan};
@@ -89,7 +89,7 @@ fn create(
     // 3. Create the files on disk.
     let metadata = wal::Metadata {
         node_id: wal::NodeId(identity.member.0),
-        cluster_id: wal::ClusterId(identity.cluster.0),
+        cluster_id: identity.cluster,
     };
     let options = wal::Options::default();
     let created = member::create(disk, paths, settings(config), metadata, entries, options)?;
@@ -169,7 +169,7 @@ fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result
     }
     let recovered = log.recovered();
     let identity = NodeIdentity {
-        cluster: ClusterId(recovered.metadata.cluster_id.0),
+        cluster: recovered.metadata.cluster_id,
         member: MemberId(recovered.metadata.node_id.0),
     };
     let forced = if config.force_new_cluster {

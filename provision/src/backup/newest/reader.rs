@@ -65,7 +65,7 @@ impl<'a> HostReader<'a> {
             let position = Position::committed(0, status.applied_index, status.revision.cast_unsigned());
             return survey
                 .sources
-                .push(Source::member(self.origin(ClusterId(status.cluster_id)), position));
+                .push(Source::member(self.origin(status.cluster_id), position));
         }
 
         if !self.member.data_dir().join("member").exists() {

@@ -18,7 +18,7 @@ use super::{CONFIG, META, PART, SNAPSHOT, SUMS, check_free_space, list, new_file
 use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberClient};
 use crate::clock::{self, Deadline};
-use crate::config::{ClusterId, IncarnationId, MemberId, StoragePrefix};
+use crate::config::{IncarnationId, StoragePrefix};
 use crate::host::state::Sha256Hex;
 use crate::host::{ServerTool, chown_like, file_error, sync_parent};
 use crate::progress::ProgressLine;
@@ -118,7 +118,7 @@ pub(crate) fn create(
             schema: META_SCHEMA,
             name: name.to_string(),
             time: timespec::format_utc(name.unix_seconds),
-            cluster_id: ClusterId(status.cluster_id),
+            cluster_id: status.cluster_id,
             incarnation: before.incarnation.map(IncarnationId),
             predecessors: Vec::from_iter(predecessors),
             completed: Some(after.now),
@@ -127,7 +127,7 @@ pub(crate) fn create(
             has_quorum: Some(has_quorum),
             is_confirmed,
             ca_fingerprint: options.ca_fingerprint.clone(),
-            member_id: MemberId(status.member_id),
+            member_id: status.member_id,
             server_version: status.version.clone(),
             size,
             sha256,

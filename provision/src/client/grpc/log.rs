@@ -20,7 +20,7 @@ pub(crate) struct LogStream<'c> {
 /// Identifies a member's log, and how far the member has applied it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogPosition {
-    pub(crate) cluster_id: u64,
+    pub(crate) cluster_id: ClusterId,
     /// The cluster's incarnation; `None` if the member or the leader runs etcd or an earlier release.
     pub(crate) incarnation: Option<u64>,
     pub(crate) applied_index: u64,
@@ -33,7 +33,7 @@ impl LogPosition {
     /// The storage prefix, which names the directories of this log's backups and archive.
     pub(crate) fn storage_prefix(&self) -> StoragePrefix {
         StoragePrefix {
-            cluster: ClusterId(self.cluster_id),
+            cluster: self.cluster_id,
             incarnation: self.incarnation,
         }
     }
@@ -48,7 +48,7 @@ impl MemberClient {
             Ok(position) => {
                 let header = position.header.unwrap_or_default();
                 Ok(LogPosition {
-                    cluster_id: header.cluster_id,
+                    cluster_id: ClusterId(header.cluster_id),
                     incarnation: Some(position.incarnation).filter(|it| *it != 0),
                     applied_index: position.applied_index,
                     revision: header.revision,

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::{MemberClient, MemberError, READ_TIMEOUT};
 use crate::client::PeerMember;
-use crate::config::MEMBERS_MAX;
+use crate::config::{MEMBERS_MAX, MemberId};
 
 impl MemberClient {
     /// This member's local view of the member list. The call works without a leader.
@@ -34,7 +34,7 @@ impl MemberClient {
             });
         }
         let convert = |member: Member| PeerMember {
-            id: member.id,
+            id: MemberId(member.id),
             name: member.name,
             peer_urls: member.peer_urls,
             client_urls: member.client_urls,

@@ -6,7 +6,7 @@ use super::RollingError;
 use crate::client::LockLoss;
 use crate::client::{ClusterLock, ClusterView, MemberAddress, MemberClient, inspect_cluster};
 use crate::clock;
-use crate::config::Spec;
+use crate::config::{MemberId, Spec};
 use crate::host::{Host, RealHost, UnitAction};
 use crate::output::Output;
 use crate::paths::SERVER_UNIT;
@@ -16,9 +16,9 @@ pub(crate) trait ClusterOps {
     /// Gathers the state of all members.
     fn inspect(&mut self) -> Result<ClusterView, RollingError>;
     /// Defragments a member; returns how long that took.
-    fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError>;
+    fn defragment(&mut self, view: &ClusterView, member: MemberId) -> Result<Duration, RollingError>;
     /// Makes the leader transfer leadership to the member `to`.
-    fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError>;
+    fn move_leader(&mut self, view: &ClusterView, to: MemberId) -> Result<(), RollingError>;
     /// Runs the local operation, which stops this host's member, and waits until the member is healthy.
     fn restart_local(&mut self) -> Result<(), RollingError>;
     /// Rolls the local operation back, and waits until the member is healthy.
@@ -100,7 +100,7 @@ impl ClusterOps for LiveCluster<'_> {
         }
     }
 
-    fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError> {
+    fn defragment(&mut self, view: &ClusterView, member: MemberId) -> Result<Duration, RollingError> {
         let mut client = MemberClient::connect(&address(view, member)?)?;
         let bar = self.output.bar("members");
         if let Some(seen) = view.member(member) {
@@ -111,7 +111,7 @@ impl ClusterOps for LiveCluster<'_> {
         Ok(started.elapsed())
     }
 
-    fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError> {
+    fn move_leader(&mut self, view: &ClusterView, to: MemberId) -> Result<(), RollingError> {
         let leader = view
             .leader()
             .map(|leader| leader.listed.id)
@@ -165,8 +165,8 @@ impl ClusterOps for LiveCluster<'_> {
     }
 }
 
-fn address(view: &ClusterView, member: u64) -> Result<MemberAddress, RollingError> {
+fn address(view: &ClusterView, member: MemberId) -> Result<MemberAddress, RollingError> {
     view.member(member)
         .and_then(|it| it.address.clone())
-        .ok_or_else(|| RollingError::Deferred(vec![format!("member {member:x} has no client address")]))
+        .ok_or_else(|| RollingError::Deferred(vec![format!("member {member} has no client address")]))
 }

@@ -8,7 +8,7 @@ use super::{ClusterOps, GateStep, RollingError, find_blockers};
 use crate::client::{ClusterView, LockError, MemberView};
 use crate::cluster::defrag_policy::DefragDecision;
 use crate::command::CommandError;
-use crate::config::ByteSize;
+use crate::config::{ByteSize, MemberId};
 
 /// The maximum number of times to check, after a step, whether the members are healthy again.
 const SETTLE_POLLS_MAX: u32 = 30;
@@ -30,17 +30,17 @@ pub(super) enum Unsettled {
 /// The next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DefragStep {
-    Defragment { member: u64 },
-    MoveLeader { to: u64 },
+    Defragment { member: MemberId },
+    MoveLeader { to: MemberId },
     Finished,
 }
 
 /// The options of a run.
 pub(crate) struct DefragRun<'a> {
     /// Decides whether to defragment a given member. It is called again before each step.
-    pub(crate) decide: &'a dyn Fn(&ClusterView, u64) -> DefragDecision,
+    pub(crate) decide: &'a dyn Fn(&ClusterView, MemberId) -> DefragDecision,
     /// If set, only this member is defragmented.
-    pub(crate) only: Option<u64>,
+    pub(crate) only: Option<MemberId>,
     /// If false, the leader is defragmented while it leads.
     pub(crate) leadership_may_move: bool,
     /// Time between steps.
@@ -52,7 +52,7 @@ pub(crate) struct DefragRun<'a> {
 /// A member that was defragmented.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DefragResult {
-    pub(crate) member: u64,
+    pub(crate) member: MemberId,
     pub(crate) name: String,
     pub(crate) before: ByteSize,
     pub(crate) after: ByteSize,
@@ -89,10 +89,10 @@ impl DefragOutcome {
 /// Decides on the next step. Has no side effects.
 pub(crate) fn next_step(
     view: &ClusterView,
-    decisions: &BTreeMap<u64, DefragDecision>,
-    done: &BTreeSet<u64>,
+    decisions: &BTreeMap<MemberId, DefragDecision>,
+    done: &BTreeSet<MemberId>,
 ) -> DefragStep {
-    let should_run = |id: &u64| matches!(decisions.get(id), Some(DefragDecision::Run { .. }));
+    let should_run = |id: &MemberId| matches!(decisions.get(id), Some(DefragDecision::Run { .. }));
     let pending: Vec<_> = view
         .members
         .iter()
@@ -152,7 +152,7 @@ pub(crate) fn run(
         return Err(RollingError::Deferred(blockers));
     }
     loop {
-        let decisions: BTreeMap<u64, DefragDecision> = view
+        let decisions: BTreeMap<MemberId, DefragDecision> = view
             .members
             .iter()
             .map(|it| it.listed.id)
@@ -209,7 +209,7 @@ fn leader_in_place(view: &ClusterView) -> DefragStep {
     }
 }
 
-fn gate_step(run: &DefragRun<'_>, member: u64) -> GateStep {
+fn gate_step(run: &DefragRun<'_>, member: MemberId) -> GateStep {
     if run.allow_quorum_loss {
         GateStep::TakeOfflineUnchecked
     } else {
@@ -240,7 +240,7 @@ fn failed(done: &[DefragResult], object: &str, why: String) -> RollingError {
 
 fn deferred_reasons(
     view: &ClusterView,
-    decisions: &BTreeMap<u64, DefragDecision>,
+    decisions: &BTreeMap<MemberId, DefragDecision>,
     done: &[DefragResult],
 ) -> Vec<String> {
     let pending = view.members.iter().filter(|it| {
@@ -258,7 +258,7 @@ fn deferred_reasons(
 fn result(
     before: &ClusterView,
     after: &ClusterView,
-    member: u64,
+    member: MemberId,
     elapsed: Duration,
 ) -> Result<DefragResult, Unsettled> {
     let seen = |view: &ClusterView| {

@@ -2,7 +2,7 @@
 //! I/O.
 
 use crate::client::{Alarm, ClusterView, MemberView};
-use crate::config::quorum;
+use crate::config::{MemberId, quorum};
 
 /// How many entries a member may lag behind. Some lag is expected, because the statuses are read one after the other
 /// while writes continue. A leader keeps this many entries for followers that must catch up.
@@ -14,7 +14,7 @@ pub(crate) enum GateStep {
     /// No change is planned; the gate only checks that the cluster is healthy.
     HealthCheck,
     /// The member is unavailable for a while.
-    TakeOffline { member: u64 },
+    TakeOffline { member: MemberId },
     /// Like `TakeOffline`, but the operator accepts a pause of the whole cluster.
     TakeOfflineUnchecked,
 }
@@ -74,7 +74,7 @@ fn check_leadership(view: &ClusterView, blockers: &mut Vec<String>) {
     if let Some((leader, _)) = seen
         && view.member(leader).is_none()
     {
-        blockers.push(format!("the leader {leader:x} is not in the list of members"));
+        blockers.push(format!("the leader {leader} is not in the list of members"));
     }
 }
 
@@ -93,7 +93,7 @@ fn check_lag(view: &ClusterView, blockers: &mut Vec<String>) {
 
 /// Adds a blocker if no quorum remains without the member `offline`. A single-member cluster is exempt: its pause is
 /// unavoidable, and the decision to defragment already considers the length of the pause.
-fn check_quorum(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
+fn check_quorum(view: &ClusterView, offline: MemberId, blockers: &mut Vec<String>) {
     let voters = view.voters();
     let left = view
         .members
@@ -110,7 +110,7 @@ fn check_quorum(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
 
 /// Adds a blocker if, without the member `offline`, every write would wait for a disk that is behind. A member whose
 /// own disk is slow may go offline, for example for its repair.
-fn check_disks(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
+fn check_disks(view: &ClusterView, offline: MemberId, blockers: &mut Vec<String>) {
     if view.member(offline).is_none_or(|it| it.slow_disk.is_some()) {
         return;
     }

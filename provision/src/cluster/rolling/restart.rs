@@ -7,6 +7,7 @@ use super::defrag::settle;
 use super::{ClusterOps, GateStep, RollingError, find_blockers};
 use crate::client::{ClusterView, LockError, MemberView};
 use crate::command::Failure;
+use crate::config::MemberId;
 
 /// The result of a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,7 +105,7 @@ fn prepare_stop(cluster: &mut dyn ClusterOps) -> Result<(ClusterView, Option<Str
 }
 
 /// The member that should take over leadership, if this host's member is the leader.
-fn successor(view: &ClusterView) -> Option<u64> {
+fn successor(view: &ClusterView) -> Option<MemberId> {
     if !view.is_local_leader() {
         return None;
     }

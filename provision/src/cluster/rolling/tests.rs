@@ -9,13 +9,13 @@ use crate::client::{Alarm, ClusterView, LockError, MemberStatus, MemberView, Pee
 use crate::client::{LockLoss, ReachError};
 use crate::cluster::defrag_policy::DefragDecision;
 use crate::command::Failure;
-use crate::config::ByteSize;
+use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::exit_code::Exit;
 
 fn member(id: u64, size_mib: u64) -> MemberView {
     MemberView {
         listed: PeerMember {
-            id,
+            id: MemberId(id),
             name: format!("n{id}"),
             ..PeerMember::default()
         },
@@ -24,13 +24,13 @@ fn member(id: u64, size_mib: u64) -> MemberView {
         slow_disk: None,
         status: Ok(MemberStatus {
             version: "3.5.30".to_owned(),
-            cluster_id: 9,
-            member_id: id,
+            cluster_id: ClusterId(9),
+            member_id: MemberId(id),
             revision: 3,
             size: ByteSize::from_mib(size_mib),
             in_use: ByteSize::from_mib(10),
             quota: None,
-            leader_id: Some(1),
+            leader_id: Some(MemberId(1)),
             is_learner: false,
             term: 2,
             applied_index: 10_000,
@@ -42,8 +42,8 @@ fn member(id: u64, size_mib: u64) -> MemberView {
 /// Three members; member 1 is the leader.
 fn three() -> ClusterView {
     ClusterView {
-        cluster_id: 9,
-        local_id: 2,
+        cluster_id: ClusterId(9),
+        local_id: MemberId(2),
         members: vec![member(1, 100), member(2, 300), member(3, 200)],
         alarms: Vec::new(),
     }
@@ -59,7 +59,7 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     fn check(expected: &[&str], change: impl FnOnce(&mut ClusterView)) {
         let mut view = three();
         change(&mut view);
-        let blockers = find_blockers(&view, GateStep::TakeOffline { member: 2 });
+        let blockers = find_blockers(&view, GateStep::TakeOffline { member: MemberId(2) });
         assert_eq!(blockers.len(), expected.len(), "{blockers:?}");
         for (blockers, expected) in blockers.iter().zip(expected) {
             assert!(blockers.contains(expected), "{blockers:?}");
@@ -95,20 +95,20 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
         status(view, 2).leader_id = None;
     });
     check(&["n3 follows another leader"], |view| {
-        status(view, 2).leader_id = Some(2);
+        status(view, 2).leader_id = Some(MemberId(2));
     });
     check(&["n2 is in another term"], |view| status(view, 1).term = 3);
     check(&["the leader 7 is not in the list"], |view| {
         for index in 0..3 {
-            status(view, index).leader_id = Some(7);
+            status(view, index).leader_id = Some(MemberId(7));
         }
     });
     check(&["n3 is 5001 entries behind"], |view| {
         status(view, 2).applied_index = 4999;
     });
     check(&[], |view| status(view, 2).applied_index = 5000);
-    check(&["CORRUPT"], |view| view.alarms = vec![(3, Alarm::Corrupt)]);
-    check(&[], |view| view.alarms = vec![(3, Alarm::NoSpace)]);
+    check(&["CORRUPT"], |view| view.alarms = vec![(MemberId(3), Alarm::Corrupt)]);
+    check(&[], |view| view.alarms = vec![(MemberId(3), Alarm::NoSpace)]);
     check(&["n3 is a learner", "1 of 2 members would be left"], |view| {
         view.members[2].listed.is_learner = true;
     });
@@ -122,7 +122,7 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     });
     check(&[], |view| {
         view.members.truncate(1);
-        view.local_id = 1;
+        view.local_id = MemberId(1);
     });
     let mut two = three();
     two.members.truncate(2);
@@ -151,24 +151,24 @@ fn defer_decision() -> DefragDecision {
 fn defrag_orders_followers_by_size_and_leader_last() {
     #[track_caller]
     fn check(expected: DefragStep, decisions: [DefragDecision; 3], done: &[u64]) {
-        let decisions: BTreeMap<u64, DefragDecision> = (1..).zip(decisions).collect();
-        let done: BTreeSet<u64> = done.iter().copied().collect();
+        let decisions: BTreeMap<MemberId, DefragDecision> = (1..).map(MemberId).zip(decisions).collect();
+        let done: BTreeSet<MemberId> = done.iter().copied().map(MemberId).collect();
         assert_eq!(next_step(&three(), &decisions, &done), expected);
     }
     let all = || [run_decision(), run_decision(), run_decision()];
-    check(DefragStep::Defragment { member: 3 }, all(), &[]);
-    check(DefragStep::Defragment { member: 2 }, all(), &[3]);
-    check(DefragStep::MoveLeader { to: 3 }, all(), &[2, 3]);
+    check(DefragStep::Defragment { member: MemberId(3) }, all(), &[]);
+    check(DefragStep::Defragment { member: MemberId(2) }, all(), &[3]);
+    check(DefragStep::MoveLeader { to: MemberId(3) }, all(), &[2, 3]);
     check(DefragStep::Finished, all(), &[1, 2, 3]);
     // A member that needs no defragmentation may become the leader. A deferred member may not, because it would have to
     // transfer leadership again for its own turn.
     check(
-        DefragStep::MoveLeader { to: 2 },
+        DefragStep::MoveLeader { to: MemberId(2) },
         [run_decision(), skip_decision(), defer_decision()],
         &[],
     );
     check(
-        DefragStep::Defragment { member: 1 },
+        DefragStep::Defragment { member: MemberId(1) },
         [run_decision(), defer_decision(), defer_decision()],
         &[],
     );
@@ -224,7 +224,7 @@ impl ClusterOps for FakeCluster {
         Ok(self.view.clone())
     }
 
-    fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError> {
+    fn defragment(&mut self, view: &ClusterView, member: MemberId) -> Result<Duration, RollingError> {
         let healthy = view.members.iter().all(|it| it.status.is_ok());
         assert!(healthy, "defragmenting while another member is down");
         self.change(format!("defragment {member}"))?;
@@ -238,7 +238,7 @@ impl ClusterOps for FakeCluster {
         Ok(Duration::from_millis(5))
     }
 
-    fn move_leader(&mut self, _: &ClusterView, to: u64) -> Result<(), RollingError> {
+    fn move_leader(&mut self, _: &ClusterView, to: MemberId) -> Result<(), RollingError> {
         self.change(format!("lead {to}"))?;
         for seen in &mut self.view.members {
             if let Ok(status) = &mut seen.status {
@@ -273,7 +273,7 @@ impl ClusterOps for FakeCluster {
     }
 }
 
-fn decide(view: &ClusterView, id: u64) -> DefragDecision {
+fn decide(view: &ClusterView, id: MemberId) -> DefragDecision {
     let seen = view.member(id).expect("a member");
     match &seen.status {
         Ok(status) if status.size > status.in_use => run_decision(),
@@ -368,20 +368,20 @@ fn restart_transfers_leadership_first_and_aborts_if_quorum_or_lock_is_at_risk() 
     assert_eq!(cluster.calls, ["restart"]);
 
     let mut leader = FakeCluster::new();
-    leader.view.local_id = 1;
+    leader.view.local_id = MemberId(1);
     let restarted = restart(&mut leader, Duration::ZERO).expect("the leader");
     assert_eq!(restarted.new_leader.as_deref(), Some("n3"));
     assert_eq!(leader.calls, ["lead 3", "restart"]);
 
     for changes in 0..2 {
         let mut cluster = FakeCluster::new();
-        cluster.view.local_id = 1;
+        cluster.view.local_id = MemberId(1);
         cluster.loses_the_lock_after = Some(changes);
         restart(&mut cluster, Duration::ZERO).expect_err("it is lost");
         assert_eq!(cluster.calls, &["lead 3", "restart"][..changes]);
     }
     let mut cluster = FakeCluster::new();
-    cluster.view.local_id = 1;
+    cluster.view.local_id = MemberId(1);
     cluster.loses_a_member_after = Some(1);
     let error = restart(&mut cluster, Duration::ZERO).expect_err("one is gone");
     assert!(matches!(error, RollingError::Stopped { .. }), "{error}");
@@ -589,7 +589,7 @@ mod real {
         assert_eq!(client.get("kept").expect("a get").as_deref(), Some(&b"value"[..]));
         assert_eq!(holder(&mut client).expect("a response"), None);
         for member in after.members.iter().filter(|it| it.name() != "n3") {
-            let key = format!("/provision/history/defrag/{:x}", member.listed.id);
+            let key = format!("/provision/history/defrag/{}", member.listed.id);
             assert!(client.get(&key).expect("a get").is_some(), "{key}");
         }
         assert!(cluster.dir.path().join("state/defrag.json").is_file());

@@ -9,7 +9,7 @@ use toml::Value;
 use crate::client::PeerMember;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{
-    self, ByteSize, CLIENT_HTTP_URLS, ClusterToken, FlagUnit, HttpUrl, LOG_OUTPUTS, QUOTA_MIN, REQUEST_MAX,
+    self, ByteSize, CLIENT_HTTP_URLS, ClusterToken, FlagUnit, HttpUrl, LOG_OUTPUTS, MemberId, QUOTA_MIN, REQUEST_MAX,
     SERVER_FLAGS, Spec, is_unreserved_flag, log_files, setting_of_flag,
 };
 use crate::host::EffectiveSettings;
@@ -153,7 +153,7 @@ impl Settings {
     /// When a setting has no equivalent. The error names etcd's flag.
     pub(crate) fn configuration(
         &self,
-        own: u64,
+        own: MemberId,
         members: &[PeerMember],
         size: ByteSize,
     ) -> Result<Derived, CommandError> {
@@ -163,10 +163,10 @@ impl Settings {
             .ok_or_else(|| CommandError::usage("it is not in its own member list"))?;
         if let Some(unstarted) = members.iter().find(|member| member.name.is_empty()) {
             return Err(
-                CommandError::usage(format!("member {:x} was added but has never started", unstarted.id)).hint(
+                CommandError::usage(format!("member {} was added but has never started", unstarted.id)).hint(
                     Hint::run(
                         "start it, or run",
-                        shell_command!["etcdctl", "member", "remove", format!("{:x}", unstarted.id)],
+                        shell_command!["etcdctl", "member", "remove", unstarted.id.to_string()],
                     ),
                 ),
             );

@@ -6,6 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{Dependents, Supervisor};
+use crate::config::MemberId;
 use crate::host::{HostError, Ownership, SavedOwnership, file_error, replace_file, sync_parent};
 use crate::paths;
 
@@ -22,8 +23,26 @@ pub(crate) struct AdoptionRecord {
     #[serde(default)]
     pub(crate) dependents: Dependents,
     /// The names of the cluster's members at that time, by ID. Earlier releases of provision did not record them.
-    #[serde(default)]
-    pub(crate) members: BTreeMap<u64, String>,
+    #[serde(default, with = "decimal_keys")]
+    pub(crate) members: BTreeMap<MemberId, String>,
+}
+
+/// The record has the members' IDs in decimal.
+mod decimal_keys {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::{BTreeMap, MemberId};
+
+    type Names = BTreeMap<MemberId, String>;
+
+    pub(super) fn serialize<S: Serializer>(names: &Names, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(names.iter().map(|(id, name)| (id.0, name)))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Names, D::Error> {
+        let names = BTreeMap::<u64, String>::deserialize(deserializer)?;
+        Ok(names.into_iter().map(|(id, name)| (MemberId(id), name)).collect())
+    }
 }
 
 impl AdoptionRecord {
@@ -79,4 +98,19 @@ pub(crate) fn write_private_file(path: &Path, content: &[u8]) -> Result<(), Host
         mode: 0o600,
     };
     replace_file(path, content, ownership)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_has_member_ids_in_decimal() {
+        let text = r#"{"keeper":"StaticPod","folders":[],"members":{"16":"a"}}"#;
+        let record: AdoptionRecord = serde_json::from_str(text).expect("valid");
+        assert_eq!(record.members[&MemberId(16)], "a");
+
+        let written = serde_json::to_string(&record).expect("plain data");
+        assert!(written.contains(r#""members":{"16":"a"}"#), "{written}");
+    }
 }

@@ -11,7 +11,7 @@ use super::{Settings, effective_settings};
 use crate::client::PeerMember;
 use crate::client::test_server::rendered_env;
 use crate::command::CommandError;
-use crate::config::{self, ByteSize, Compaction, Spec};
+use crate::config::{self, ByteSize, Compaction, MemberId, Spec};
 use crate::host::{EtcdProcess, server_tool_built};
 
 /// The size of the database.
@@ -38,7 +38,7 @@ fn members(case: &Path) -> Vec<PeerMember> {
     let member = |(id, line): (u64, String)| {
         let (name, peer) = line.split_once(' ').expect("a member");
         PeerMember {
-            id,
+            id: MemberId(id),
             name: name.to_owned(),
             peer_urls: vec![peer.to_owned()],
             ..PeerMember::default()
@@ -66,12 +66,12 @@ fn config_for(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String
         folder: "/".into(),
     };
     let own = PeerMember {
-        id: 1,
+        id: MemberId(1),
         name: "a".to_owned(),
         peer_urls: vec!["http://localhost:2380".to_owned()],
         ..PeerMember::default()
     };
-    Ok(settings(&process)?.configuration(1, &[own], SIZE)?.text)
+    Ok(settings(&process)?.configuration(MemberId(1), &[own], SIZE)?.text)
 }
 
 fn spec_of(arguments: &[&str], environment: &[(&str, &str)]) -> Spec {
@@ -85,7 +85,10 @@ fn etcd_settings_convert_to_golden_configurations() {
     for name in ["debian", "kubeadm", "cookbook"] {
         let case = cases.join(name);
         let settings = settings(&process(&case)).expect(name);
-        let config = settings.configuration(1, &members(&case), SIZE).expect(name).text;
+        let config = settings
+            .configuration(MemberId(1), &members(&case), SIZE)
+            .expect(name)
+            .text;
         let golden = case.join("provision.toml");
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             std::fs::write(&golden, &config).expect("file");

@@ -262,8 +262,8 @@ fn show_result(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, 
         "changed": plan.step_count(),
         "in_sync": true,
         "url": url.to_string(),
-        "member_id": format!("{:x}", status.member_id),
-        "cluster_id": format!("{:x}", status.cluster_id),
+        "member_id": status.member_id.to_string(),
+        "cluster_id": status.cluster_id.to_string(),
         "revision": status.revision,
     }));
     if plan.is_empty() {
@@ -275,7 +275,7 @@ fn show_result(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, 
         ));
     }
     output.line(&format!(
-        "  member {:x} of cluster {:x}, etcd {} at {url}, revision {}",
+        "  member {} of cluster {}, etcd {} at {url}, revision {}",
         status.member_id, status.cluster_id, status.version, status.revision
     ));
     output.line(&format!(

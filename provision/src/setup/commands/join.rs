@@ -144,8 +144,8 @@ fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Resul
     let id = state.serving.unwrap_or_default();
     output.result(json!({
         "changed": taken,
-        "cluster_id": format!("{:x}", state.cluster_id),
-        "member_id": format!("{id:x}"),
+        "cluster_id": state.cluster_id.to_string(),
+        "member_id": id.to_string(),
         "members": state.members.len(),
     }));
     let summary = match taken {
@@ -158,7 +158,7 @@ fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Resul
         output.progress(&note);
     }
     output.line(&format!(
-        "{summary}: {id:x} of cluster {:x}, with {} members. Next: provision members",
+        "{summary}: {id} of cluster {}, with {} members. Next: provision members",
         state.cluster_id,
         state.members.len()
     ));
@@ -212,7 +212,7 @@ fn remove_other(
     }
     MembershipClient::connect(&contact.via)?.remove(old.id)?;
     report_step(output, &remove, None);
-    output.result(json!({ "changed": 1, "removed": format!("{:x}", old.id) }));
+    output.result(json!({ "changed": 1, "removed": old.id.to_string() }));
     output.line(&next);
     Ok(Exit::Done)
 }
@@ -249,7 +249,7 @@ struct HostJoinEnvironment<'a> {
     /// The member that the last `observe` used.
     via: Option<MemberAddress>,
     /// The cluster that the first `observe` found.
-    cluster_id: Option<u64>,
+    cluster_id: Option<ClusterId>,
     checked: bool,
     has_backup: bool,
     /// The cluster's lock, taken before the first step. `Some(None)` means that the cluster is out of space and cannot
@@ -346,7 +346,7 @@ impl<'a> HostJoinEnvironment<'a> {
         Ok(())
     }
 
-    fn record_membership(&mut self, stage: Stage, id: u64) -> Result<(), CommandError> {
+    fn record_membership(&mut self, stage: Stage, id: MemberId) -> Result<(), CommandError> {
         let list = self.cluster()?.list()?;
         let mut members = Vec::new();
         for member in &list.members {
@@ -355,14 +355,14 @@ impl<'a> HostJoinEnvironment<'a> {
                 Ok(name) => name.to_string(),
                 // The server compares only the members' addresses, so a member without a valid name is listed under its
                 // id.
-                Err(_) => format!("{:x}", member.id),
+                Err(_) => member.id.to_string(),
             };
             for peer in &member.peer_urls {
                 // Validate the URL, because it is written to the server's member list, in a file that every command
                 // reads.
                 let peer: HttpUrl = peer.parse().map_err(|why| {
                     CommandError::refused(format!(
-                        "member {:x} of the cluster has a peer URL that this host cannot use: {why}",
+                        "member {} of the cluster has a peer URL that this host cannot use: {why}",
                         member.id
                     ))
                     .hint(Hint::text("correct it with holdfast member update"))
@@ -375,8 +375,8 @@ impl<'a> HostJoinEnvironment<'a> {
         }
         let record = ClusterRecord {
             stage,
-            cluster_id: Some(ClusterId(list.cluster_id)),
-            member_id: Some(MemberId(id)),
+            cluster_id: Some(list.cluster_id),
+            member_id: Some(id),
             members,
         };
         record_cluster(&mut self.prepared.host, Some(record))?;
@@ -409,7 +409,7 @@ impl<'a> HostJoinEnvironment<'a> {
         prepared.refresh()
     }
 
-    fn promote(&mut self, id: u64) -> Result<(), CommandError> {
+    fn promote(&mut self, id: MemberId) -> Result<(), CommandError> {
         let deadline = clock::now() + CATCH_UP_TIMEOUT;
         let mut last_error = String::new();
         let bar = self.output.bar("catch up");
@@ -466,7 +466,7 @@ impl<'a> HostJoinEnvironment<'a> {
 
         if self.membership.plan {
             let mut steps =
-                Vec::from_iter(own.map(|own| ("remove", format!("remove the unstarted member {:x}", own.id))));
+                Vec::from_iter(own.map(|own| ("remove", format!("remove the unstarted member {}", own.id))));
             if is_joining {
                 steps.push(("record", "forget that this host was joining".to_owned()));
             }
@@ -517,7 +517,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
             && own.leader_id.is_some()
         {
             return Err(CommandError::refused(format!(
-                "this host's member serves cluster {:x}, but {} belongs to cluster {cluster_id:x}",
+                "this host's member serves cluster {}, but {} belongs to cluster {cluster_id}",
                 own.cluster_id, contact.via
             ))
             .hint(Hint::run(
@@ -527,7 +527,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         }
         if *self.cluster_id.get_or_insert(cluster_id) != cluster_id {
             return Err(CommandError::refused(format!(
-                "{} belongs to cluster {cluster_id:x}, but the member contacted earlier belongs to another",
+                "{} belongs to cluster {cluster_id}, but the member contacted earlier belongs to another",
                 contact.via
             ))
             .hint(Hint::text("name a member of the right cluster with --peer URL")));

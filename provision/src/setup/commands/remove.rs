@@ -12,7 +12,7 @@ use crate::client::{
 };
 use crate::command::confirm::{finish_plan_only, prompt_yes_no, show_steps};
 use crate::command::{CommandError, ErrorKind};
-use crate::config::{Remote, SecretSource, Spec, TlsMode, size_warning};
+use crate::config::{MemberId, Remote, SecretSource, Spec, TlsMode, size_warning};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
@@ -45,7 +45,7 @@ pub(crate) fn run(
     let contact = contact_any(spec, prepared.record(), peer)?;
     let (name, members) = (&arguments.name, &contact.view.listed());
     let by_name = members.iter().find(|member| member.name == *name);
-    let by_id = || members.iter().find(|it| format!("{:x}", it.id) == *name);
+    let by_id = || members.iter().find(|it| it.id.to_string() == *name);
     let Some(leaving) = by_name.or_else(by_id) else {
         output.result(json!({ "changed": 0 }));
         output.line(&format!("There is no member {name}. Next: provision members"));
@@ -85,9 +85,9 @@ pub(crate) fn run(
     transfer_leadership(spec, &endpoint, leaving.id, output)?;
     MembershipClient::connect(&endpoint)?.remove(leaving.id)?;
     let text = format!("{name} was removed from the cluster; its server will exit");
-    let facts = json!({ "member": format!("{:x}", leaving.id) });
+    let facts = json!({ "member": leaving.id.to_string() });
     output.log(StepStatus::Changed, PHASE, &text, facts);
-    output.result(json!({ "changed": 1, "removed": format!("{:x}", leaving.id) }));
+    output.result(json!({ "changed": 1, "removed": leaving.id.to_string() }));
     let voters = members
         .iter()
         .filter(|member| !member.is_learner && member.id != leaving.id);
@@ -114,7 +114,7 @@ pub(crate) fn run(
 }
 
 /// The address of member `id`, if it is the leader.
-fn leader(view: &ClusterView, id: u64) -> Option<&MemberAddress> {
+fn leader(view: &ClusterView, id: MemberId) -> Option<&MemberAddress> {
     let leader = view.leader().filter(|leader| leader.listed.id == id)?;
     leader.address.as_ref()
 }
@@ -124,7 +124,7 @@ fn leader(view: &ClusterView, id: u64) -> Option<&MemberAddress> {
 fn transfer_leadership(
     spec: &Spec,
     endpoint: &MemberAddress,
-    leaving: u64,
+    leaving: MemberId,
     output: &Output,
 ) -> Result<(), CommandError> {
     let view = inspect_cluster(spec, endpoint)?;

@@ -10,6 +10,7 @@ use crate::client::{
     ClusterLock, ClusterView, MembershipClient, acquire_lock_unless_full, ensure_held, inspect_cluster,
 };
 use crate::command::{CommandError, Hint, shell_command};
+use crate::config::MemberId;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
@@ -60,7 +61,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         .ok_or_else(|| refusal("the cluster is out of space or has one member, so it grants no lock"))?;
     let view = inspect_cluster(spec, &via)?;
     let recorded = prepared.record().and_then(|record| record.cluster_id);
-    if recorded.is_some_and(|id| id.0 != view.cluster_id) {
+    if recorded.is_some_and(|id| id != view.cluster_id) {
         return Err(refusal("the other hosts belong to another cluster now"));
     }
     let mut repair = match resumed {
@@ -73,7 +74,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             finished: None,
         },
     };
-    let own = prepared.record().and_then(|record| record.member_id).map(|id| id.0);
+    let own = prepared.record().and_then(|record| record.member_id);
     if repair.was_overruled(own, |id| view.member(id).is_some()) {
         return Err(refusal(REMOVED));
     }
@@ -106,7 +107,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     Ok(exit)
 }
 
-fn own_member(prepared: &PreparedTarget, view: &ClusterView) -> Result<u64, CommandError> {
+fn own_member(prepared: &PreparedTarget, view: &ClusterView) -> Result<MemberId, CommandError> {
     let peer = own_peer(&prepared.configuration.spec).unwrap_or_default();
     let own = view.members.iter().find(|it| it.listed.peer_urls.contains(&peer));
     own.map(|own| own.listed.id).ok_or_else(|| refusal(REMOVED))

@@ -11,7 +11,7 @@
 
 use crate::client::{PeerMember, ProbeResult};
 use crate::command::{ErrorKind, Failure, Hint, shell_command};
-use crate::config::ListedMember;
+use crate::config::{ClusterId, ListedMember, MemberId};
 
 /// The cluster that this host is about to create.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct BootstrapSpec<'a> {
     pub(crate) names_known: bool,
     /// How many hosts must be ready, including this one.
     pub(crate) expect: usize,
-    pub(crate) cluster_id: u64,
+    pub(crate) cluster_id: ClusterId,
 }
 
 /// The decision whether this host may start now or has to wait.
@@ -42,36 +42,36 @@ pub(crate) enum BootstrapDecision {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BootstrapRefusal {
     #[error(
-        "{name} has served cluster {cluster:x} as member {member:x}, according to {reported_by}, but this host does not have its data. An empty member of that name would forget its votes"
+        "{name} has served cluster {cluster} as member {member}, according to {reported_by}, but this host does not have its data. An empty member of that name would forget its votes"
     )]
     LostData {
         name: String,
-        member: u64,
-        cluster: u64,
+        member: MemberId,
+        cluster: ClusterId,
         reported_by: String,
     },
-    #[error("cluster {cluster:x} at {reported_by} already lists {name} as a member, so no new cluster was created")]
+    #[error("cluster {cluster} at {reported_by} already lists {name} as a member, so no new cluster was created")]
     AlreadyAdded {
         name: String,
-        cluster: u64,
+        cluster: ClusterId,
         reported_by: String,
     },
     #[error(
-        "{reported_by} belongs to cluster {cluster:x}, in which {name} is not a member, so no new cluster was created"
+        "{reported_by} belongs to cluster {cluster}, in which {name} is not a member, so no new cluster was created"
     )]
     NotAMember {
         name: String,
-        cluster: u64,
+        cluster: ClusterId,
         reported_by: String,
     },
     #[error(
-        "{reported_by} is ready too, but as {reported_name}, for cluster {reported_cluster} instead of {own:x}: cluster.members and cluster.token must be the same on all hosts, and each host must be listed under its own name. Nothing was changed"
+        "{reported_by} is ready too, but as {reported_name}, for cluster {reported_cluster} instead of {own}: cluster.members and cluster.token must be the same on all hosts, and each host must be listed under its own name. Nothing was changed"
     )]
     ConfigMismatch {
         reported_by: String,
         reported_name: String,
-        reported_cluster: String,
-        own: u64,
+        reported_cluster: ClusterId,
+        own: ClusterId,
     },
     #[error(
         "the data in {data_dir} belongs to cluster {cluster}, which does not match cluster.members: {unknown_members} are not in it"
@@ -153,13 +153,12 @@ pub(crate) fn decide_bootstrap(
                 missing.push((member.name.to_string(), why.clone()));
             }
             ProbeResult::Ready(reported) => {
-                let expected = format!("{:x}", bootstrap.cluster_id);
                 let name_matches = !bootstrap.names_known || reported.name == member.name.as_str();
-                if reported.founds != expected || !name_matches {
+                if reported.founds != bootstrap.cluster_id || !name_matches {
                     return Err(BootstrapRefusal::ConfigMismatch {
                         reported_by: member.peer.to_string(),
                         reported_name: reported.name.clone(),
-                        reported_cluster: reported.founds.clone(),
+                        reported_cluster: reported.founds,
                         own: bootstrap.cluster_id,
                     });
                 }
@@ -182,7 +181,7 @@ pub(crate) fn decide_bootstrap(
 fn check_never_started(
     bootstrap: &BootstrapSpec<'_>,
     reported_by: &ListedMember,
-    cluster: u64,
+    cluster: ClusterId,
     members: &[PeerMember],
 ) -> Result<(), BootstrapRefusal> {
     let (own_name, own_peer) = (bootstrap.own.name.as_str(), bootstrap.own.peer.to_string());

@@ -13,7 +13,7 @@ use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, Stage, quorum};
 /// A step limit above the length of any valid sequence; reaching it means that the steps loop.
 const STEPS_MAX: usize = 20;
 /// The id of a member that is not in the cluster yet.
-const UNASSIGNED_ID: u64 = u64::MAX;
+const UNASSIGNED_ID: MemberId = MemberId(u64::MAX);
 
 /// Why the host is added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,18 +43,18 @@ pub(crate) struct JoinState {
     /// Whether the server's initial cluster settings on disk still differ from the recorded membership.
     pub(crate) pending: bool,
     /// The id of this host's member, if it serves clients in this cluster.
-    pub(crate) serving: Option<u64>,
-    pub(crate) cluster_id: u64,
+    pub(crate) serving: Option<MemberId>,
+    pub(crate) cluster_id: ClusterId,
     pub(crate) members: Vec<PeerMember>,
     /// Members that respond and count towards the quorum.
-    pub(crate) healthy: BTreeSet<u64>,
+    pub(crate) healthy: BTreeSet<MemberId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JoinStep {
     /// Remove the lost member from the cluster.
     Remove {
-        id: u64,
+        id: MemberId,
     },
     /// Move the data of the lost member aside.
     MoveDataAside,
@@ -62,19 +62,19 @@ pub(crate) enum JoinStep {
     Add,
     /// Record the id under which this host was added.
     RecordJoining {
-        id: u64,
+        id: MemberId,
     },
     /// Write all files and start the server as this learner; wait until it responds.
     Start {
-        id: u64,
+        id: MemberId,
     },
     /// Wait until the learner has caught up, and promote it to a voting member.
     Promote {
-        id: u64,
+        id: MemberId,
     },
     /// Record that this host is a member.
     RecordMember {
-        id: u64,
+        id: MemberId,
     },
     Done,
 }
@@ -133,7 +133,7 @@ pub(crate) fn plan_steps(state: &JoinState, mode: JoinMode) -> Result<Vec<JoinSt
 fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, CommandError> {
     let recorded = |stage| {
         let record = state.record.as_ref()?;
-        let id = record.member_id?.0;
+        let id = record.member_id?;
         (record.stage == stage).then_some(id)
     };
     // 1. This host's member already serves: only the promotion is left.
@@ -188,7 +188,7 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, CommandError
         (_, JoinMode::Replace) => return Ok(JoinStep::MoveDataAside),
         (DataDirContent::Member, JoinMode::Join) => {
             return Err(CommandError::refused(format!(
-                "this host has data of a member that is not in cluster {:x}",
+                "this host has data of a member that is not in cluster {}",
                 state.cluster_id
             ))
             .hint(Hint::run(
@@ -242,12 +242,12 @@ fn foreign_data_error(what: &str) -> CommandError {
 /// When the removal is not safe.
 pub(crate) fn check_removal(
     members: &[PeerMember],
-    healthy: &BTreeSet<u64>,
+    healthy: &BTreeSet<MemberId>,
     old: &PeerMember,
 ) -> Result<(), CommandError> {
     if healthy.contains(&old.id) {
         return Err(CommandError::refused(format!(
-            "member {:x} ({}) is healthy, so it is not replaced",
+            "member {} ({}) is healthy, so it is not replaced",
             old.id, old.name
         ))
         .hint(Hint::text("stop it first if it must be removed")));
@@ -287,7 +287,7 @@ pub(crate) fn check_removal(
 /// When the removal is not safe.
 pub(crate) fn check_departure(
     members: &[PeerMember],
-    healthy: &BTreeSet<u64>,
+    healthy: &BTreeSet<MemberId>,
     leaving: &PeerMember,
 ) -> Result<(), CommandError> {
     if leaving.is_learner {
@@ -318,7 +318,7 @@ pub(crate) fn check_departure(
 }
 
 impl JoinState {
-    fn member(&self, id: u64) -> Option<&PeerMember> {
+    fn member(&self, id: MemberId) -> Option<&PeerMember> {
         self.members.iter().find(|member| member.id == id)
     }
 
@@ -350,11 +350,11 @@ impl JoinState {
         }
     }
 
-    fn record(&mut self, stage: Stage, id: u64) {
+    fn record(&mut self, stage: Stage, id: MemberId) {
         self.record = Some(ClusterRecord {
             stage,
-            cluster_id: Some(ClusterId(self.cluster_id)),
-            member_id: Some(MemberId(id)),
+            cluster_id: Some(self.cluster_id),
+            member_id: Some(id),
             members: Vec::new(),
         });
     }
@@ -380,7 +380,7 @@ impl JoinStep {
 impl fmt::Display for JoinStep {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            JoinStep::Remove { id } => write!(formatter, "remove the lost member {id:x}"),
+            JoinStep::Remove { id } => write!(formatter, "remove the lost member {id}"),
             JoinStep::MoveDataAside => {
                 write!(formatter, "stop the server, move the old data aside")
             }

@@ -112,13 +112,14 @@ mod tests {
     use super::*;
     use crate::client::test_server::path;
     use crate::client::{MemberAddress, ProbeResult, TlsFiles, peer_address, probe_peer};
+    use crate::config::ClusterId;
     use crate::pki::{CertDir, FileOwner};
     use holdfast_tests::ports::free_ports;
 
     fn ready() -> BootstrapReady {
         BootstrapReady {
             name: "n1".to_owned(),
-            founds: "2a".to_owned(),
+            founds: ClusterId(0x2a),
         }
     }
 

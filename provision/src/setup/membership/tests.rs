@@ -35,7 +35,7 @@ fn peer(name: &str) -> String {
 fn member(id: u64, name: &str, has_started: bool) -> PeerMember {
     let client = format!("http://{name}.example:2379");
     PeerMember {
-        id,
+        id: MemberId(id),
         name: name.to_owned(),
         peer_urls: vec![peer(name)],
         client_urls: if has_started { vec![client] } else { Vec::new() },
@@ -46,7 +46,7 @@ fn member(id: u64, name: &str, has_started: bool) -> PeerMember {
 /// A member that was added as a learner and has not started, so it has no name yet.
 fn added_learner(id: u64, name: &str) -> PeerMember {
     PeerMember {
-        id,
+        id: MemberId(id),
         peer_urls: vec![peer(name)],
         is_learner: true,
         ..PeerMember::default()
@@ -69,7 +69,7 @@ fn decide(b: ProbeResult, c: ProbeResult) -> Result<BootstrapDecision, Bootstrap
     decide_bootstrap(&bootstrap, &[(&members[1], b), (&members[2], c)])
 }
 
-fn own_cluster() -> u64 {
+fn own_cluster() -> ClusterId {
     let spec = config::parse(&config("a"), None).expect("valid configuration");
     initial_cluster_id(spec.cluster.listed(), &spec.token)
 }
@@ -81,7 +81,7 @@ fn no_response() -> ProbeResult {
 fn ready(name: &str) -> ProbeResult {
     ProbeResult::Ready(BootstrapReady {
         name: name.to_owned(),
-        founds: format!("{:x}", own_cluster()),
+        founds: own_cluster(),
     })
 }
 
@@ -117,7 +117,7 @@ fn bootstrap_waits_for_a_quorum_of_empty_hosts() {
 fn configured_members_missing_from_member_list_are_reported_as_unknown() {
     let spec = config::parse(&config("a"), None).expect("valid configuration");
     let entry = |name: &str, peer: String| PeerMember {
-        id: 1,
+        id: MemberId(1),
         name: name.to_owned(),
         peer_urls: vec![peer],
         ..PeerMember::default()
@@ -140,7 +140,7 @@ fn healthy_member_leaves_only_if_quorum_remains() {
     #[track_caller]
     fn check(voters: u64, healthy: &[u64], exit: Exit) {
         let members: Vec<PeerMember> = (1..=voters).map(|id| member(id, "n", true)).collect();
-        let healthy = healthy.iter().copied().collect();
+        let healthy = healthy.iter().copied().map(MemberId).collect();
         let result = check_departure(&members, &healthy, &members[0]);
         let code = result
             .as_ref()
@@ -170,7 +170,13 @@ fn running_cluster_is_never_bootstrapped_again() {
     for (b, c) in [(served.clone(), ready("c")), (ready("b"), served)] {
         let refusal = decide(b, c).expect_err("it has served");
         assert!(
-            matches!(refusal, BootstrapRefusal::LostData { member: 7, .. }),
+            matches!(
+                refusal,
+                BootstrapRefusal::LostData {
+                    member: MemberId(7),
+                    ..
+                }
+            ),
             "{refusal}"
         );
         let refusal = CommandError::from(refusal);
@@ -190,19 +196,34 @@ fn running_cluster_is_never_bootstrapped_again() {
     });
 
     // Another cluster may also list a member of this name.
-    let other_cluster = |members| ProbeResult::Member { cluster_id: 5, members };
+    let other_cluster = |members| ProbeResult::Member {
+        cluster_id: ClusterId(5),
+        members,
+    };
     let members = vec![member(1, "a", false), member(2, "b", true)];
     assert_refusal(other_cluster(members), |refusal| {
-        matches!(refusal, BootstrapRefusal::AlreadyAdded { cluster: 5, .. })
+        matches!(
+            refusal,
+            BootstrapRefusal::AlreadyAdded {
+                cluster: ClusterId(5),
+                ..
+            }
+        )
     });
     assert_refusal(other_cluster(vec![]), |refusal| {
-        matches!(refusal, BootstrapRefusal::NotAMember { cluster: 5, .. })
+        matches!(
+            refusal,
+            BootstrapRefusal::NotAMember {
+                cluster: ClusterId(5),
+                ..
+            }
+        )
     });
 }
 
 #[test]
 fn mismatched_configurations_refuse_to_bootstrap() {
-    for (name, founds) in [("b", "2a".to_owned()), ("c", format!("{:x}", own_cluster()))] {
+    for (name, founds) in [("b", ClusterId(0x2a)), ("c", own_cluster())] {
         let name = name.to_owned();
         let reported = BootstrapReady { name, founds };
         let refusal = decide(ProbeResult::Ready(reported), ready("c")).expect_err("they differ");
@@ -219,7 +240,7 @@ struct FakeEnvironment {
     data: DataDirContent,
     archived: usize,
     members: Vec<PeerMember>,
-    healthy: BTreeSet<u64>,
+    healthy: BTreeSet<MemberId>,
     next_id: u64,
     /// The run is interrupted after this many changes to the cluster or the data.
     changes_left: Option<usize>,
@@ -262,7 +283,7 @@ impl FakeEnvironment {
         recorded_state(&self.host).expect("state").cluster
     }
 
-    fn record_stage(&mut self, stage: Stage, id: u64) -> Result<(), CommandError> {
+    fn record_stage(&mut self, stage: Stage, id: MemberId) -> Result<(), CommandError> {
         let name = |member: &PeerMember| {
             if member.id == id {
                 self.name.to_owned()
@@ -273,7 +294,7 @@ impl FakeEnvironment {
         let record = ClusterRecord {
             stage,
             cluster_id: Some(ClusterId(5)),
-            member_id: Some(MemberId(id)),
+            member_id: Some(id),
             members: self
                 .members
                 .iter()
@@ -330,7 +351,7 @@ impl FakeEnvironment {
         let mut members = self.members.clone();
         for member in &mut members {
             // A member that was added a second time gets a different id, so ids are not compared.
-            member.id = 0;
+            member.id = MemberId(0);
         }
         let (_, enabled) = self.host.durable();
         (
@@ -360,7 +381,7 @@ impl JoinEnvironment for FakeEnvironment {
             data: self.data.clone(),
             record: self.record(),
             serving,
-            cluster_id: 5,
+            cluster_id: ClusterId(5),
             members: self.members.clone(),
             healthy: self.healthy.clone(),
         })
@@ -384,7 +405,7 @@ impl JoinEnvironment for FakeEnvironment {
                 let id = self.next_id;
                 self.next_id += 1;
                 self.members.push(added_learner(id, self.name));
-                self.record_stage(Stage::Joining, id)?;
+                self.record_stage(Stage::Joining, MemberId(id))?;
             }
             JoinStep::RecordJoining { id } => self.record_stage(Stage::Joining, *id)?,
             JoinStep::Start { id } => {
@@ -398,7 +419,7 @@ impl JoinEnvironment for FakeEnvironment {
                 }
                 self.count_change()?;
                 self.data = DataDirContent::Member;
-                let started = member(*id, self.name, true);
+                let started = member(id.0, self.name, true);
                 let own = self.own().expect("added before it is started");
                 own.name = started.name;
                 own.client_urls = started.client_urls;
@@ -438,7 +459,7 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
     assert_eq!(planned, complete.taken, "the executed steps match the plan");
     assert_eq!(complete.archived, archives);
     let own = complete.own().expect("a member").clone();
-    assert!(!own.is_learner && own.name == "c" && own.id >= 100, "{own:?}");
+    assert!(!own.is_learner && own.name == "c" && own.id.0 >= 100, "{own:?}");
     assert_eq!(complete.members.len(), 3);
     let environment = complete.environment();
     assert!(
@@ -501,13 +522,13 @@ fn replace_resumes_after_any_interruption() {
     check_resumable(&FakeEnvironment::new(three_members()), JoinMode::Replace, 0);
     // 2. Only the data is lost.
     let mut recorded = FakeEnvironment::new(three_members());
-    recorded.record_stage(Stage::Member, 3).expect("record");
+    recorded.record_stage(Stage::Member, MemberId(3)).expect("record");
     check_resumable(&recorded, JoinMode::Replace, 0);
     // 3. The data is there but unusable.
     recorded.data = DataDirContent::Other("half a member".to_owned());
     check_resumable(&recorded, JoinMode::Replace, 1);
     // 4. Another host has already removed the member.
-    recorded.members.retain(|member| member.id != 3);
+    recorded.members.retain(|member| member.id != MemberId(3));
     check_resumable(&recorded, JoinMode::Replace, 1);
 }
 
@@ -516,10 +537,10 @@ fn run_bootstrap(fake: &mut FakeEnvironment) -> Result<(), CommandError> {
     if fake.data == DataDirContent::Empty {
         let before = fake.record().map(|record| record.stage);
         assert_ne!(before, Some(Stage::Member), "it would start again as an empty member");
-        fake.record_stage(Stage::Founding, 3)?;
+        fake.record_stage(Stage::Founding, MemberId(3))?;
     }
     fake.bring_up()?;
-    fake.record_stage(Stage::Member, 3)?;
+    fake.record_stage(Stage::Member, MemberId(3))?;
     fake.bring_up()
 }
 
@@ -570,9 +591,9 @@ fn assert_refused(fake: &FakeEnvironment, mode: JoinMode, exit: Exit, words: &st
 fn replace_refuses_healthy_member_or_missing_quorum() {
     let mut fake = FakeEnvironment::new(three_members());
     let (replace, refused) = (JoinMode::Replace, Exit::RefusedForSafety);
-    fake.healthy.insert(3);
+    fake.healthy.insert(MemberId(3));
     assert_refused(&fake, replace, refused, "is healthy, so it is not replaced");
-    fake.healthy = BTreeSet::from([1]);
+    fake.healthy = BTreeSet::from([MemberId(1)]);
     assert_refused(
         &fake,
         replace,
@@ -583,7 +604,7 @@ fn replace_refuses_healthy_member_or_missing_quorum() {
     assert_refused(&alone, replace, refused, "only voting member");
     // One of two members is lost, so there is no quorum to remove the lost member.
     alone.members = vec![member(1, "a", true), member(3, "c", true)];
-    alone.healthy = BTreeSet::from([1]);
+    alone.healthy = BTreeSet::from([MemberId(1)]);
     assert_refused(&alone, replace, Exit::Unhealthy, "1 of 2");
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn run(
     let needed = quorum(voters.len());
     let is_out_of_space = voters.contains(&MemberHealth::OutOfSpace);
     output.result(json!({
-        "cluster_id": format!("{:x}", view.cluster_id),
+        "cluster_id": view.cluster_id.to_string(),
         "voters": voters.len(),
         "healthy_voters": healthy,
         "serving_voters": serving,
@@ -65,7 +65,7 @@ pub(crate) fn run(
     }));
     let word = if is_out_of_space { "answer" } else { "are healthy" };
     output.line(&format!(
-        "Cluster {:x}: {serving} of {} voting members {word}, {needed} are needed; {} more may fail.",
+        "Cluster {}: {serving} of {} voting members {word}, {needed} are needed; {} more may fail.",
         view.cluster_id,
         voters.len(),
         serving.saturating_sub(needed)
@@ -113,14 +113,14 @@ fn show(member: &PeerMember, health: &MemberHealth, output: &Output) {
         },
         phase: "member",
         detail: &format!(
-            "{:x}  {name:<16}  {role:<13}  {word:<15}  {}  {}{reason}",
+            "{}  {name:<16}  {role:<13}  {word:<15}  {}  {}{reason}",
             member.id,
             member.peer_urls.join(","),
             member.client_urls.join(",")
         ),
         elapsed: None,
         facts: json!({
-            "id": format!("{:x}", member.id),
+            "id": member.id.to_string(),
             "name": member.name,
             "learner": member.is_learner,
             "healthy": is_healthy,

@@ -507,7 +507,7 @@ fn describe(status: &MemberStatus) -> String {
         format!(", reports: {}", status.errors.join("; "))
     };
     format!(
-        "member {:x} of cluster {:x}, {role}, etcd {}, term {}, applied {}, revision {}{errors}",
+        "member {} of cluster {}, {role}, etcd {}, term {}, applied {}, revision {}{errors}",
         status.member_id, status.cluster_id, status.version, status.term, status.applied_index, status.revision
     )
 }

@@ -75,7 +75,7 @@ impl ClusterQuery<'_> {
     fn query_all(self, members: &[PeerMember]) -> Vec<MemberOverview> {
         let mut found = parallel_map(members, |member| MemberOverview {
             name: match member.name.as_str() {
-                "" => format!("{:x}, not started", member.id),
+                "" => format!("{}, not started", member.id),
                 name => name.to_owned(),
             },
             response: match reach_member(self.spec, member, self.timeout) {

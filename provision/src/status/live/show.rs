@@ -230,7 +230,7 @@ pub(crate) fn render_json(overview: &Overview) -> Value {
     let member = |member: &MemberOverview| match &member.response {
         Ok((status, latency)) => json!({
             "name": member.name,
-            "id": format!("{:x}", status.member_id),
+            "id": status.member_id.to_string(),
             "role": role(status),
             "version": status.version,
             "size": status.size.bytes(),
@@ -396,19 +396,19 @@ fn millis(latency: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::ByteSize;
+    use crate::config::{ByteSize, ClusterId, MemberId};
     use crate::status::live::NoResponse;
 
     fn status(member_id: u64, applied_index: u64) -> MemberStatus {
         MemberStatus {
             version: "3.6.0".to_owned(),
-            cluster_id: 1,
-            member_id,
+            cluster_id: ClusterId(1),
+            member_id: MemberId(member_id),
             revision: 5,
             size: ByteSize::from_mib(100),
             in_use: ByteSize::from_mib(60),
             quota: Some(ByteSize::from_mib(1000)),
-            leader_id: Some(1),
+            leader_id: Some(MemberId(1)),
             is_learner: false,
             term: 2,
             applied_index,
@@ -516,7 +516,7 @@ certificate     server: 90 days left";
             "unknown",
         );
         // The members disagree about which of them is the leader.
-        check(&n2_follows(Some(2)), "leader n1");
+        check(&n2_follows(Some(MemberId(2))), "leader n1");
     }
 
     #[test]

@@ -335,6 +335,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::config;
+    use crate::config::MemberId;
     use crate::exit_code::Exit;
     use crate::status::metrics::METRICS;
 
@@ -464,7 +465,7 @@ pub(super) mod tests {
         fixture.observed.last_repair = Some(LastRepair {
             has_removed: true,
             damage: String::new(),
-            member_id: 1,
+            member_id: MemberId(1),
             started: 5,
             finished: Some(7),
         });

@@ -347,7 +347,7 @@ fn create_log(disk: &dyn Disk, plan: &RestorePlan, raft: &RaftSnapshot, path: &P
         .collect();
     let metadata = wal::Metadata {
         node_id: NodeId(plan.identity.member.0),
-        cluster_id: wal::ClusterId(plan.identity.cluster.0),
+        cluster_id: plan.identity.cluster,
     };
     wal::Log::create_files(disk, path, metadata, &records, wal::Options::default())
 }

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use holdfast_server::config::identity::{NodeIdentity, cluster_id};
+use holdfast_server::config::identity::{ClusterId, NodeIdentity};
 use holdfast_server::config::{InitialMember, PeerUrl};
 use holdfast_server::for_tools::{QueryError, first_members, own_member};
 use serde_json::json;
@@ -63,17 +63,17 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let roots = plan.wal_dir.iter().chain([&plan.data_dir]).cloned().collect();
     let disk: Arc<dyn Disk> = Arc::new(OwnerPreservingDisk { roots });
     let revision = rebuild(&disk, &plan)?;
-    let (member, cluster) = (plan.identity.member, plan.identity.cluster.0);
+    let (member, cluster) = (plan.identity.member, plan.identity.cluster);
     let [file, data_dir] = [&plan.snapshot, &plan.data_dir].map(|path| path.display().to_string());
     let report = Report {
         text: format!(
-            "restored {file} into {data_dir}\nmember {member} of the new cluster {cluster:x}; revision {revision}\n"
+            "restored {file} into {data_dir}\nmember {member} of the new cluster {cluster}; revision {revision}\n"
         ),
         json: json!({
             "file": file,
             "data_dir": data_dir,
             "member": member.to_string(),
-            "cluster": format!("{cluster:x}"),
+            "cluster": cluster.to_string(),
             "revision": revision.0,
         }),
     };
@@ -103,7 +103,7 @@ fn plan(arguments: &Arguments) -> Result<RestorePlan, CommandError> {
     let members = first_members(&listed, &arguments.initial_cluster_token);
     let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
     let identity = NodeIdentity {
-        cluster: cluster_id(&ids),
+        cluster: ClusterId::from_members(&ids),
         member: ids[own],
     };
     let bump = match (arguments.bump_revision, arguments.mark_compacted) {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use consensus::{ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind};
 use state_machine::{Member, MemberId, go_json};
 
-use crate::config::identity::{ClusterId, NodeIdentity, cluster_id, member_id};
+use crate::config::identity::{ClusterId, NodeIdentity};
 use crate::config::{
     Config, Discovery, InitialClusterState, InitialMember, PeerUrl, UrlTarget, check_own_member, own_index,
 };
@@ -127,7 +127,7 @@ fn create_cluster(
     let members = first_members(listed, &config.initial_cluster_token);
     let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
     let identity = NodeIdentity {
-        cluster: cluster_id(&ids),
+        cluster: ClusterId::from_members(&ids),
         member: ids[own],
     };
 
@@ -219,7 +219,7 @@ pub fn first_members(listed: &[InitialMember], token: &str) -> Vec<Member> {
     let member = |first: &InitialMember| {
         let peer_urls: Vec<String> = first.peer_urls.iter().map(ToString::to_string).collect();
         Member {
-            id: member_id(&peer_urls, token),
+            id: MemberId::from_peer_urls(&peer_urls, token),
             peer_urls,
             learner: false,
             name: first.name.clone(),

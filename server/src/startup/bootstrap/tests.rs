@@ -391,9 +391,9 @@ fn members_are_discovered_from_srv_records() {
     ];
     let state = bootstrap(&flags(&arguments), &fake).unwrap();
     let urls = ["https://a.x:2380", "https://b.x:2380", "https://c.x:2380"];
-    let ids = urls.map(|url| member_id(&[url.to_owned()], "etcd-cluster"));
+    let ids = urls.map(|url| MemberId::from_peer_urls(&[url.to_owned()], "etcd-cluster"));
     assert_eq!(state.identity.member, ids[1]);
-    assert_eq!(state.identity.cluster, cluster_id(&ids));
+    assert_eq!(state.identity.cluster, ClusterId::from_members(&ids));
     let names: Vec<String> = state
         .entries
         .iter()

@@ -165,7 +165,7 @@ fn joining_member_has_empty_log_and_knows_peers() {
     let disk = SimulatedDisk::new();
     let created = open_on(&disk, &[EXISTING], &FakeQuerier::running_cluster()).unwrap();
     assert_eq!(created.identity.member, MemberId(7));
-    assert_eq!(created.identity.cluster, ClusterId(0xabc));
+    assert_eq!(created.identity.cluster, wal::ClusterId(0xabc));
     let remotes: Vec<u64> = created.remotes.iter().map(|member| member.id.0).collect();
     assert_eq!(remotes, [2, 3]);
     assert_eq!(created.initial.entries, []);
@@ -651,7 +651,7 @@ fn restored_multi_member_dir_opens() {
         .collect();
     let metadata = wal::Metadata {
         node_id: NodeId(bootstrapped.identity.member.0),
-        cluster_id: wal::ClusterId(bootstrapped.identity.cluster.0),
+        cluster_id: bootstrapped.identity.cluster,
     };
     let options = wal::Options::default();
     wal::Log::create_files(&disk, &paths().wal, metadata, &records, options).unwrap();

@@ -19,7 +19,7 @@ use crate::cluster::rolling::{
     self, DefragResult, DefragRun, DefragStep, GateStep, LiveCluster, RollingError, find_blockers,
 };
 use crate::command::{CommandError, Failure};
-use crate::config::{ByteSize, Spec};
+use crate::config::{ByteSize, MemberId, Spec};
 use crate::exit_code::Exit;
 use crate::host::maintenance;
 use crate::host::maintenance::LastDefrag;
@@ -74,7 +74,7 @@ pub(crate) struct ClusterDefrag<'a> {
     /// The member through which the cluster is reached.
     pub(crate) endpoint: &'a MemberAddress,
     pub(crate) arguments: &'a DefragArguments,
-    history: BTreeMap<u64, LastDefrag>,
+    history: BTreeMap<MemberId, LastDefrag>,
     pub(crate) output: &'a Output,
 }
 
@@ -100,7 +100,7 @@ impl<'a> ClusterDefrag<'a> {
         self.output.log(status, PHASE, text, json!({}));
     }
 
-    fn selected_member(&self, view: &ClusterView) -> Option<u64> {
+    fn selected_member(&self, view: &ClusterView) -> Option<MemberId> {
         self.arguments.endpoint.as_ref().map(|_| view.local_id)
     }
 
@@ -114,7 +114,7 @@ impl<'a> ClusterDefrag<'a> {
         self.arguments.recover_space && view.members.iter().all(is_holdfast)
     }
 
-    fn decide(&self, view: &ClusterView, member: u64) -> DefragDecision {
+    fn decide(&self, view: &ClusterView, member: MemberId) -> DefragDecision {
         let Some(observed) = view.member(member) else {
             return DefragDecision::Skip {
                 why: "it left the cluster".to_owned(),
@@ -144,7 +144,7 @@ impl<'a> ClusterDefrag<'a> {
         })
     }
 
-    fn decisions(&self, view: &ClusterView) -> Vec<(u64, DefragDecision)> {
+    fn decisions(&self, view: &ClusterView) -> Vec<(MemberId, DefragDecision)> {
         let only = self.selected_member(view);
         view.members
             .iter()
@@ -164,7 +164,7 @@ impl<'a> ClusterDefrag<'a> {
             let (status, word, why) = describe_decision(decision);
             let role = if member.is_leader() { "leader" } else { "follower" };
             let text = format!("{} ({role}): {word}: {why}", member.name());
-            let facts = json!({ "member": format!("{id:x}"), "decision": word, "why": why });
+            let facts = json!({ "member": id.to_string(), "decision": word, "why": why });
             self.output.log(status, PHASE, &text, facts);
         }
         // Show only the first step, because each later step depends on the state at that time.
@@ -241,7 +241,7 @@ impl<'a> ClusterDefrag<'a> {
                 done.in_use.rounded(),
                 done.elapsed.as_secs_f64()
             );
-            let facts = json!({ "member": format!("{:x}", done.member), "size": done.after.bytes() });
+            let facts = json!({ "member": done.member.to_string(), "size": done.after.bytes() });
             self.output.log(StepStatus::Changed, PHASE, &text, facts);
             self.record_history(done, own);
         };
@@ -250,7 +250,7 @@ impl<'a> ClusterDefrag<'a> {
 
     /// Records the run, so that the next run can forecast its duration and observe the minimum interval. A failure to
     /// record the run does not undo the defragmentation.
-    fn record_history(&self, done: &DefragResult, own: u64) {
+    fn record_history(&self, done: &DefragResult, own: MemberId) {
         let last = LastDefrag {
             unix_seconds: clock::unix_seconds(),
             size_before: done.before.bytes(),
@@ -261,7 +261,7 @@ impl<'a> ClusterDefrag<'a> {
         // A cluster that is out of space cannot store the record.
         if !self.arguments.recover_space {
             let value = serde_json::to_vec(&last).expect("numbers serialize");
-            let key = format!("{HISTORY_PREFIX}{:x}", done.member);
+            let key = format!("{HISTORY_PREFIX}{}", done.member);
             let recorded = MemberClient::connect(self.endpoint).and_then(|mut client| client.put(&key, value));
             if let Err(error) = recorded {
                 self.output
@@ -284,7 +284,7 @@ impl<'a> ClusterDefrag<'a> {
             .iter()
             .map(|done| {
                 json!({
-                    "member": format!("{:x}", done.member),
+                    "member": done.member.to_string(),
                     "size_before": done.before.bytes(),
                     "size_after": done.after.bytes(),
                 })
@@ -340,12 +340,12 @@ fn history(
     endpoint: &MemberAddress,
     view: &ClusterView,
     arguments: &DefragArguments,
-) -> Result<BTreeMap<u64, LastDefrag>, CommandError> {
+) -> Result<BTreeMap<MemberId, LastDefrag>, CommandError> {
     let mut client = MemberClient::connect(endpoint)?;
     let mut history = BTreeMap::new();
     for member in &view.members {
         let id = member.listed.id;
-        let recorded = client.get(&format!("{HISTORY_PREFIX}{id:x}"))?;
+        let recorded = client.get(&format!("{HISTORY_PREFIX}{id}"))?;
         // The next run overwrites a record that cannot be read.
         let recorded = recorded.and_then(|value| serde_json::from_slice::<LastDefrag>(&value).ok());
         if let Some(last) = recorded {
@@ -370,7 +370,7 @@ fn describe_decision(decision: &DefragDecision) -> (StepStatus, &'static str, &s
 }
 
 /// Why no member is defragmented, and whether any was deferred.
-fn skip_reasons(view: &ClusterView, decisions: &[(u64, DefragDecision)]) -> (String, bool) {
+fn skip_reasons(view: &ClusterView, decisions: &[(MemberId, DefragDecision)]) -> (String, bool) {
     let why: Vec<String> = decisions
         .iter()
         .map(|(id, it)| format!("{}: {}", member_name(view, *id), describe_decision(it).2))
@@ -381,12 +381,12 @@ fn skip_reasons(view: &ClusterView, decisions: &[(u64, DefragDecision)]) -> (Str
     (why.join("; "), is_deferred)
 }
 
-fn member_name(view: &ClusterView, id: u64) -> String {
+fn member_name(view: &ClusterView, id: MemberId) -> String {
     view.member(id).map(MemberView::name).unwrap_or_default()
 }
 
 fn describe(view: &ClusterView, step: &DefragStep) -> String {
-    let name = |id: &u64| member_name(view, *id);
+    let name = |id: &MemberId| member_name(view, *id);
     match step {
         DefragStep::Defragment { member } => format!("reclaim space on {}", name(member)),
         DefragStep::MoveLeader { to } => format!("move leadership to {}", name(to)),

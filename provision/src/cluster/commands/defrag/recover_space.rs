@@ -50,7 +50,7 @@ pub(crate) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
     }
 
     for member in &state.members {
-        let facts = json!({ "member": format!("{:x}", member.status.member_id) });
+        let facts = json!({ "member": member.status.member_id.to_string() });
         job.output
             .log(StepStatus::Ok, PHASE, &format!("before: {member}"), facts);
     }

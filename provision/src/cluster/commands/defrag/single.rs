@@ -79,7 +79,7 @@ fn alarms(client: &mut MemberClient) -> Result<Vec<Alarm>, MemberError> {
 fn log_before(url: &MemberAddress, inputs: &DefragInputs<'_>, output: &Output) {
     let status = inputs.status;
     let text = format!(
-        "before: {url} member {:x}, size {}, in use {}, {:.0} % free, quota {}",
+        "before: {url} member {}, size {}, in use {}, {:.0} % free, quota {}",
         status.member_id,
         status.size.rounded(),
         status.in_use.rounded(),

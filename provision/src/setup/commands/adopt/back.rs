@@ -172,7 +172,7 @@ fn finish(rollback: &AdoptionRecord, spec: &Spec, output: &Output) -> Result<Exi
         restore_kubeadm_record(spec, output);
     }
     rollback.require_dependents("etcd runs again", output)?;
-    let member = format!("{:x}", status.member_id);
+    let member = status.member_id.to_string();
     output.result(json!({ "changed": true, "member_id": member, "version": status.version }));
     output.line(&format!(
         "Member {member} runs etcd {} again ({}). To return to holdfast: provision adopt",

@@ -5,7 +5,7 @@ use super::login::{self, JSON_CLIENT_WARNING, Login};
 use super::selection::{Candidates, Wanted, describe};
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
-use crate::config::{CLIENT_HTTP_URLS, Spec};
+use crate::config::{CLIENT_HTTP_URLS, MemberId, Spec};
 use crate::setup::adopt::{
     Dependents, Derived, EtcdServer, FileToCopy, RunningEtcd, Settings, Supervisor, effective_settings,
     tmpfiles_problem,
@@ -143,7 +143,7 @@ fn check_directories(spec: &Spec, others: &[&EtcdServer]) -> Result<(), CommandE
 
 /// Makes the requests to etcd with which provision will check holdfast, at the same addresses and with the same
 /// certificates.
-fn check_reachable(spec: &Spec, endpoint: &MemberAddress, member: u64) -> Result<(), CommandError> {
+fn check_reachable(spec: &Spec, endpoint: &MemberAddress, member: MemberId) -> Result<(), CommandError> {
     let failed = |address: &MemberAddress, why: String, flag: &str| {
         CommandError::usage(format!(
             "provision could not check the new member at {address} with {}: {why}",

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
+use crate::config::MemberId;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::host::{Host, HostError, UnitAction, systemd};
@@ -19,19 +20,19 @@ use crate::{clock, paths};
 const ETCD_START_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The names of the cluster's members, by ID.
-pub(super) fn list_members(endpoint: &MemberAddress) -> Result<BTreeMap<u64, String>, CommandError> {
+pub(super) fn list_members(endpoint: &MemberAddress) -> Result<BTreeMap<MemberId, String>, CommandError> {
     let members = MemberClient::connect(endpoint)?.members()?;
     Ok(members.into_iter().map(|member| (member.id, member.name)).collect())
 }
 
 impl AdoptionRecord {
     /// Fails if the cluster had other members before the step. A cluster that has shrunk to one passes every health check.
-    pub(super) fn require_members(&self, now: &BTreeMap<u64, String>) -> Result<(), CommandError> {
+    pub(super) fn require_members(&self, now: &BTreeMap<MemberId, String>) -> Result<(), CommandError> {
         if self.members.is_empty() || self.members.keys().eq(now.keys()) {
             return Ok(());
         }
-        let describe = |members: &BTreeMap<u64, String>| {
-            let described = members.iter().map(|(id, name)| format!("{name} ({id:x})"));
+        let describe = |members: &BTreeMap<MemberId, String>| {
+            let described = members.iter().map(|(id, name)| format!("{name} ({id})"));
             described.collect::<Vec<_>>().join(", ")
         };
         let cause = format!(

@@ -128,7 +128,7 @@ fn report_no_etcd(
         && data_dir.is_none_or(|dir| dir == own.spec.data_dir.as_path())
         && let Ok(status) = MemberClient::status_at(&MemberAddress::local(&own.spec))
     {
-        output.result(json!({ "changed": false, "member_id": format!("{:x}", status.member_id) }));
+        output.result(json!({ "changed": false, "member_id": status.member_id.to_string() }));
         output.line("Nothing changed: this host's member already runs holdfast. Next: provision status");
         return Ok(Exit::Done);
     }
@@ -166,9 +166,9 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
         );
         output.log(StepStatus::Warning, PHASE, &text, json!({}));
     }
-    output.result(json!({ "changed": true, "member_id": format!("{:x}", status.member_id) }));
+    output.result(json!({ "changed": true, "member_id": status.member_id.to_string() }));
     output.line(&format!(
-        "Member {:x} of cluster {:x} runs holdfast on the data in {}. Keep that directory when you remove etcd's package: purging the package would delete it. Next: provision status",
+        "Member {} of cluster {} runs holdfast on the data in {}. Keep that directory when you remove etcd's package: purging the package would delete it. Next: provision status",
         status.member_id, status.cluster_id, spec.data_dir
     ));
     Ok(Exit::Done)

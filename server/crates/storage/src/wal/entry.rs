@@ -1,13 +1,10 @@
 //! The encoding of log records: entries, the hard state, snapshot marks and metadata.
 
 use bytes::Bytes;
+use etcd_types::ClusterId;
 use raft_types::{ConfState, Entry, EntryKind, HardState, Index, NodeId, Term};
 
 use super::protobuf::{Fields, Malformed, Value, put_bytes, put_length, put_number};
-
-/// ID of a cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClusterId(pub u64);
 
 /// The record of a saved snapshot: `walpb.Snapshot {1 index, 2 term, 3 conf_state}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -15,7 +15,8 @@ mod segment;
 mod tailer;
 mod zero_fill;
 
-pub use entry::{ClusterId, Metadata, SnapshotMark};
+pub use entry::{Metadata, SnapshotMark};
+pub use etcd_types::ClusterId;
 pub use log::{LockedLog, Log, Options};
 pub use raft_types::{ConfState, Entry, EntryKind, HardState, Index, NodeId, Term};
 pub use record::Record;

@@ -9,16 +9,17 @@
 //! +------+--------+----------+------+----------+---------+----------+-----------+------------+---------+
 //! ```
 
-use super::{HEADER_SIZE, PAGE_SIZE_RANGE, PageHeader, PageKind, PageNumber, u32_at, u64_at};
+use crate::page::{HEADER_SIZE, PAGE_SIZE_RANGE, PageHeader, PageKind, PageNumber, u32_at, u64_at};
 
-const MAGIC: u32 = 0xED0C_DAED;
+/// The first bytes after the header of a meta page.
+pub const META_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 const VERSION: u32 = 2;
 const BODY_SIZE: usize = 64;
 const CHECKED_SIZE: usize = 56;
 
 /// The value of `free_list` when the free list is not stored in the file. Neither etcd nor Holdfast stores it: opening
 /// a file finds the free pages by walking the tree.
-pub(crate) const NOT_PERSISTED: PageNumber = PageNumber(u64::MAX);
+pub const NOT_PERSISTED: PageNumber = PageNumber(u64::MAX);
 
 /// A meta page, which points to the root of the file. A file has two meta pages; the newest valid one is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Meta {
     pub fn decode(page: &[u8]) -> Option<Meta> {
         let body = page.get(HEADER_SIZE..HEADER_SIZE + BODY_SIZE)?;
         let page_size = u32_at(body, 8);
-        let valid = u32_at(body, 0) == MAGIC
+        let valid = body.starts_with(&META_MAGIC)
             && u32_at(body, 4) == VERSION
             && PAGE_SIZE_RANGE.contains(&page_size)
             && page_size.is_power_of_two()
@@ -69,7 +70,7 @@ impl Meta {
         }
         .encode(&mut page);
         let body = &mut page[HEADER_SIZE..HEADER_SIZE + BODY_SIZE];
-        body[0..4].copy_from_slice(&MAGIC.to_le_bytes());
+        body[0..4].copy_from_slice(&META_MAGIC);
         body[4..8].copy_from_slice(&VERSION.to_le_bytes());
         body[8..12].copy_from_slice(&self.page_size.to_le_bytes());
         body[16..24].copy_from_slice(&self.root.0.to_le_bytes());
@@ -87,17 +88,34 @@ impl Meta {
 ///
 /// Page 0 holds the page size, which determines the offset of page 1. If page 0 is invalid, this function looks for
 /// page 1 at the offset of every possible page size, as bbolt does.
-pub(crate) fn find_meta(mut read: impl FnMut(u64) -> Option<Vec<u8>>) -> Option<Meta> {
+pub fn find_meta(mut read: impl FnMut(u64) -> Option<Vec<u8>>) -> Option<Meta> {
     let mut at = |offset| read(offset).and_then(|bytes| Meta::decode(&bytes));
     let first = at(0);
     let second = match first {
         Some(meta) => at(u64::from(meta.page_size)),
-        None => (0..15).find_map(|power| at(1024 << power)),
+        None => second_page_offsets().find_map(at),
     };
     match (first, second) {
         (Some(a), Some(b)) => Some(if a.transaction > b.transaction { a } else { b }),
         (a, b) => a.or(b),
     }
+}
+
+/// Whether one of the first two pages has the magic number, which distinguishes a damaged database from another kind of
+/// file. `read` is as for [`find_meta`].
+pub fn has_magic(read: impl FnMut(u64) -> Option<Vec<u8>>) -> bool {
+    std::iter::once(0)
+        .chain(second_page_offsets())
+        .filter_map(read)
+        .any(|page| {
+            page.get(HEADER_SIZE..)
+                .is_some_and(|body| body.starts_with(&META_MAGIC))
+        })
+}
+
+/// Where page 1 can be if the page size is unknown.
+fn second_page_offsets() -> impl Iterator<Item = u64> {
+    (0..15).map(|power| 1024_u64 << power)
 }
 
 /// FNV-1a, 64 bit.
@@ -108,7 +126,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 }
 
 /// Bytes that [`find_meta`] reads at a time.
-pub(crate) const META_SIZE: usize = HEADER_SIZE + BODY_SIZE;
+pub const META_SIZE: usize = HEADER_SIZE + BODY_SIZE;
 
 #[cfg(test)]
 mod tests {
