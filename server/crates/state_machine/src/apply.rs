@@ -1,5 +1,7 @@
 //! The replicated state, and how committed entries are applied to it.
 
+mod invariants;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -330,23 +332,34 @@ impl StateMachine {
             }
             return Ok(None);
         }
+
         let command = Command::decode(data).map_err(|source| StateMachineError::Entry {
             index: position.index,
             source,
         })?;
+
         self.applied = position;
         self.members_applied = position.index;
         self.has_v2_requests |= command.is_v2_request;
+
         let operation = AppliedOperation::from_request(&command.request);
         let before = self.store.revision();
+        let counters_before = cfg!(debug_assertions).then(|| self.counters());
         let result = match self.execute(command.request, command.identity.as_ref()) {
             Ok(result) => Ok(result),
             Err(ApplyError::Rejected(error)) => Err(error),
             Err(ApplyError::Fatal(error)) => return Err(error),
         };
-        if let Some(identity) = command.identity.filter(|it| it.auth_revision != MEMBER_AUTH_REVISION) {
+        if let Some(counters) = &counters_before {
+            self.debug_assert_entry_effect(counters, result.as_ref().err());
+        }
+
+        if let Some(identity) = command.identity
+            && identity.auth_revision != MEMBER_AUTH_REVISION
+        {
             self.record_author(before, identity.user);
         }
+
         Ok(Some(AppliedEntry {
             id: command.id,
             operation,
@@ -380,12 +393,17 @@ impl StateMachine {
         if position.index <= self.members_applied {
             return Ok(());
         }
+
         if position.index > self.applied.index {
             self.applied = position;
         }
         self.members_applied = position.index;
+
         self.members.check(&change)?;
+        let has_voter = |members: &Members| members.iter().any(|member| !member.learner);
+        let had_voter = has_voter(&self.members);
         Arc::make_mut(&mut self.members).apply(change, self.store.batch_mut());
+        debug_assert!(has_voter(&self.members) || !had_voter, "a cluster keeps its last voter");
         Ok(())
     }
 
@@ -415,6 +433,12 @@ impl StateMachine {
     /// Returns all changes since the last call, with the applied position, for one commit. Pass the committed state to
     /// [`Store::batch_committed`].
     pub fn take_batch(&mut self) -> Batch {
+        // With a lower index on disk, the next start would apply entries a second time.
+        assert!(
+            self.applied.index >= self.saved.index,
+            "the applied index never decreases"
+        );
+
         let batch = self.store.batch_mut();
         if self.applied.index > 0 {
             for (key, value) in [
@@ -425,6 +449,7 @@ impl StateMachine {
                 batch.put(schema::META, Bytes::from_static(key), value);
             }
         }
+
         self.saved = self.applied;
         self.store.take_batch()
     }
@@ -516,13 +541,19 @@ impl StateMachine {
         &mut self,
         body: impl FnOnce(&mut KvWriter<'_>) -> Result<CommandResult, ApplyError>,
     ) -> Result<CommandResult, ApplyError> {
+        let before = self.store.revision();
         let mut writer = KvWriter {
             change: self.store.write_txn(),
             leases: &mut self.leases,
             operations: &mut self.key_operations,
         };
         let result = body(&mut writer)?;
-        self.changes.extend(writer.change.finish());
+
+        if let Some(changed) = writer.change.finish() {
+            assert_eq!(changed.revision, before.next(), "revisions are consecutive");
+            self.debug_assert_changes(&changed);
+            self.changes.push(changed);
+        }
         Ok(result)
     }
 
@@ -532,7 +563,8 @@ impl StateMachine {
         let keys: Vec<Bytes> = lease.keys().cloned().collect();
         self.write_txn(|writer| {
             for key in keys {
-                writer.delete(&KeyRange::Single(key));
+                let deleted = writer.delete(&KeyRange::Single(key));
+                debug_assert_eq!(deleted.len(), 1, "an attached key exists");
             }
             Ok(CommandResult::Done)
         })?;

@@ -58,7 +58,7 @@ pub(crate) fn put(writer: &mut KvWriter<'_>, put: &Put) -> Result<PutResult, App
     };
     writer.put(&put.key, value, lease);
     Ok(PutResult {
-        previous: previous.filter(|_| put.prev_kv),
+        previous: if put.prev_kv { previous } else { None },
     })
 }
 

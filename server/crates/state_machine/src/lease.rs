@@ -123,6 +123,11 @@ impl Leases {
         self.by_id.get(&id)
     }
 
+    /// The lease to which a key is attached.
+    pub(crate) fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
+        self.lease_by_key.get(key).copied()
+    }
+
     /// All leases, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (LeaseId, &Lease)> {
         self.by_id.iter().map(|(id, lease)| (*id, lease))
@@ -201,6 +206,8 @@ impl Leases {
         // The database of a damaged cluster may refer to leases that do not exist. Ignore such references, as etcd
         // does.
         if let Some(lease) = self.by_id.get_mut(&id) {
+            debug_assert!(!lease.keys.contains(key), "a key is attached once");
+
             // Copy `key`: it is a slice of its log entry and would keep the whole entry in memory.
             let key = Bytes::copy_from_slice(key);
             lease.key_bytes += key.len();
@@ -214,9 +221,11 @@ impl Leases {
         if self.lease_by_key.is_empty() {
             return;
         }
-        let Some(id) = self.lease_by_key.get(key).copied() else {
+        let Some(id) = self.lease_of(key) else {
             return;
         };
+        debug_assert!(self.by_id.contains_key(&id), "the lease of an attached key exists");
+
         self.lease_by_key.remove_mut(key);
         if let Some(lease) = self.by_id.get_mut(&id) {
             let was_attached = lease.keys.remove_mut(key);

@@ -82,7 +82,8 @@ impl LeaseClock {
     }
 
     fn reschedule_check(&mut self, id: LeaseId, check_at: Duration, checks: &mut BTreeSet<(Duration, LeaseId)>) {
-        checks.remove(&(self.check_at, id));
+        let was_scheduled = checks.remove(&(self.check_at, id));
+        debug_assert!(was_scheduled, "each lease has a check");
         checks.insert((check_at, id));
         self.check_at = check_at;
     }
@@ -123,6 +124,9 @@ impl LeaseClocks {
             LeaseChange::Checkpointed { id, remaining } => self.checkpoint(id, remaining, now),
             LeaseChange::Revoked(id) => self.remove(id),
         }
+
+        // A lease without a check would never expire.
+        debug_assert_eq!(self.checks.len(), self.leases.len(), "each lease has one check");
     }
 
     fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration) {
@@ -133,7 +137,8 @@ impl LeaseClocks {
             expiry: self.leadership.map(|leadership| (leadership.epoch, expiry)),
             check_at: expiry,
         };
-        self.leases.insert(id, clock);
+        let replaced = self.leases.insert(id, clock);
+        debug_assert!(replaced.is_none(), "a lease is revoked before its ID is granted again");
         self.checks.insert((expiry, id));
     }
 
@@ -224,7 +229,7 @@ impl LeaseClocks {
     pub fn expiries(&self, after: Option<LeaseId>) -> Vec<(Option<Duration>, LeaseId)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let step = self.leases.range((from, Bound::Unbounded));
-        let expiry = |clock: &LeaseClock| self.leadership.as_ref().map(|it| clock.expiry(it));
+        let expiry = |clock: &LeaseClock| self.leadership.as_ref().map(|leadership| clock.expiry(leadership));
         let step = step.take(STEP_LEASES_MAX);
         step.map(|(id, clock)| (expiry(clock), *id)).collect()
     }
@@ -242,15 +247,19 @@ impl LeaseClocks {
             return expired;
         };
         for _ in 0..STEP_LEASES_MAX {
-            let due = self.checks.first().filter(|(check_at, _)| *check_at <= now);
-            let Some(&(check_at, id)) = due.filter(|_| expired.len() < EXPIRED_BATCH_MAX) else {
+            let Some(&(check_at, id)) = self.checks.first() else {
                 break;
             };
+            if check_at > now || expired.len() >= EXPIRED_BATCH_MAX {
+                break;
+            }
+
             let clock = self.leases.get_mut(&id).expect("each check has a lease");
             let expiry = clock.expiry(leadership);
             if expiry > check_at {
                 clock.reschedule_check(id, expiry, &mut self.checks);
             } else {
+                debug_assert!(expiry <= now, "no lease expires early");
                 clock.reschedule_check(id, now + retry, &mut self.checks);
                 expired.push(id);
             }

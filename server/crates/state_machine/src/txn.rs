@@ -185,7 +185,14 @@ pub(crate) fn apply(writer: &mut KvWriter<'_>, txn: &Txn) -> Result<TxnResult, A
     let path = choose_path(writer, txn)?;
     writer.operations.checks += path.checks();
     check(writer, &path, &mut Vec::new())?;
-    execute(writer, path, &mut 0)
+
+    // A transaction cannot be rolled back.
+    let result = execute(writer, path, &mut 0);
+    debug_assert!(
+        !matches!(result, Err(ApplyError::Rejected(_))),
+        "a transaction that has passed its checks is not rejected"
+    );
+    result
 }
 
 fn choose_path<'t>(state: &impl TxnReader, txn: &'t Txn) -> Result<TxnPath<'t>, ApplyError> {
