@@ -3,8 +3,6 @@
 use provision_base::builder::PACKAGE;
 use provision_base::elf;
 
-const MAINTAINER: &str = "Holdfast <holdfast@localhost>";
-
 /// The packages needed to bake images. `packaging/tools/install-packages` explains why each package is needed. Signing
 /// and comparing images need fewer packages.
 const BAKE_DEPS: [&str; 13] = [
@@ -99,9 +97,23 @@ impl ControlFields<'_> {
             kibibytes,
             ..
         } = self;
+        let maintainer = maintainer();
         format!(
-            "Version: {version}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\nInstalled-Size: {kibibytes}\n"
+            "Version: {version}\nArchitecture: {architecture}\nMaintainer: {maintainer}\nInstalled-Size: {kibibytes}\n"
         )
+    }
+}
+
+/// The publisher of the packages, from `DEBEMAIL` as in Debian's own tools.
+fn maintainer() -> String {
+    format_maintainer(&std::env::var("DEBEMAIL").unwrap_or_default())
+}
+
+fn format_maintainer(email: &str) -> String {
+    match email.trim() {
+        "" => "Holdfast <holdfast@localhost>".to_owned(),
+        with_name if with_name.ends_with('>') => with_name.to_owned(),
+        address => format!("Holdfast <{address}>"),
     }
 }
 
@@ -123,8 +135,9 @@ pub(super) fn changelog(version: &str) -> String {
     let time = super::build_time();
     let timestamp = jiff::Timestamp::from_second(time.cast_signed()).unwrap_or(jiff::Timestamp::MAX);
     let date = timestamp.strftime("%a, %d %b %Y %H:%M:%S +0000");
+    let maintainer = maintainer();
     format!(
-        "holdfast ({version}) unstable; urgency=medium\n\n  * Built from the source of {}; see CHANGELOG.md there for the changes.\n\n -- {MAINTAINER}  {date}\n",
+        "holdfast ({version}) unstable; urgency=medium\n\n  * Built from the source of {}; see CHANGELOG.md there for the changes.\n\n -- {maintainer}  {date}\n",
         timestamp.strftime("%F"),
     )
 }
@@ -148,6 +161,13 @@ mod tests {
         for name in all {
             assert!(words.contains(&name), "{name}");
         }
+    }
+
+    #[test]
+    fn maintainer_always_has_a_name_and_an_address() {
+        assert_eq!(format_maintainer(""), "Holdfast <holdfast@localhost>");
+        assert_eq!(format_maintainer("ops@example.org\n"), "Holdfast <ops@example.org>");
+        assert_eq!(format_maintainer("Ops <ops@example.org>"), "Ops <ops@example.org>");
     }
 
     #[test]
