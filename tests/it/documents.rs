@@ -1,6 +1,6 @@
 //! Checks the documentation: commands, settings, flags, links and names in README and docs must exist.
 //!
-//! Commands are in blocks of type `sh`. Those in the lists below are executed, in a temporary
+//! Commands are in blocks of type `sh` and `console`. Those in the lists below are executed, in a temporary
 //! directory and on a separate member. For all others, the program, its subcommands and its flags are looked up in the
 //! output of `--help`. Blocks of type `toml` are host configurations, which `provision render` must accept.
 
@@ -95,11 +95,14 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     ".",
     "apt",
     "cat",
+    "chmod",
     "cloud-localds",
     "curl",
     "echo",
     "export",
     "firewall-cmd",
+    "gpg",
+    "gpgv",
     "journalctl",
     "kubeadm",
     "networkctl",
@@ -125,14 +128,20 @@ fn pages() -> Vec<Page> {
     paths.iter().map(|path| Page::read(&top, path)).collect()
 }
 
-const TOP_PAGES: [&str; 4] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md"];
+const TOP_PAGES: [&str; 5] = [
+    "README.md",
+    "CONTRIBUTING.md",
+    "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "SECURITY.md",
+];
 
 /// Every command in the documentation, from code blocks and inline code, with its location.
 fn all_commands(pages: &[Page]) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for page in pages {
         let path = page.path.display();
-        for block in page.blocks.iter().filter(|block| block.language == "sh") {
+        for block in &page.blocks {
             let found = commands(block).into_iter();
             all.extend(found.map(|(line, command)| (format!("{path}:{line}"), command)));
         }
@@ -455,7 +464,7 @@ fn documented_configurations_are_accepted() {
                 .next()
                 .is_some_and(|line| line.ends_with("/image.toml"))
             {
-                // provision/tests/bake-own-image bakes it.
+                // provision/tests/images/bake-own-image bakes it.
                 continue;
             }
             if block.text.contains("[[hosts]]") {
@@ -511,7 +520,7 @@ fn block_in_a_list_item_is_found_without_the_indentation_of_its_fence() {
 fn every_code_block_has_a_known_language() {
     for page in pages() {
         for block in &page.blocks {
-            let known = ["sh", "toml", "yaml", "ini", "text"].contains(&&block.language[..]);
+            let known = ["sh", "console", "toml", "yaml", "ini", "text"].contains(&&block.language[..]);
             let location = format!("{}:{}", page.path.display(), block.line);
             assert!(known, "{location}: a block of {:?}", block.language);
         }

@@ -104,6 +104,13 @@ pub fn commands(block: &Block) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut begun: Option<(usize, String)> = None;
     for (number, line) in (block.line..).zip(block.text.lines()) {
+        let line = match (block.language.as_str(), line.strip_prefix("$ ")) {
+            ("sh", _) => line,
+            // The lines without a prompt are output.
+            ("console", Some(after_prompt)) => after_prompt,
+            _ => continue,
+        };
+
         let (at, mut command) = begun.take().unwrap_or((number, String::new()));
         match line.strip_suffix('\\') {
             Some(part) => {

@@ -1,0 +1,49 @@
+# Builds the signed directory of a release for its tag. CONTRIBUTING.md lists what the environment `release` must have.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+
+permissions:
+  contents: read
+
+jobs:
+  site:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    environment: release
+    # The container image gets the libraries of Debian 12. The base system of the VM images needs mounts.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    env:
+      # rust-toolchain.toml would select the newest release.
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Import the signing key
+        env:
+          SECRET_KEY: ${{ secrets.RELEASE_SECRET_KEY }}
+        run: printf '%s\n' "${SECRET_KEY:?set the secret RELEASE_SECRET_KEY}" | gpg --batch --import
+      - name: Build and sign
+        env:
+          KEY: ${{ vars.RELEASE_KEY }}
+          URL: ${{ vars.RELEASE_URL }}
+          DEBEMAIL: ${{ vars.RELEASE_EMAIL }}
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          make site KEY="$KEY" URL="$URL"
+      - name: Keep the directory
+        uses: actions/upload-artifact@v4
+        with:
+          name: site
+          path: target/site
+          if-no-files-found: error
+          compression-level: 0
