@@ -8,7 +8,7 @@ use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CLIENT_HTTP_URLS, MemberId, Spec};
 use crate::setup::adopt::{
     Dependents, Derived, EtcdServer, FileToCopy, RunningEtcd, Settings, Supervisor, effective_settings,
-    tmpfiles_problem,
+    find_nested_data, tmpfiles_problem,
 };
 use crate::setup::server_check;
 
@@ -137,6 +137,18 @@ fn check_directories(spec: &Spec, others: &[&EtcdServer]) -> Result<(), CommandE
                 "name the real directory in etcd's settings, and restart etcd",
             )));
         }
+    }
+
+    // A stopped etcd has no process, so only its files show it.
+    let wal_dir = spec.wal_dir.as_ref().map(|dir| dir.as_path());
+    if let Some(nested) = find_nested_data(spec.data_dir.as_path(), wal_dir)? {
+        let cause = format!(
+            "{} is inside its directory, and has the data of another etcd, which would lose access to it",
+            nested.display()
+        );
+        return Err(CommandError::refused(cause).hint(Hint::text(
+            "move that data to a directory of its own, even if it is only an old copy",
+        )));
     }
     Ok(())
 }
