@@ -13,6 +13,7 @@ use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 
 const DIFFERENT: &str = "the members began from different data";
+const URGENT_SCRUB: &str = "urgent scrub to confirm the restored data";
 
 /// Three stopped members without data, and a backup with one key.
 async fn lost_cluster() -> (Cluster, String) {
@@ -126,7 +127,7 @@ async fn members_of_unknown_origin_do_not_make_a_restored_one_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn difference_after_a_confirmed_restore_is_damage() {
+async fn restore_is_confirmed_urgently_and_a_later_difference_is_damage() {
     let (mut cluster, backup) = lost_cluster().await;
     let members = &mut cluster.members;
     for member in members.iter() {
@@ -135,10 +136,13 @@ async fn difference_after_a_confirmed_restore_is_damage() {
     let offset = members[0].log().len();
     start(members).await;
     members[0].wait_for_log_line("found no damage", offset).await;
+    assert_contains(&members[0].log(), URGENT_SCRUB);
 
     members[0].kill_process();
+    let offset = members[0].log().len();
     flip(&members[0].dir().database(), "from-the-backup", Bit::InText);
     members[0].launch();
     assert_eq!(members[0].wait_for_exit(60).code(), Some(3));
     assert_contains(&members[0].log(), "this member is damaged");
+    assert!(!members[0].log()[offset..].contains(URGENT_SCRUB));
 }

@@ -29,7 +29,8 @@ const START_DELAY: Duration = Duration::from_secs(10);
 /// of a voter starts it at once.
 const RETRY_UNCONFIRMED: Duration = Duration::from_secs(3600);
 const RETRY_DISPUTED: Duration = Duration::from_secs(30);
-/// The pause after a step, as a multiple of its duration: normally, and when damage is suspected.
+/// The pause after a step, as a multiple of its duration: normally, and when damage is suspected or a restore is
+/// unconfirmed.
 const PAUSE_FACTOR: u32 = 200;
 const URGENT_PAUSE_FACTOR: u32 = 3;
 /// How often a compaction's hash is requested from members that may still be compacting, and at which interval.
@@ -65,7 +66,10 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
                 () = new_copy(&member) => {}
                 () = returning_voter => {}
             }
-            (clock::monotonic(), scrub(&member, interval, PAUSE_FACTOR).await)
+            (
+                clock::monotonic(),
+                scrub(&member, interval, scheduled_pause_factor(&member)).await,
+            )
         };
         let suspicion = async {
             tokio::select! {
@@ -115,6 +119,19 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
                 return std::future::pending().await;
             }
         };
+    }
+}
+
+/// Until a restore is confirmed, damage looks like a restore from another file, and is not repaired. At the normal pace,
+/// that could last for half of the interval.
+fn scheduled_pause_factor(member: &LocalMember) -> u32 {
+    // A disputed scrub is repeated until it is decided, which at the urgent pace would be a constant load.
+    let is_disputed = member.scrub.damage.load().is_some();
+    if member.scrub.origin.is_unconfirmed_restore() && !is_disputed {
+        tracing::info!("starting an urgent scrub to confirm the restored data");
+        URGENT_PAUSE_FACTOR
+    } else {
+        PAUSE_FACTOR
     }
 }
 
