@@ -20,8 +20,7 @@ $(if $(filter debug release published,$(BUILD)),,$(error BUILD is release, debug
 PROGRAMS := $(CARGO_TARGET_DIR)/$(BUILD)
 ifeq ($(BUILD),published)
 PROGRAMS := target/published/usr/bin
-# For the container tests, and for the drivers of the suites.
-export RELEASE_DIR := $(CURDIR)/target/dist
+# The server that the Rust tests start.
 export HOLDFAST_BIN := $(CURDIR)/$(PROGRAMS)/holdfast
 endif
 # PGO=yes builds the server with profile-guided optimisation.
@@ -45,10 +44,9 @@ IMAGE := $(IMAGES)/holdfast-single.qcow2
 CLUSTER_IMAGE := $(IMAGES)/holdfast-cluster.qcow2
 # The etcd that the tests of hosts and images run.
 ETCD_RELEASE ?= 3.7
-ETCD_DIR := target/etcd/$(ETCD_RELEASE)
-IMAGE_TEST := $(PROVISION) image test --etcdctl $(ETCD_DIR)/etcdctl
-# Fails a test whose host or guest hangs. Container tests also have a timeout for each step.
-WITH_TIMEOUT := tests/tools/with-timeout
+SUITES ?= common,e2e,kubernetes
+KUBERNETES ?= $(shell paste --serial --delimiters=, tests/kubernetes/releases)
+comma := ,
 # TESTS="watch:: lease::" selects tests by parts of their names. LIST=yes only prints the names.
 ARTIFACTS := $(CARGO_TARGET_DIR)/test-artifacts.json
 RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(filter yes,$(LIST)),--list)
@@ -70,6 +68,10 @@ ARCH := $(HOST_ARCH)
 PORTABLE := $(if $(filter release,$(BUILD)),yes,no)
 DIST_TARGET_DIR := $(CARGO_TARGET_DIR)$(if $(filter-out no,$(PORTABLE)),/portable/$(HOST_ARCH))
 WITH_DIST_TOOLCHAIN := $(if $(filter-out no,$(PORTABLE)),packaging/tools/with-toolchain $(HOST_ARCH))
+# $(call stamp,DIRECTORY) records how its files were built, for tests/tools/is-current. Make expands a whole recipe before
+# it runs the first line, so the hash is that of the sources before the build.
+stamp = echo '$(shell tests/tools/hash-product 2>/dev/null) BUILD=$(BUILD) PGO=$(PGO) PORTABLE=$(PORTABLE)' | \
+    cat - $(1)/SHA256SUMS >$(1).stamp
 
 # In .ci/run, the build itself runs clippy and rustdoc.
 BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
@@ -97,6 +99,10 @@ container: programs ## Build the container image, an OCI archive: target/oci
 .PHONY: image
 image: programs-and-base ## Bake the single-node image: target/images/holdfast-single.qcow2
 	@$(PROVISION) image build --image images/single $(BAKE)
+
+.PHONY: site
+site: ## Build the signed directory to publish: make site KEY=FINGERPRINT URL=https://...; target/site
+	@packaging/tools/build-site --key '$(KEY)' --url '$(URL)'
 
 # $(call mention-optimised,TARGET)
 mention-optimised = $(if $(filter debug,$(QUICK_BUILD)),printf '%s\n' '' \
@@ -165,6 +171,7 @@ native-dist: PROVISION := $(DIST_TARGET_DIR)/$(BUILD)/provision
 native-dist:
 	@$(WITH_DIST_TOOLCHAIN) $(MAKE) CARGO_TARGET_DIR=$(DIST_TARGET_DIR) PGO=$(or $(PGO),$(if $(filter release,$(BUILD)),yes,no)) programs
 	@$(call package,release,target/dist)
+	@$(call stamp,target/dist)
 
 # Without PGO, whose training would run under emulation. The provisioner and the builder of this machine pack the files.
 .PHONY: cross-dist
@@ -175,6 +182,7 @@ cross-dist:
 	packaging/tools/with-toolchain $(ARCH) env $(CARGO_BUILD_$(BUILD)) --bin holdfast --bin provision --bin provision-image
 	$(WITH_DIST_TOOLCHAIN) env $(CARGO_BUILD_$(BUILD)) --bin provision --bin provision-image
 	@$(call package,release,target/dist-$(ARCH))
+	@$(call stamp,target/dist-$(ARCH))
 
 .PHONY: release-pgo
 release-pgo: ## Build the binaries and the Debian packages with PGO; PGO=yes does this for other targets
@@ -214,83 +222,11 @@ image-inputs: PACKAGE_SET := inputs
 image-inputs: programs-and-base ## Prepare everything that `packer build packer/image` needs
 	@$(PROVISION) image inputs --image images/single $(BAKE)
 
-.PHONY: test-image
-test-image: etcd-release ## Boot the baked image and test it; reports are in target/image-test
-	@$(WITH_TIMEOUT) 45m $(IMAGE_TEST) $(IMAGE)
-
-.PHONY: test-image-own
-test-image-own: deps-bake etcd-release ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
-	@$(WITH_TIMEOUT) 40m provision/tests/images/bake-own-image $(IMAGES)/bake target/image-own
-	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) target/image-own/out/company-etcd.qcow2 \
-		--image "target/image-own/our image" --work target/image-own/test
-
-.PHONY: test-image-raw
-test-image-raw: image-raw ## Check that the qcow2 and raw images have the same content
-	@qemu-img compare $(IMAGE) $(IMAGE:.qcow2=.raw)
-
-.PHONY: test-image-platforms
-test-image-platforms: deps-platforms image-formats ## Boot the image with every disk controller, network card, file format and kind of seed
-	@$(WITH_TIMEOUT) 90m provision/tests/images/boot-on-platforms $(IMAGE) target/image-platforms
-
-.PHONY: test-image-cluster
-test-image-cluster: image-cluster etcd-release ## Boot a cluster from the cluster image (20 minutes without KVM)
-	@$(WITH_TIMEOUT) 60m $(IMAGE_TEST) $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
-
 .PHONY: image-on-debian-12
 image-on-debian-12: deps-bake
 	@mkdir -p target/image-update/debian-12
 	@printf '%s\n' 'name = "older"' 'like = "cluster"' 'system = "debian-12"' >target/image-update/debian-12/image.toml
 	@$(PROVISION) image build --image target/image-update/debian-12 --out target/image-update --holdfast $(PROGRAMS)/holdfast
-
-.PHONY: test-image-update
-test-image-update: image-on-debian-12 ## After `make image-cluster`, bake it on Debian 12 too, and move three VMs from that image to the default one
-	@$(WITH_TIMEOUT) 60m provision/tests/images/replace-image $(PROGRAMS) target/image-update/older.qcow2 $(CLUSTER_IMAGE) \
-	    target/image-update/$(SCENARIO)
-
-.PHONY: test-reproducible
-test-reproducible: image ## Bake the single-node image and its base again, and check that the files are identical
-	rm -rf target/reproducible
-	@$(PROVISION) image build --image images/single --holdfast $(PROGRAMS)/holdfast \
-	    --out target/reproducible --cache target/reproducible/cache
-	@$(PROVISION) image diff $(IMAGES)/debian-13-base.qcow2 target/reproducible/debian-13-base.qcow2
-	@$(PROVISION) image diff $(IMAGE) target/reproducible/holdfast-single.qcow2
-
-.PHONY: test-host
-test-host: programs ## Set up a host in a container with systemd: SUITE=bookworm, trixie, jammy or noble
-	$(WITH_TIMEOUT) 60m provision/tests/hosts/bootstrap $(PROVISION) $(PROGRAMS)/holdfast target/container
-
-.PHONY: test-other-host
-test-other-host: programs ## Like `make test-host`, on another release (default: trixie)
-	@SUITE=$${SUITE:-trixie} $(MAKE) test-host
-
-.PHONY: test-clusters
-test-clusters: programs etcd-release ## Set up clusters in containers, and adopt an etcd cluster
-	@$(WITH_TIMEOUT) 60m provision/tests/clusters/chains $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
-
-.PHONY: test-deploy
-test-deploy: programs etcd-release ## Deploy, change and repair a cluster over ssh, in containers
-	$(CARGO_BUILD_debug) --example s3_server
-	@S3_SERVER=$(CARGO_TARGET_DIR)/debug/examples/s3_server $(WITH_TIMEOUT) 60m provision/tests/deploy/chains $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcd target/container
-
-.PHONY: test-adoption
-test-adoption: programs etcd-stable ## Adopt common etcd installations, and hand them back
-	@$(WITH_TIMEOUT) 60m provision/tests/hosts/adopt $(PROVISION) $(PROGRAMS)/holdfast target/etcd target/container
-
-.PHONY: test-cuts
-test-cuts: programs ## Kill provision commands at random system calls, and check that they resume
-	@$(WITH_TIMEOUT) 60m provision/tests/hosts/interrupt $(PROVISION) $(PROGRAMS)/holdfast target/container
-
-.PHONY: test-deb
-test-deb: programs ## Install, upgrade, remove and purge the packages in a container with systemd
-	@$(WITH_TIMEOUT) 60m provision/tests/packages/deb $(PROVISION) $(PROGRAMS)/holdfast target/container
-
-.PHONY: test-reload
-test-reload: programs ## Set up a host with Ansible, and change it with systemctl reload, in a container
-	@$(WITH_TIMEOUT) 30m provision/tests/hosts/reload $(PROVISION) $(PROGRAMS)/holdfast target/container
-
-.PHONY: test-container
-test-container: programs etcd-release kubeadm ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
-	@$(WITH_TIMEOUT) 30m provision/tests/packages/container-image $(PROVISION) $(PROGRAMS)/holdfast $(ETCD_DIR)/etcdctl
 
 ##@ Code
 
@@ -337,9 +273,13 @@ binaries: compiler
 all-binaries: binaries
 	@$(CARGO) build --workspace --tests --bins --examples
 
-.PHONY: drivers
+.PHONY: drivers runner s3-server
 drivers: $(filter published,$(BUILD))
 	$(CARGO_BUILD_debug) --bin holdfast --bin suites --bin kubernetes
+runner: compiler
+	@$(CARGO_BUILD_debug) --bin test-runner
+s3-server:
+	$(CARGO_BUILD_debug) --example s3_server
 
 .PHONY: fmt
 fmt: ## Check the formatting of the code
@@ -370,73 +310,11 @@ durations: binaries ## Copy the results of the last `make test` and `make test-a
 manual: binaries ## Regenerate the generated pages in docs/reference
 	UPDATE_GOLDEN=1 tests/tools/cargo-test-named --workspace --lib --test it -- generated_reference_pages_are_current
 
-.PHONY: test-code
-test-code: binaries ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files
-	@$(RUNNER) release --all-tiers --rust-only $(TESTS)
-
-SUITES ?= common,e2e,kubernetes
-comma := ,
-
-.PHONY: test-suites
-test-suites: etcd-stable drivers suites ## Run the etcd and Kubernetes suites against holdfast: SUITES=common,e2e,kubernetes TESTS=Lease SHARD=1/3
-	$(CARGO_TARGET_DIR)/debug/suites --suites $(SUITES) $(if $(SHARD),--shard $(SHARD)) $(TESTS)
-
-.PHONY: test-selected-suites
-test-selected-suites: etcd-stable drivers suites ## Run only the tests listed in tests/suites/selection
-	$(CARGO_TARGET_DIR)/debug/suites --suites $(SUITES) --selection tests/suites/selection --limit 300 --limit-of-all 1800
-
-.PHONY: suites
-suites:
-	@tests/tools/build-suites $(subst $(comma), ,$(SUITES))
-
-ROBUSTNESS := tests/tools/run-robustness $(or $(HOLDFAST_BIN),$(CARGO_TARGET_DIR)/debug/holdfast)
-
-.PHONY: test-robustness
-test-robustness: etcd-stable drivers robustness ## Run etcd's robustness suite, one scenario for each fault: FAULTS=Kill ROUNDS=5 SEED=1
-	$(ROBUSTNESS) -mixed -faults '$(FAULTS)' -rounds $(or $(ROUNDS),1) -seed $(or $(SEED),$$RANDOM)
-
-.PHONY: test-selected-robustness
-test-selected-robustness: etcd-stable drivers robustness
-	$(WITH_TIMEOUT) 20m $(ROBUSTNESS) -faults '^(Grow|GrowAndShrink|KillLeader|KillAll)$$' -light
-
-.PHONY: robustness
-robustness:
-	@tests/tools/build-suites robustness
-
-NEWEST_KUBERNETES := 1.37.3
-PREVIOUS_KUBERNETES := 1.36.8
-KUBERNETES ?= $(NEWEST_KUBERNETES),$(PREVIOUS_KUBERNETES)
-
-.PHONY: test-kubernetes
-test-kubernetes: etcd-stable drivers kube-apiserver ## Run kube-apiserver on one and three members under faults; its first build is slow
-	$(CARGO_TARGET_DIR)/debug/kubernetes --releases $(KUBERNETES)
-
-.PHONY: kube-apiserver
-kube-apiserver:
-	@for release in $(subst $(comma), ,$(KUBERNETES)); do tests/tools/build-kubernetes $$release; done
-
 .PHONY: bench-kubernetes
 bench-kubernetes: etcd-stable drivers release ## Compare CPU time with etcd's under the newest kube-apiserver
 	@tests/tools/build-kubernetes $(firstword $(subst $(comma), ,$(KUBERNETES)))
 	HOLDFAST_BIN=$(abspath $(CARGO_TARGET_DIR)/release/holdfast) $(CARGO_TARGET_DIR)/debug/kubernetes \
 	    --releases $(firstword $(subst $(comma), ,$(KUBERNETES))) --seconds 20 --compare 3
-
-.PHONY: fuzz
-fuzz: ## Feed random bytes to every decoder, for FUZZ_SECONDS (default 600)
-	FUZZ_SECONDS=$${FUZZ_SECONDS:-600} FUZZ_SEED=$${FUZZ_SEED:-$$RANDOM} cargo test --release -p holdfast --test fuzz
-
-.PHONY: soak
-soak: etcd-stable ## Run the power loss, fault injection and random request tests for SOAK_SECONDS each (default 3600)
-	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    tests/tools/cargo-test-named --release -p storage --test it -- --nocapture a_crash_at_any_call
-	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    tests/tools/cargo-test-named --release -p storage --lib -- --nocapture synced_records_survive_a_crash
-	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    tests/tools/cargo-test-named --release -p simulator -- --nocapture invariants_hold_under_random_faults
-	TROUBLE_SECONDS=$${SOAK_SECONDS:-3600} TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    tests/tools/cargo-test-named --workspace --test it -- --nocapture _consistent_under_
-	TEST_WORLDS=$$(($${SOAK_SECONDS:-3600} / 10 + 1)) TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    tests/tools/cargo-test-named --workspace --test it -- --nocapture random_requests_match_etcd
 
 .PHONY: bench-all
 bench-all: bench ## Also benchmark failovers, large histories and a cluster with 16 GiB; takes hours, and 55 GB of disk
@@ -492,6 +370,14 @@ clients: ## Install the clients that tests run, from PyPI and npm: target/client
 .PHONY: grpc-clients
 grpc-clients: ## Build h2spec and the Go and Java gRPC clients for the long tests: target/grpc-clients
 	@tests/tools/install-grpc-clients
+
+.PHONY: suites robustness kube-apiserver
+suites:
+	@tests/tools/build-suites $(subst $(comma), ,$(SUITES))
+robustness:
+	@tests/tools/build-suites robustness
+kube-apiserver:
+	@for release in $(subst $(comma), ,$(KUBERNETES)); do tests/tools/build-kubernetes $$release; done
 
 include tests/aliases.mk
 

@@ -209,26 +209,31 @@ fn provision_has_few_strings_as_errors() {
 #[test]
 fn every_chain_of_container_scenarios_has_a_job() {
     let jobs = read(Path::new("tests/jobs.toml"));
-    for (script, target) in [("cluster", "test-clusters"), ("deploy", "test-deploy")] {
-        let script = read(Path::new(&format!("provision/tests/{script}-in-containers")));
+    for path in ["provision/tests/clusters/chains", "provision/tests/deploy/chains"] {
+        let entries: String = jobs.split("[[job]]").filter(|entry| entry.contains(path)).collect();
+        let script = read(Path::new(path));
         let chains: Vec<&str> = script
             .lines()
             .filter_map(|line| line.strip_prefix("chain ")?.split(' ').next())
             .collect();
         assert!(chains.len() > 1, "the chains were not found");
         for chain in chains {
-            let command = format!("{target} CHAIN={chain}\"");
-            assert!(jobs.contains(&command), "no job runs {command}");
+            let variable = format!("CHAIN={chain}\"");
+            assert!(entries.contains(&variable), "no job runs the chain {chain} of {path}");
         }
     }
 }
 
 #[test]
 fn every_command_block_of_the_readme_has_a_job() {
-    let jobs = read(Path::new("tests/jobs.toml"));
-    for block in read(Path::new("README.md")).split("```sh\n").skip(1) {
-        let first = block.split(['#', '\n']).next().expect("a command").trim();
-        assert!(jobs.contains(&format!("'{first}'")), "no job runs {first}");
+    // These files name a block by the start of its first command, in single quotes.
+    let callers = read(Path::new("tests/jobs.toml")) + &read(Path::new("provision/tests/deploy/readme.bash"));
+    let readme = read(Path::new("README.md")).replace("```console\n$ ", "```sh\n");
+    for block in readme.split("```sh\n").skip(1) {
+        let first = block.lines().next().expect("a command");
+        let words: Vec<&str> = first.split(' ').collect();
+        let mut starts = (1..=words.len()).map(|count| format!("'{}'", words[..count].join(" ")));
+        assert!(starts.any(|start| callers.contains(&start)), "no job runs {first}");
     }
 }
 

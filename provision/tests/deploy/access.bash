@@ -17,7 +17,7 @@ read = ["/shared/"]
 write = ["/web/"]
 budget = "1MiB"
 CONFIG
-    install -m 0755 "$(dirname "$ETCD")/etcdctl" "$WORK/operator/usr/bin/etcdctl"
+    install -m 0755 "$ETCD_DIR/etcdctl" "$WORK/operator/usr/bin/etcdctl"
     operate 0 "enable authentication" "provision deploy cluster.toml"
     install_web
 }

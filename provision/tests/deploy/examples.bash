@@ -20,7 +20,7 @@ mask_output() {
 # The output may have further lines, such as progress, and warnings about the machine that runs the test.
 matches_example() {
     local page example line rest
-    page=$(dirname "$0")/../../../docs/guides/$1
+    page=$TOP/docs/guides/$1
     example=$(sed -n "/^<!-- example: $2 -->\$/,/^\`\`\`\$/p" "$page" | sed '1,/^```text$/d;/^```$/d;/^…$/d;/^$/d' | mask_output)
     [ -n "$example" ] || fail "$1 has no example $2"
     rest=$'\n'$(mask_output <<<"$OUTPUT")$'\n'

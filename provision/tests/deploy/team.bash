@@ -2,7 +2,7 @@
 # The scenarios of deploy/chains in which two operators and a CI job share a cluster. The first operator works in
 # the home directory, the colleague in colleague/, and the job in a new job/ each time.
 
-TEAM_GUIDE=$(dirname "$0")/../../../docs/guides/teams.md
+TEAM_GUIDE=$TOP/docs/guides/teams.md
 
 # check_out DIR [FILE...]: a fresh checkout, which has the first operator's cluster.toml and no secrets.
 check_out() {
@@ -23,7 +23,7 @@ follow_guide() {
 
 colleague_and_job_need_only_the_file() {
     deploy_with_bucket credential:s3
-    install -m 0755 "$(dirname "$ETCD")/etcdctl" "$WORK/operator/usr/bin/etcdctl"
+    install -m 0755 "$ETCD_DIR/etcdctl" "$WORK/operator/usr/bin/etcdctl"
     check_out colleague
     follow_guide colleague colleague
     cmp "$HOME_DIR"/{.,colleague}/cluster.secrets/ca.key || fail "the colleague has no copy of the CA"

@@ -1,6 +1,7 @@
 # Shared functions of the tests with several hosts, to be sourced: chains of scenarios, a network with DNS, and a client.
-# The script sets NETWORK (the first three bytes of all addresses) and ETCD, and defines `address NODE`.
+# The script sets NETWORK (the first three bytes of all addresses), and defines `address NODE`.
 
+# shellcheck source=provision/tests/lib/container.bash
 . "$(dirname "${BASH_SOURCE[0]}")/container.bash"
 
 DOMAIN=kv.test
@@ -104,7 +105,7 @@ as_client() {
 
 # enable_authentication URL [USER...]: as docs/guides/authentication.md does. The users get the role root, too.
 enable_authentication() {
-    local etcdctl=(as_client "$1" "$(dirname "$ETCD")/etcdctl") user
+    local etcdctl=(as_client "$1" "$ETCD_DIR/etcdctl") user
     "${etcdctl[@]}" role add root >/dev/null
     for user in root "${@:2}"; do
         "${etcdctl[@]}" user add "$user" --no-password >/dev/null

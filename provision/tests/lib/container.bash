@@ -40,6 +40,8 @@ REBOOT_STATUS=133
 # The pids of the shell that runs nspawn and of the first process in the container, by the container's name.
 declare -A NSPAWN LEADER
 
+. "$(dirname "${BASH_SOURCE[0]}")/../../../tests/tools/build.bash"
+# shellcheck source=provision/tests/lib/os-updates.bash
 . "$(dirname "${BASH_SOURCE[0]}")/os-updates.bash"
 
 fail() {
@@ -130,9 +132,9 @@ ubuntu_keyring() {
     echo "$1/ubuntu.gpg"
 }
 
-# make_tar [DIR]: the system of all containers, cached in the directory. Its name changes with the lists of packages.
+# make_tar: the system of all containers, which is cached. Its name changes with the lists of packages.
 make_tar() {
-    local folder=${1:-${XDG_CACHE_HOME:-/var/cache}/holdfast-tests} mirror options=() line package
+    local folder=$TOP/target/container mirror options=() line package
     TAR=$folder/container-$SUITE-$(sha256sum <<<"$PACKAGES ${OPTIONAL_PACKAGES[*]}" | cut -c -8).tar
     mkdir -p "$folder"
     # The lock makes parallel tests build it only once.
@@ -148,7 +150,7 @@ make_tar() {
         options=("--components=main,universe" "--keyring=$(ubuntu_keyring "$folder")")
         ;;
     *)
-        mirror=$("$(dirname "$0")/../../../packaging/tools/debian-mirror")
+        mirror=$("$TOP/packaging/tools/debian-mirror")
         # On Ubuntu, apt knows no keys of Debian.
         options=("--keyring=/usr/share/keyrings/debian-archive-keyring.gpg")
         ;;
@@ -233,12 +235,13 @@ make_tree() {
     printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$1" >"$tree/etc/hosts"
 }
 
-# make_host DIR [PACKAGE...]: prepares a test with a single host.
+# make_host [PACKAGE...]: prepares a test with a single host.
+# shellcheck disable=SC2120 # Most tests need no packages.
 make_host() {
     require chroot coreutils
     make_work_dir
-    make_tar "$1"
-    make_template "${@:2}"
+    make_tar
+    make_template "$@"
     make_tree container
     # shellcheck disable=SC2034 # for the tests
     TREE=$WORK/container
@@ -458,7 +461,7 @@ expect_refusal_without_data() {
 
 # previous_package: prints the path of the previous release's package.
 previous_package() {
-    compgen -G "$(dirname "$0")/../../../target/previous-release/deb/holdfast_*.deb" ||
+    compgen -G "$TOP/target/previous-release/deb/holdfast_*.deb" ||
         fail "the previous release is missing; run tests/tools/build-previous-release"
 }
 

@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use serde::Deserialize;
 
 use crate::Result;
+use crate::commands::CommandEntry;
 use crate::results::Cost;
 use crate::rust_tests::{self, RustTest};
 use crate::table::Table;
@@ -56,6 +57,8 @@ pub(crate) struct Job {
     /// No other job runs beside this one.
     pub(crate) is_exclusive: bool,
     pub(crate) timeout: Duration,
+    /// The declared time on a fresh machine; zero for a job that caches do not make faster.
+    pub(crate) cold_time: Duration,
     pub(crate) estimate: Cost,
 }
 
@@ -78,9 +81,9 @@ impl Job {
 struct JobsFile {
     rust: RustSettings,
     #[serde(default)]
-    setup: Vec<ShellJob>,
+    setup: Vec<CommandEntry>,
     #[serde(default)]
-    job: Vec<ShellJob>,
+    job: Vec<CommandEntry>,
 }
 
 #[derive(Deserialize)]
@@ -102,28 +105,22 @@ struct RustGroup {
     tests: Vec<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ShellJob {
-    name: String,
-    tier: Option<Tier>,
-    command: String,
-    timeout_minutes: f64,
-    #[serde(default)]
-    needs: Vec<String>,
-    #[serde(default)]
-    exclusive: bool,
-}
-
 /// Returns the jobs, each after the setups that it needs. `tier` is that of the run.
 pub(crate) fn load(artifacts: &Path, table: &Table, tier: Tier) -> Result<Vec<Job>> {
     let tests = rust_tests::list(artifacts)?;
-    let text = fs::read_to_string(JOBS_FILE).map_err(|error| format!("{JOBS_FILE}: {error}"))?;
-    let mut jobs = parse(&text, tests).map_err(|error| format!("{JOBS_FILE}: {error}"))?;
+    let mut jobs = parse_file(|text| parse(text, tests))?;
     for job in &mut jobs {
-        if let Some(cost) = table.cost(&job.name) {
-            job.estimate = cost;
+        // The runner cannot see whether a run found its work in the caches of apt, Go or Cargo. So a measurement never
+        // lowers the estimate below the declared time.
+        if let Some(measured) = table.cost(&job.name) {
+            let was_warm = measured.wall < job.cold_time.as_secs_f64();
+            job.estimate = if was_warm {
+                Cost::busy_for(job.cold_time)
+            } else {
+                measured
+            };
         }
+
         // `make test` installs nothing: its tests leave out the parts that have prerequisites.
         if tier == Tier::Quick && job.is_rust_test() {
             job.needs.clear();
@@ -132,19 +129,32 @@ pub(crate) fn load(artifacts: &Path, table: &Table, tier: Tier) -> Result<Vec<Jo
     Ok(jobs)
 }
 
+/// Returns the job of a make target, and all setups. The Rust tests need not be built for this.
+pub(crate) fn load_alias(name: &str) -> Result<(Job, Vec<Job>)> {
+    parse_file(|text| {
+        let file: JobsFile = toml::from_str(text)?;
+        let mut jobs = file.setups()?;
+        jobs.extend(file.job.iter().filter_map(CommandEntry::alias));
+        check_names(&jobs)?;
+
+        let (setups, aliases): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(|job| job.kind == Kind::Setup);
+        let alias = aliases.into_iter().find(|alias| alias.name == name);
+        Ok((alias.ok_or_else(|| format!("no job has the alias {name}"))?, setups))
+    })
+}
+
+fn parse_file<T>(parser: impl FnOnce(&str) -> Result<T>) -> Result<T> {
+    let text = fs::read_to_string(JOBS_FILE).map_err(|error| format!("{JOBS_FILE}: {error}"))?;
+    parser(&text).map_err(|error| format!("{JOBS_FILE}: {error}").into())
+}
+
 fn parse(text: &str, tests: Vec<RustTest>) -> Result<Vec<Job>> {
     let file: JobsFile = toml::from_str(text)?;
     file.rust.check_groups(&tests)?;
-    let mut jobs = Vec::new();
-    for setup in file.setup {
-        if setup.tier.is_some() {
-            return Err(format!("the setup {} cannot have a tier", setup.name).into());
-        }
-        jobs.push(setup.into_job(Kind::Setup)?);
-    }
-    for job in file.job {
-        let tier = job.tier.ok_or_else(|| format!("{} has no tier", job.name))?;
-        jobs.push(job.into_job(Kind::Command(tier))?);
+
+    let mut jobs = file.setups()?;
+    for entry in &file.job {
+        jobs.extend(entry.tests()?);
     }
     for test in tests {
         jobs.push(file.rust.job_for(test)?);
@@ -153,20 +163,13 @@ fn parse(text: &str, tests: Vec<RustTest>) -> Result<Vec<Job>> {
     Ok(jobs)
 }
 
-impl ShellJob {
-    fn into_job(self, kind: Kind) -> Result<Job> {
-        let timeout = timeout(&self.name, self.timeout_minutes)?;
-        Ok(Job {
-            name: self.name,
-            kind,
-            program: "bash".into(),
-            arguments: vec!["-euo".into(), "pipefail".into(), "-c".into(), self.command],
-            directory: ".".into(),
-            needs: self.needs,
-            is_exclusive: self.exclusive,
-            timeout,
-            estimate: Cost::unknown(timeout),
-        })
+impl JobsFile {
+    fn setups(&self) -> Result<Vec<Job>> {
+        let mut setups = Vec::new();
+        for entry in &self.setup {
+            setups.extend(entry.setups()?);
+        }
+        Ok(setups)
     }
 }
 
@@ -208,9 +211,10 @@ impl RustSettings {
             directory: test.directory,
             needs,
             is_exclusive: false,
+            cold_time: Duration::ZERO,
             estimate: match tier {
                 Tier::Quick | Tier::All => Cost::SHORT_TEST,
-                Tier::Release => Cost::unknown(timeout),
+                Tier::Release => Cost::busy_for(timeout),
             },
         })
     }
@@ -221,7 +225,7 @@ fn covers(entry: &str, test: &str) -> bool {
     entry == test || (entry.ends_with("::") && test.starts_with(entry))
 }
 
-fn timeout(name: &str, minutes: f64) -> Result<Duration> {
+pub(crate) fn timeout(name: &str, minutes: f64) -> Result<Duration> {
     if minutes > TIMEOUT_MINUTES_MAX {
         return Err(format!("{name} has a timeout of more than {TIMEOUT_MINUTES_MAX} minutes; split it").into());
     }

@@ -6,7 +6,9 @@
 
 #![expect(clippy::print_stdout, reason = "the report is this program's output")]
 
+mod alias;
 mod catalog;
+mod commands;
 mod concurrency;
 mod process;
 mod queue;
@@ -60,6 +62,12 @@ struct Options {
     /// Copy the results of the last `make test` and `make test-all` to the table, instead of running anything
     #[arg(long)]
     update_table: bool,
+    /// Run the job with this alias in the terminal, instead of a tier
+    #[arg(long, conflicts_with_all = ["tier", "minutes", "setups_only", "update_table"])]
+    alias: Option<String>,
+    /// Leave out the setups of the alias
+    #[arg(long, requires = "alias")]
+    no_setups: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -71,6 +79,10 @@ async fn main() -> ExitCode {
 }
 
 async fn run(options: &Options) -> Result<ExitCode> {
+    if let Some(name) = &options.alias {
+        return alias::run(name, options);
+    }
+
     let tier = options.selection.tier;
     let (table, sources) = (Table::load()?, Sources::read()?);
     let mut catalog = catalog::load(&options.artifacts, &table, tier)?;

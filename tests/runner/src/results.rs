@@ -61,11 +61,11 @@ impl Cost {
     /// The estimate for a setup that only has to find its work done.
     pub(crate) const REPEATED_SETUP: Cost = Cost { wall: 10.0, cpu: 10.0 };
 
-    /// The estimate for any other job until it has passed once: its timeout is the only known bound.
-    pub(crate) fn unknown(timeout: Duration) -> Cost {
+    /// The estimate for a job without a usable measurement: it keeps one CPU busy for this time.
+    pub(crate) fn busy_for(time: Duration) -> Cost {
         Cost {
-            wall: timeout.as_secs_f64(),
-            cpu: timeout.as_secs_f64(),
+            wall: time.as_secs_f64(),
+            cpu: time.as_secs_f64(),
         }
     }
 }

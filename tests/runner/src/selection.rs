@@ -9,6 +9,7 @@ use crate::table::Table;
 
 #[derive(clap::Args)]
 pub(crate) struct Selection {
+    #[arg(default_value = "quick")]
     pub(crate) tier: Tier,
     /// Run only the tests whose name contains one of these texts, and the setups with such a name, even if they have
     /// passed before

@@ -15,6 +15,7 @@ const VARIABLE_PREFIXES: &[&str] = &[
     "TEST_",
     "SIM_",
     "SCENARIO",
+    "ETCD_RELEASE",
     "SUITE",
     "SHARD",
     "FAULTS",

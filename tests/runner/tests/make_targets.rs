@@ -76,3 +76,61 @@ fn server_and_builder_select_only_the_empty_example() {
         assert!(printed.contains(&expected), "{target}: {printed}");
     }
 }
+
+#[test]
+fn every_alias_has_a_job() {
+    let makefile = std::fs::read_to_string("../aliases.mk").expect("the aliases");
+    let makefile = makefile.replace("\\\n", "");
+    let aliases = makefile.lines().find_map(|line| line.strip_prefix("ALIASES := "));
+    for alias in aliases.expect("a list").split_whitespace() {
+        let output = Command::new(env!("CARGO_BIN_EXE_test-runner"))
+            .args(["--artifacts=/dev/null", "--list", "--alias", alias])
+            .current_dir("../..")
+            .output()
+            .expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
+/// A checkout after `make dist`, whose stand-ins compile nothing and pack one file.
+const BUILT_DIST: &str = r#"
+    program() { printf '#!/bin/sh\n%s\n' "$2" >"$1" && chmod +x "$1"; }
+    mkdir -p docs packaging/tools provision/tests server tests/tools target/dist target/portable/amd64/release
+    for file in Makefile tests/aliases.mk tests/tools/hash-product tests/tools/is-current; do cp "$CHECKOUT/$file" $file; done
+    program packaging/tools/with-toolchain 'eval "$DURING_BUILD"'
+    program target/portable/amd64/release/provision 'cd target/dist && echo >file && sha256sum file >SHA256SUMS'
+    touch server/main.rs
+    git init --quiet && git add server
+    export SOURCE_DATE_EPOCH=0 MAKEFLAGS=HOST_ARCH=amd64
+    make dist
+"#;
+
+#[test]
+fn published_build_is_kept_until_the_product_changes() {
+    prerequisites::require!("git");
+    for (change, expected) in [
+        (
+            "touch docs/testing.md provision/tests/deb server/tests.rs tests/results.tsv",
+            "current",
+        ),
+        ("echo >server/main.rs", "stale"),
+        ("rm server/main.rs", "stale"),
+        ("touch docs/runbook.md", "stale"),
+        ("rm target/dist/file", "stale"),
+        ("make dist PGO=no", "stale"),
+        ("DURING_BUILD='echo >server/main.rs' make dist", "stale"),
+    ] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let script = format!("{BUILT_DIST} {change}; tests/tools/is-current target/dist && echo current || echo stale");
+        let output = Command::new("sh")
+            .args(["-ec", &script])
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").expect("a search path"))
+            .env("CHECKOUT", Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+            .current_dir(dir.path())
+            .output()
+            .expect("it runs");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(printed.lines().last(), Some(expected), "{change}: {output:?}");
+    }
+}

@@ -240,3 +240,66 @@ fn ci_tiers_change_the_table_only_on_request() {
     assert_eq!(checkout.row("bad")[0], "FAILED");
     assert!(!checkout.read(TABLE).contains("removed"));
 }
+
+#[test]
+fn time_of_a_warm_run_is_not_taken_for_a_cold_one() {
+    let table = row("build", "passed", 1, 0) + &row("host", "passed", 1, 60);
+    for (of_setup, of_job, expected) in [
+        ("", "", " 6 min  host"),
+        ("cold_minutes = 3\n", "", " 4 min  host"),
+        ("cold_minutes = 3\n", "cold_minutes = 2\n", " 5 min  host"),
+    ] {
+        let checkout = Checkout::new(&[
+            setup("build", "true") + of_setup,
+            job("host", "release", "true") + "needs = ['build']\n" + of_job,
+        ]);
+        checkout.write(TABLE, &table);
+        let output = checkout.check(&["release", "--minutes=3"], 2, &[]);
+        assert!(output.contains(expected), "{output}");
+    }
+}
+
+const DEPLOY: &str = "
+[[job]]
+command = 'echo ${BUILD:-own} ${CHAIN:-all} | tee -a target/ran; [ ! -e broken ]'
+env = 'BUILD=published CHAIN=guide'
+needs = ['dist']
+exclusive = true
+timeout_minutes = 5
+alias = { name = 'test-deploy', needs = ['etcd'] }
+variants = [{ name = 'guide' }, { name = 'adopt', env = 'CHAIN=adopt', needs = ['etcd'] }]
+";
+
+fn checkout_with_deploy() -> Checkout {
+    Checkout::new(&[
+        setup("dist", "true"),
+        setup("etcd", "[ ! -e offline ]"),
+        DEPLOY.to_owned(),
+    ])
+}
+
+#[test]
+fn variant_adds_its_variables_and_setups() {
+    let checkout = checkout_with_deploy();
+    checkout.check(&["release", "guide"], 0, &["dist", "published guide"]);
+    checkout.check(&["release", "adopt"], 0, &["dist", "etcd", "published adopt"]);
+}
+
+#[test]
+fn alias_shows_the_output_and_records_no_result() {
+    let checkout = checkout_with_deploy();
+    let output = checkout.check(&["--alias=test-deploy"], 0, &["etcd", "own all"]);
+    assert_eq!(output, "own all\n");
+    assert_eq!(checkout.read(TABLE), "");
+    checkout.check(&["--alias=test-deploy", "--no-setups"], 0, &["own all"]);
+}
+
+#[test]
+fn alias_fails_with_its_command_or_setup() {
+    let checkout = checkout_with_deploy();
+    checkout.check(&["--alias=typo"], 2, &[]);
+    checkout.write("broken", "");
+    checkout.check(&["--alias=test-deploy"], 1, &["etcd", "own all"]);
+    checkout.write("offline", "");
+    checkout.check(&["--alias=test-deploy"], 2, &["etcd"]);
+}
