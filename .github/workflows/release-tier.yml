@@ -1,4 +1,5 @@
-# Runs a slice of the release tier each day, and commits its results, from which the next slice continues.
+# Runs a slice of the release tier each day. A cache passes the table of results to the next slice, so the workflow needs no
+# right to push.
 name: Release tier
 
 on:
@@ -17,13 +18,15 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The published files are built on Debian 12. The tests mount file systems and boot containers, and the host checks
-    # need a real file system in /var/tmp.
+    # need a real file system in /var/tmp. Two SDKs of the hosted runner are mounted only to free their disk space.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --init --volume /var/tmp
+      options: --privileged --init --volume /var/tmp --volume /usr/local/lib/android:/unused/android --volume /usr/share/dotnet:/unused/dotnet
     env:
       # rust-toolchain.toml would select the newest release.
       RUSTUP_TOOLCHAIN: "1.95"
+      # An estimate for the builds, toolchains and images of one slice.
+      FREE_GIB_MIN: 25
     steps:
       - uses: actions/checkout@v4
         with:
@@ -35,11 +38,36 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      # A full disk would otherwise show as failures of unrelated jobs, an hour later.
+      - name: Check the disk space
+        run: |
+          rm -rf /unused/android/* /unused/dotnet/*
+          for directory in . /var/tmp; do
+            free=$(df --block-size=1G --output=avail "$directory" | tail -n 1)
+            [ "$free" -ge "$FREE_GIB_MIN" ] || { echo "$directory has $free GiB free; a slice needs $FREE_GIB_MIN"; exit 1; }
+          done
+      # The key includes the committed table, so the slices continue from that one after each change of it.
+      - name: Restore the table of the last slice
+        id: table
+        uses: actions/cache/restore@v4
+        with:
+          path: tests/results.tsv
+          key: results-${{ hashFiles('tests/results.tsv') }}-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: results-${{ hashFiles('tests/results.tsv') }}-
       # Each run starts without a build directory, and needs up to 45 of the minutes for the published build.
       - name: Run a slice
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           make test-release MINUTES=120
+      - name: Save the table for the next slice
+        if: always() && steps.table.outcome == 'success'
+        uses: actions/cache/save@v4
+        with:
+          path: tests/results.tsv
+          key: ${{ steps.table.outputs.cache-primary-key }}
+      - name: Show the disk space that is left
+        if: always()
+        run: df --human-readable . /var/tmp
       - name: Keep the table
         if: always()
         uses: actions/upload-artifact@v4
@@ -52,27 +80,3 @@ jobs:
         with:
           name: test-results
           path: target/test-results
-
-  # A separate job, so that the code which the tests download never has the right to push.
-  commit:
-    needs: slice
-    if: always()
-    runs-on: ubuntu-24.04
-    permissions:
-      contents: write
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0
-      - uses: actions/download-artifact@v4
-        with:
-          name: table
-          path: tests
-      - name: Commit the table
-        run: |
-          git diff --quiet tests/results.tsv && exit
-          git config user.name "github-actions[bot]"
-          git config user.email "41898282+github-actions[bot]@users.noreply.github.com"
-          git commit --message "Record a slice of the release tier" tests/results.tsv
-          git pull --rebase origin "$GITHUB_REF_NAME"
-          git push origin "HEAD:$GITHUB_REF_NAME"
