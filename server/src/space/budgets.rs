@@ -40,6 +40,7 @@ impl Usage {
     fn limit(&self, budget: &PrefixBudget, put: &PutEffect<'_>) -> u64 {
         let with_overrun = |bytes: u64| bytes.saturating_mul(OVERRUN_PERCENT) / 100;
         let initial_bytes = *self.initial_bytes.get_or_init(|| self.bytes());
+
         if put.is_essential || put.is_deletion_mark {
             with_overrun(budget.bytes.max(initial_bytes)) + EXEMPT_BYTES_MAX
         } else if put.is_small {
@@ -51,7 +52,8 @@ impl Usage {
 
     fn is_full(&self, budget: &PrefixBudget) -> bool {
         let room_min = ROOM_BYTES_MIN.min(budget.bytes / 100);
-        self.bytes() + self.refused_bytes.load(Ordering::Relaxed).max(room_min) > budget.bytes
+        let room_needed = self.refused_bytes.load(Ordering::Relaxed).max(room_min);
+        self.bytes() + room_needed > budget.bytes
     }
 }
 
@@ -81,6 +83,8 @@ impl Budgets {
                 puts.iter()
                     .filter(|put| put.added > 0 && put.key.starts_with(budget.prefix.as_bytes()))
             };
+
+            // The puts are accepted or refused together, so the strictest limit among them applies.
             let limit = growing().map(|put| used.limit(budget, put)).min()?;
             let added: u64 = growing().map(|put| put.added).sum();
             (used.bytes() + added > limit).then(|| Refusal::Budget {
@@ -134,20 +138,23 @@ impl Budgets {
         if self.is_empty() {
             return Ok(());
         }
+
+        // The scan counts each key once, under the longest prefix that has a budget.
         let longest_match = |key: &[u8]| {
             let prefixes = self.0.iter().map(|(budget, _)| budget.prefix.as_bytes());
-            prefixes.filter(|it| key.starts_with(it)).map(<[u8]>::len).max()
+            prefixes.filter(|prefix| key.starts_with(prefix)).map(<[u8]>::len).max()
         };
         let options = ScanOptions::default();
         let usage = UsageByPrefix::scan(view, &options, |key| &key[..longest_match(key).unwrap_or(0)], drop)?;
+
+        // Budgets can be nested, so each one also includes the longer prefixes below it.
         for (budget, used) in &self.0 {
-            let under = usage
+            let bytes: i64 = usage
                 .iter()
-                .filter(|(prefix, _)| prefix.starts_with(budget.prefix.as_bytes()));
-            used.bytes.store(
-                under.map(|(_, usage)| usage.bytes.cast_signed()).sum(),
-                Ordering::Relaxed,
-            );
+                .filter(|(prefix, _)| prefix.starts_with(budget.prefix.as_bytes()))
+                .map(|(_, usage)| usage.bytes.cast_signed())
+                .sum();
+            used.bytes.store(bytes, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -157,18 +164,25 @@ impl Budgets {
         for (budget, used) in &self.0 {
             let mut bytes = used.bytes.load(Ordering::Relaxed);
             let mut seen = HashSet::new();
+
             // Only the last change of each key counts.
             for event in changes.iter().flat_map(|changed| &changed.events).rev() {
                 let key = event.pair.key();
-                if !key.starts_with(budget.prefix.as_bytes()) || !seen.insert(key) {
+                let is_last_change_under_prefix = key.starts_with(budget.prefix.as_bytes()) && seen.insert(key);
+                if !is_last_change_under_prefix {
                     continue;
                 }
+
                 if event.kind == mvcc::EventKind::Put {
                     bytes += (key.len() + event.pair.value().len()) as i64;
                 }
-                bytes -= before.current_record(key)?.map_or(0, |it| it.bytes.cast_signed());
+                bytes -= before
+                    .current_record(key)?
+                    .map_or(0, |record| record.bytes.cast_signed());
             }
             used.bytes.store(bytes, Ordering::Relaxed);
+
+            // A refusal is forgotten once the refused write would fit.
             if !used.is_full(budget) {
                 used.refused_bytes.store(0, Ordering::Relaxed);
             }

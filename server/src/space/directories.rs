@@ -38,14 +38,18 @@ pub(super) fn directories_of(key: &[u8]) -> impl Iterator<Item = Directory<'_>> 
         for depth in 1..DEPTH_MAX {
             prefixes[depth] = leading_directories(key, depth + 1);
             count += 1;
-            if prefixes[depth].len() == prefixes[depth - 1].len() {
+            let is_directly_in_parent = prefixes[depth].len() == prefixes[depth - 1].len();
+            if is_directly_in_parent {
                 break;
             }
         }
     }
 
-    let prefixes = prefixes.into_iter().take(count).enumerate();
-    prefixes.map(|(depth, prefix)| Directory { prefix, depth })
+    prefixes
+        .into_iter()
+        .take(count)
+        .enumerate()
+        .map(|(depth, prefix)| Directory { prefix, depth })
 }
 
 fn is_root(prefix: &[u8]) -> bool {
@@ -112,13 +116,16 @@ struct Counter {
 impl DirectoryTable {
     pub(super) fn from_record(directories: &[DirectorySize]) -> DirectoryTable {
         let mut table = DirectoryTable::default();
-        for recorded in directories
-            .iter()
-            .filter(|recorded| (recorded.depth as usize) < DEPTH_MAX)
-        {
+        for recorded in directories {
+            // The record comes from the log or the disk, so its depth may be out of range.
+            let depth = recorded.depth as usize;
+            if depth >= DEPTH_MAX {
+                continue;
+            }
+
             let directory = Directory {
                 prefix: &recorded.prefix,
-                depth: recorded.depth as usize,
+                depth,
             };
             table.add(
                 directory,
@@ -133,8 +140,8 @@ impl DirectoryTable {
 
     /// The directories of at least `bytes_min`.
     pub(super) fn to_record(&self, bytes_min: u64) -> Vec<DirectorySize> {
-        let large = self.iter().filter(|(_, size)| size.total >= bytes_min);
-        large
+        self.iter()
+            .filter(|(_, size)| size.total >= bytes_min)
             .map(|(directory, size)| DirectorySize {
                 prefix: directory.prefix.to_vec().into(),
                 depth: u32::try_from(directory.depth).expect("below DEPTH_MAX"),
@@ -166,6 +173,7 @@ impl DirectoryTable {
                 counter.weight > 0
             });
         }
+
         counters.insert(
             directory.prefix.to_vec(),
             Counter {
@@ -176,8 +184,10 @@ impl DirectoryTable {
     }
 
     pub(super) fn get(&self, directory: Directory<'_>) -> Size {
-        let counter = self.0[directory.depth].get(directory.prefix);
-        counter.map(|counter| counter.size).unwrap_or_default()
+        self.0[directory.depth]
+            .get(directory.prefix)
+            .map(|counter| counter.size)
+            .unwrap_or_default()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Directory<'_>, Size)> {

@@ -30,7 +30,9 @@ const DIRECTORY_PAIR_BYTES_MAX: u64 = 4096;
 /// so. The start is 0 before its first compaction.
 pub(crate) fn last_kubernetes_compaction(view: &View) -> Option<RangeInclusive<Revision>> {
     let pair = view.get(COMPACTION_KEY, None).ok()??;
-    let compacted = std::str::from_utf8(pair.value()).ok().and_then(|it| it.parse().ok());
+    let compacted = std::str::from_utf8(pair.value())
+        .ok()
+        .and_then(|text| text.parse().ok());
     Some(Revision(compacted.unwrap_or(0))..=pair.mod_revision)
 }
 
@@ -40,5 +42,8 @@ pub(super) fn is_essential(key: &[u8], bytes: u64) -> bool {
     let is_listed = key == COMPACTION_KEY
         || key.starts_with(PROVISION_PREFIX)
         || DIRECTORIES.iter().any(|listed| directory.ends_with(listed));
-    is_listed && bytes <= DIRECTORY_PAIR_BYTES_MAX || OBJECTS.iter().any(|object| key.ends_with(object))
+    let is_small = bytes <= DIRECTORY_PAIR_BYTES_MAX;
+    let is_single_object = OBJECTS.iter().any(|object| key.ends_with(object));
+
+    (is_listed && is_small) || is_single_object
 }

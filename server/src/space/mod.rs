@@ -78,7 +78,8 @@ impl SpaceGuard {
 
     /// The database size at which NOSPACE is raised; `None` for no limit.
     pub(crate) fn quota(&self) -> Option<u64> {
-        Some(self.quota.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+        let bytes = self.quota.load(Ordering::Relaxed);
+        (bytes > 0).then_some(bytes)
     }
 
     /// The quota, if the quota guard is on.
@@ -113,7 +114,8 @@ impl SpaceGuard {
         }
 
         let mut tracking = self.tracking.write().unwrap_or_else(PoisonError::into_inner);
-        if !Arc::ptr_eq(&tracking.record, record) {
+        let is_new_record = !Arc::ptr_eq(&tracking.record, record);
+        if is_new_record {
             *tracking = Tracking {
                 record: record.clone(),
                 growth: Growth::new(record),
@@ -122,8 +124,9 @@ impl SpaceGuard {
         if let Some(growth) = &mut tracking.growth {
             growth.count_writes(view)?;
         }
-        drop(tracking);
 
+        // `is_scan_due` takes the lock again.
+        drop(tracking);
         if self.is_scan_due(view) {
             self.scan_request.notify_one();
         }
@@ -144,7 +147,13 @@ impl SpaceGuard {
     /// Stops using `record`, because no leader renews it. Returns whether it was in use.
     pub(crate) fn expire(&self, record: &Arc<QuotaRecord>) -> bool {
         let mut tracking = self.tracking.write().unwrap_or_else(PoisonError::into_inner);
-        Arc::ptr_eq(&tracking.record, record) && tracking.growth.take().is_some()
+        let was_replaced = !Arc::ptr_eq(&tracking.record, record);
+        if was_replaced {
+            return false;
+        }
+
+        // The record itself stays, or `observe` would take it for a new one.
+        tracking.growth.take().is_some()
     }
 
     /// The prefixes that fill the store at the Unix time `second`, the refused ones first.
@@ -155,9 +164,10 @@ impl SpaceGuard {
 
     /// Whether [`SpaceGuard::check`] could refuse anything. Every write calls this.
     pub(crate) fn has_limits(&self, view: &View) -> bool {
-        self.guarded_quota()
-            .is_some_and(|quota| used_bytes(view) >= quota.mark())
-            || self.has_budgets.load(Ordering::Relaxed)
+        let has_reached_mark = self
+            .guarded_quota()
+            .is_some_and(|quota| used_bytes(view) >= quota.mark());
+        has_reached_mark || self.has_budgets.load(Ordering::Relaxed)
     }
 
     /// Whether a file of this size must shrink soon. The alarm counts free pages too.
@@ -178,6 +188,8 @@ impl SpaceGuard {
             .iter()
             .map(|put| PutEffect::of(view, put))
             .collect::<Result<Vec<_>, _>>()?;
+
+        // Budgets apply however empty the store is, and also if the quota guard is off.
         if let Some(refusal) = self.budgets().check(&effects) {
             return Ok(Some(refusal));
         }

@@ -25,12 +25,14 @@ impl<'p> PutEffect<'p> {
         let before = view.current_record(&put.key)?;
         let bytes = (put.key.len() + put.value.len()) as u64;
         let added = bytes.saturating_sub(before.map_or(0, |record| record.bytes));
+
         let is_small = before.is_some() && added <= SMALL_GROWTH_BYTES;
+        let is_unchanged_since_compaction = before.map(|record| record.revision) <= view.compact_revision();
         Ok(PutEffect {
             key: &put.key,
             added,
             is_small,
-            is_deletion_mark: is_small && added > 0 && before.map(|record| record.revision) <= view.compact_revision(),
+            is_deletion_mark: is_small && added > 0 && is_unchanged_since_compaction,
             is_essential: is_essential(&put.key, bytes),
         })
     }

@@ -10,12 +10,14 @@ use super::rule::{FACTOR, Growth, Quota};
 
 /// Each prefix becomes a line of `status`, and a series of two metrics.
 const PREFIXES_MAX: usize = 10;
+const SECONDS_PER_HOUR: u64 = 3600;
 
 /// What a member with `used` bytes in use reports at the Unix time `second`. The empty prefix stands for all keys.
 pub(super) fn report(quota: Quota, used: u64, growth: Option<&Growth>, second: u64) -> Vec<FillingPrefix> {
     if used < quota.mark() {
         return Vec::new();
     }
+
     let mut filling = growth.map(|growth| prefixes(quota, growth, second)).unwrap_or_default();
 
     // In the last reserve, a prefix matters only if it has caused that, or loses its updates too.
@@ -51,11 +53,12 @@ fn prefixes(quota: Quota, growth: &Growth, second: u64) -> Vec<FillingPrefix> {
     filling.retain(|prefix| names.insert(prefix.prefix.clone()));
     filling.truncate(PREFIXES_MAX);
 
+    // If the store grows although no directory stands out, the warning is about all keys.
     let grown = scanned.used().saturating_sub(scanned.baseline.used);
     if filling.is_empty() && grown > quota.percent(4) {
         filling.push(FillingPrefix {
             bytes: growth.used(),
-            bytes_per_hour: grown.saturating_mul(3600) / seconds,
+            bytes_per_hour: grown.saturating_mul(SECONDS_PER_HOUR) / seconds,
             seconds_left: (quota.left(growth.used()).saturating_mul(seconds) / grown).cast_signed(),
             ..FillingPrefix::default()
         });
@@ -68,8 +71,11 @@ fn refused_directories(quota: Quota, growth: &Growth) -> BTreeSet<Directory<'_>>
     let allowed = growth.allowance(quota);
     let is_refused = |directory: &Directory<'_>| {
         let (above, own) = (growth.sum(directory.parents()), growth.sum(directory.path()));
-        (above.total..own.total).contains(&allowed.total) || (above.history..own.history).contains(&allowed.history)
+        let crosses_total = (above.total..own.total).contains(&allowed.total);
+        let crosses_history = (above.history..own.history).contains(&allowed.history);
+        crosses_total || crosses_history
     };
+
     growth
         .sizes
         .iter()
@@ -97,7 +103,11 @@ fn growing_directories<'g>(quota: Quota, scanned: &'g Growth, refused: &BTreeSet
         .chain(refused)
         .flat_map(|directory| directory.parents())
         .collect();
-    growing.retain(|directory| !parents.contains(directory) && !directory.path().any(|above| refused.contains(&above)));
+    growing.retain(|directory| {
+        let is_deepest = !parents.contains(directory);
+        let is_refused = directory.path().any(|above| refused.contains(&above));
+        is_deepest && !is_refused
+    });
     growing
 }
 
@@ -115,11 +125,12 @@ fn describe(quota: Quota, growth: &Growth, directory: Directory<'_>, seconds: u6
         (FACTOR * quota.left(growth.used())).saturating_sub(sum.total)
     };
     let closed = sum.total + FACTOR * growth.used().saturating_sub(growth.baseline.used);
+
     FillingPrefix {
         prefix: directory.name().into(),
         is_history: refuses_updates || own.history > own.total / 2,
         bytes: growth.sizes.get(directory).total,
-        bytes_per_hour: own.total.saturating_mul(3600) / seconds,
+        bytes_per_hour: own.total.saturating_mul(SECONDS_PER_HOUR) / seconds,
         is_refused,
         seconds_left: (gap.saturating_mul(seconds) / closed.max(1)).cast_signed(),
     }

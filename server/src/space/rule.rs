@@ -57,6 +57,7 @@ impl Quota {
 
 /// Whether a member with `used` bytes in use refuses a put. Without a current scan, only the last reserve applies.
 pub(super) fn refuses(quota: Quota, used: u64, growth: Option<&Growth>, put: &PutEffect<'_>) -> bool {
+    // Any client can give its keys the names of essential ones, so their exemption is bounded.
     let tolerance = quota.percent(TOLERANCE_PERCENT);
     let is_exempt = put.is_essential && growth.is_none_or(|growth| growth.of_essential_keys() <= tolerance);
     if used < quota.mark() || is_exempt {
@@ -66,13 +67,16 @@ pub(super) fn refuses(quota: Quota, used: u64, growth: Option<&Growth>, put: &Pu
     // Many small additions fill a store too, so they end halfway through the last reserve.
     let allows_small_additions = used < quota.percent(RESERVE_PERCENT) + tolerance;
     let is_update = put.is_small && (put.added == 0 || allows_small_additions);
-    if !is_update && quota.left(used) == 0 {
+    let is_in_reserve = quota.left(used) == 0;
+    if is_in_reserve && !is_update {
         return true;
     }
 
     let Some(growth) = growth else {
         return false;
     };
+
+    // Updates add little but history, so a directory that has grown by new keys can still update its old ones.
     let (grown, allowed) = (growth.sum(directories_of(put.key)), growth.allowance(quota));
     if !is_update {
         grown.total > allowed.total
@@ -127,7 +131,8 @@ impl Growth {
 
         for (number, event) in events.enumerate() {
             let Event { position, pair, .. } = event?;
-            if number >= COUNTED_RECORDS_MAX && position.revision > self.counted {
+            let begins_revision = position.revision > self.counted;
+            if number >= COUNTED_RECORDS_MAX && begins_revision {
                 return Ok(());
             }
             self.counted = position.revision;
@@ -140,6 +145,7 @@ impl Growth {
                 self.essential_written += size.total;
             }
         }
+
         self.counted = view.revision();
         Ok(())
     }
@@ -195,6 +201,7 @@ impl Growth {
     /// They are frequent enough that this takes at most a third of its allowance.
     pub(super) fn is_scan_due(&self, quota: Quota, view: &View) -> bool {
         let interval = (quota.left(self.scan.used) / 8).clamp(quota.percent(1) / 4, quota.percent(2));
-        self.written > interval || view.compact_revision() > Some(Revision(self.scan.horizon))
+        let is_compacted_beyond_scan = view.compact_revision() > Some(Revision(self.scan.horizon));
+        self.written > interval || is_compacted_beyond_scan
     }
 }

@@ -32,10 +32,12 @@ pub(crate) fn scan(
         .max(view.compact_revision())
         .unwrap_or_default()
         .min(view.revision());
+
     let mut directories = DirectoryTable::default();
     let (mut essential, mut obsolete, mut compacted) = (0, 0, 0);
     view.for_each_record(b"", Some(horizon), |record| {
-        let size = Size::of_record(record.bytes, record.version > 1 && record.revision > horizon);
+        let is_recent_update = record.version > 1 && record.revision > horizon;
+        let size = Size::of_record(record.bytes, is_recent_update);
         match record.age {
             RecordAge::Compacted => compacted += size.total,
             RecordAge::Obsolete => obsolete += size.total,
@@ -48,6 +50,7 @@ pub(crate) fn scan(
         }
     })?;
 
+    // Records that a running compaction has yet to delete count as free already.
     let used = used_bytes(view).saturating_sub(compacted);
     let latest = StoreSizes {
         revision: view.revision().0,
@@ -63,6 +66,7 @@ pub(crate) fn scan(
         Some(baseline) if latest.used >= quota.mark() => baseline.clone(),
         _ => latest.clone(),
     };
+
     let is_compaction_useful = obsolete > quota.left(used).max(quota.percent(1)) / 2;
     Ok(Scan {
         record: QuotaRecord {

@@ -137,6 +137,7 @@ impl Cluster {
             index: self.index,
             term: 1,
         };
+
         for replica in &mut self.replicas {
             let before = replica.machine.view();
             replica.machine.apply(position, &data).unwrap().unwrap().result.unwrap();
@@ -156,14 +157,16 @@ impl Cluster {
             value: vec![0; bytes].into(),
             ..Default::default()
         };
+
         let accepts = |replica: &Replica| replica.guard.check(&replica.machine.view(), &[&put]).unwrap().is_none();
         let is_accepted = accepts(&self.replicas[0]);
         assert!(
-            self.replicas[1..].iter().all(|it| accepts(it) == is_accepted),
+            self.replicas[1..].iter().all(|replica| accepts(replica) == is_accepted),
             "the members differ on {key}"
         );
+
         if is_accepted {
-            self.apply(|it| it.put = Some(put));
+            self.apply(|request| request.put = Some(put));
             self.run_guard();
         }
         is_accepted
@@ -171,8 +174,8 @@ impl Cluster {
 
     pub(super) fn delete(&mut self, prefix: &str) {
         let (key, range_end) = prefix_range(prefix.as_bytes());
-        self.apply(|it| {
-            it.delete_range = Some(DeleteRangeRequest {
+        self.apply(|request| {
+            request.delete_range = Some(DeleteRangeRequest {
                 key: key.into(),
                 range_end: range_end.into(),
                 prev_kv: false,
@@ -182,8 +185,8 @@ impl Cluster {
 
     pub(super) fn compact(&mut self, revision: Revision) {
         if Some(revision) > self.view().compact_revision() {
-            self.apply(|it| {
-                it.compaction = Some(CompactionRequest {
+            self.apply(|request| {
+                request.compaction = Some(CompactionRequest {
                     revision: revision.0,
                     physical: false,
                 });
@@ -221,6 +224,7 @@ impl Cluster {
         if !self.does_leader_scan || self.scan.is_some() {
             return;
         }
+
         let scanned = if used_bytes(&self.view()) < quota.low_space() {
             Scan {
                 record: QuotaRecord::default(),
@@ -269,9 +273,9 @@ impl Cluster {
 
     pub(super) fn refused(&self) -> Vec<String> {
         let report = self.guard().report(&self.view(), 0);
-        let refused = report.iter().filter(|it| it.is_refused);
+        let refused = report.iter().filter(|filling| filling.is_refused);
         refused
-            .map(|it| String::from_utf8_lossy(&it.prefix).into_owned())
+            .map(|filling| String::from_utf8_lossy(&filling.prefix).into_owned())
             .collect()
     }
 }
