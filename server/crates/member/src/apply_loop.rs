@@ -77,7 +77,7 @@ pub struct ApplyLoop<W> {
     /// The raft configuration as of the last applied entry.
     configuration: ConfState,
     /// Index of the last raft snapshot, finished or in progress.
-    snapshot_index: u64,
+    snapshot_index: Index,
     /// The last entry that was applied since the start.
     last_entry: Index,
     /// The size of the entries after the last raft snapshot.
@@ -198,6 +198,7 @@ impl<W> ApplyLoop<W> {
             snapshot_index,
             has_v2_requests,
         } = start;
+
         // The member may have stopped before it made the raft snapshot that an older etcd version needs, so make that
         // snapshot with the first commit.
         let truncation = if has_v2_requests || machine.downgrade().enabled {
@@ -205,13 +206,14 @@ impl<W> ApplyLoop<W> {
         } else {
             LogTruncation::Unneeded
         };
+
         ApplyLoop {
             version: machine.members().version_numbers(),
             machine,
             settings,
             options,
             configuration,
-            snapshot_index,
+            snapshot_index: Index(snapshot_index),
             last_entry: Index(0),
             log_bytes: 0,
             truncation,
@@ -244,7 +246,7 @@ impl<W> ApplyLoop<W> {
     /// Index of the last raft snapshot, finished or in progress.
     #[must_use]
     pub fn snapshot_index(&self) -> u64 {
-        self.snapshot_index
+        self.snapshot_index.0
     }
 
     /// The raft configuration as of the last applied entry.
@@ -264,6 +266,7 @@ impl<W> ApplyLoop<W> {
         };
         self.last_entry = entry.index;
         self.log_bytes += entry.data.len();
+
         let entry_error = |source| StateMachineError::Entry {
             index: position.index,
             source,
@@ -293,6 +296,7 @@ impl<W> ApplyLoop<W> {
     ) -> Result<PendingChange, CommandError> {
         let context = change.context.clone().unwrap_or_default();
         let members = decode_member_change(change.kind as i32, change.node_id.0, &context)?;
+
         let is_new = position.index > self.machine.members_applied();
         let result = self.machine.apply_member_change(position, members.clone());
         Ok(PendingChange {
@@ -312,12 +316,15 @@ impl<W> ApplyLoop<W> {
         configuration: ConfState,
     ) -> (AppliedEntry, Option<MemberChange>) {
         self.configuration = configuration;
+
+        // A rejected change has no effect, and a replayed one is already in the state.
         let is_effective = pending.is_new && pending.result.is_ok();
         if is_effective {
             let ids = |ids: &[NodeId]| ids.iter().map(|id| MemberId(id.0)).collect::<Vec<_>>();
             let ConfState { voters, learners, .. } = &self.configuration;
             self.machine.set_configuration(&ids(voters), &ids(learners));
         }
+
         let applied = AppliedEntry {
             id: pending.id,
             operation: None,
@@ -331,9 +338,12 @@ impl<W> ApplyLoop<W> {
     /// Ends a batch of entries and returns their changes.
     pub fn take_changes(&mut self) -> AppliedChanges {
         self.check_log_truncation();
+
+        // The records that clients write set the pace of a compaction.
         let keys = self.machine.take_changes();
-        self.pacing
-            .record_writes(keys.iter().map(|revision| revision.events.len()).sum());
+        let written = keys.iter().map(|revision| revision.events.len()).sum();
+        self.pacing.record_writes(written);
+
         AppliedChanges {
             leases: self.machine.take_lease_changes(),
             auth: self.machine.take_auth_changes(),
@@ -347,9 +357,12 @@ impl<W> ApplyLoop<W> {
         if self.machine.take_v2_request_flag() {
             self.truncation = self.truncation.max(LogTruncation::AtStop);
         }
+
+        // A cluster's first version replaces no other, so it needs no truncation.
         let version = self.machine.members().version_numbers();
         let before = std::mem::replace(&mut self.version, version);
-        if before.is_some() && before != version {
+        let has_version_changed = before.is_some() && before != version;
+        if has_version_changed {
             self.truncation = LogTruncation::Now;
         }
     }
@@ -393,11 +406,8 @@ impl<W> ApplyLoop<W> {
     /// disk is busy.
     #[must_use]
     pub fn next_due(&self, is_disk_busy: bool) -> Option<Duration> {
-        self.commit_due
-            .filter(|_| !is_disk_busy)
-            .into_iter()
-            .chain(self.compaction_due())
-            .min()
+        let commit_due = if is_disk_busy { None } else { self.commit_due };
+        commit_due.into_iter().chain(self.compaction_due()).min()
     }
 
     fn compaction_due(&self) -> Option<Duration> {
@@ -406,10 +416,12 @@ impl<W> ApplyLoop<W> {
 
     /// The next commit, if one is due and the disk is idle.
     pub fn next_commit(&mut self, now: Duration, is_disk_busy: bool) -> Option<PendingCommit<W>> {
+        // The interval begins with the oldest uncommitted change, so later changes do not postpone the commit.
         let needs_commit = self.machine.has_batch() || self.machine.store().is_compaction_blocked_by_readers();
         if self.commit_due.is_none() && needs_commit {
             self.commit_due = Some(now + self.options.commit_interval);
         }
+
         let is_due = !is_disk_busy && self.is_commit_due(now);
         is_due.then(|| self.commit())
     }
@@ -418,31 +430,26 @@ impl<W> ApplyLoop<W> {
         // Commit immediately, so that the raft snapshot records the membership at the same entry at which etcd would
         // create the snapshot.
         let is_truncation_due = self.is_truncation_due() || self.is_log_long(self.machine.applied());
+        let is_awaited = !self.flushes.is_empty() || !self.snapshots_to_send.is_empty();
+        let is_interval_over = self.commit_due.is_some_and(|due| due <= now);
+
         let store = self.machine.store();
-        is_truncation_due
-            || !self.flushes.is_empty()
-            || !self.snapshots_to_send.is_empty()
-            || store.wants_commit()
-            || store.batch().operations() as u64 >= self.options.commit_operations
-            || store.compaction_state() == CompactionState::AwaitingCommit
-            || (store.is_compaction_finishing() && !self.compactions.is_empty())
-            || self.commit_due.is_some_and(|due| due <= now)
+        let is_batch_large =
+            store.wants_commit() || store.batch().operations() as u64 >= self.options.commit_operations;
+
+        // A compaction has finished only when its last deletions are durable.
+        let is_compaction_blocked = store.compaction_state() == CompactionState::AwaitingCommit;
+        let ends_awaited_compaction = store.is_compaction_finishing() && !self.compactions.is_empty();
+        let compaction_needs_commit = is_compaction_blocked || ends_awaited_compaction;
+
+        is_truncation_due || is_awaited || is_interval_over || is_batch_large || compaction_needs_commit
     }
 
     /// Returns a commit that contains everything applied so far.
     pub fn commit(&mut self) -> PendingCommit<W> {
         let position = self.machine.applied();
-        let snapshot = self.is_snapshot_due(position).then(|| {
-            assert!(position.index > self.snapshot_index, "raft snapshots advance");
-            self.snapshot_index = position.index;
-            self.log_bytes = 0;
-            RaftSnapshot {
-                index: wal::Index(position.index),
-                term: wal::Term(position.term),
-                conf_state: self.configuration.clone(),
-                data: self.machine.members().to_v2_tree(position.index),
-            }
-        });
+        let snapshot = self.is_snapshot_due(position).then(|| self.begin_snapshot(position));
+
         self.commit_due = None;
         PendingCommit {
             after: AfterCommit {
@@ -455,25 +462,40 @@ impl<W> ApplyLoop<W> {
         }
     }
 
+    /// Returns the raft snapshot of the current state, and measures the log from its position on.
+    fn begin_snapshot(&mut self, position: LogPosition) -> RaftSnapshot {
+        let index = Index(position.index);
+        assert!(index > self.snapshot_index, "raft snapshots advance");
+
+        self.snapshot_index = index;
+        self.log_bytes = 0;
+        self.truncation = LogTruncation::Unneeded;
+
+        RaftSnapshot {
+            index,
+            term: wal::Term(position.term),
+            conf_state: self.configuration.clone(),
+            data: self.machine.members().to_v2_tree(position.index),
+        }
+    }
+
     /// Whether the log must be truncated now, and has entries to truncate.
     fn is_truncation_due(&self) -> bool {
-        self.truncation == LogTruncation::Now && self.machine.applied().index > self.snapshot_index
+        self.truncation == LogTruncation::Now && Index(self.machine.applied().index) > self.snapshot_index
     }
 
     /// Whether the log after the last raft snapshot is longer than it should be.
     fn is_log_long(&self, position: LogPosition) -> bool {
-        let entries = position.index.saturating_sub(self.snapshot_index);
-        entries > self.options.snapshot_count || entries > 0 && self.log_bytes > LOG_BYTES_MAX
+        let entries = position.index.saturating_sub(self.snapshot_index.0);
+        let has_too_many_entries = entries > self.options.snapshot_count;
+        let has_too_many_bytes = entries > 0 && self.log_bytes > LOG_BYTES_MAX;
+        has_too_many_entries || has_too_many_bytes
     }
 
-    fn is_snapshot_due(&mut self, position: LogPosition) -> bool {
+    fn is_snapshot_due(&self, position: LogPosition) -> bool {
         // No raft snapshot is made while a database received from a leader is still ahead of the log.
         let has_gap = self.machine.members_applied() < position.index;
-        let is_due = !has_gap && (self.is_log_long(position) || self.is_truncation_due());
-        if is_due {
-            self.truncation = LogTruncation::Unneeded;
-        }
-        is_due
+        !has_gap && (self.is_log_long(position) || self.is_truncation_due())
     }
 
     /// Attaches the current snapshot to the queued snapshot messages and returns them.
@@ -484,14 +506,15 @@ impl<W> ApplyLoop<W> {
         if waiting.is_empty() {
             return waiting;
         }
+
         let mark = SnapshotMark {
             index: Index(position.index),
             term: consensus::Term(position.term),
             conf_state: self.configuration.clone(),
         };
         let data = self.machine.members().to_v2_tree(position.index);
-        let with = |envelope: Envelope| envelope.with_snapshot(&mark, data.clone());
-        waiting.into_iter().map(with).collect()
+        let attach_snapshot = |envelope: Envelope| envelope.with_snapshot(&mark, data.clone());
+        waiting.into_iter().map(attach_snapshot).collect()
     }
 
     /// Reports that a commit is durable, so that readers may now read its changes from the database.
@@ -520,14 +543,20 @@ impl<W> ApplyLoop<W> {
     /// # Errors
     /// When the disk fails. The member must stop.
     pub fn compact(&mut self, now: Duration) -> Result<CompactionAction, StateMachineError> {
+        // Without a step to take, the end of the pause must not wake the loop.
         let store = self.machine.store();
-        if store.compaction_state() != CompactionState::Runnable || store.is_compaction_blocked_by_readers() {
+        let can_step =
+            store.compaction_state() == CompactionState::Runnable && !store.is_compaction_blocked_by_readers();
+        if !can_step {
             self.pacing.end_pause();
             return Ok(CompactionAction::Idle);
         }
-        if self.compaction_due().is_some_and(|due| due > now) {
+
+        let is_pausing = self.compaction_due().is_some_and(|due| due > now);
+        if is_pausing {
             return Ok(CompactionAction::Idle);
         }
+
         let store = self.machine.store();
         let at = store.compacting_revision().unwrap_or_default();
         match store.begin_compact_step(self.options.compaction_step)? {
@@ -545,12 +574,15 @@ impl<W> ApplyLoop<W> {
     /// Deletes the records that [`CompactionStep::read`] found.
     pub fn finish_compaction_step(&mut self, scanned: ScanResult, now: Duration) -> CompactionProgress {
         self.pacing.start_pause(now, scanned.deletions());
+
+        // The progress is read first, because the last step ends the compaction.
         let store = self.machine.store();
         let deleted = CompactionProgress {
             at: store.compacting_revision().unwrap_or_default(),
             records: scanned.deletions(),
             is_last: scanned.is_last(),
         };
+
         store.end_compact_step(scanned);
         deleted
     }
@@ -575,6 +607,8 @@ impl<W> ApplyLoop<W> {
             revision: self.machine.view().revision(),
             members: self.machine.members(),
         };
+
+        // The members in a database that etcd has written may be wrong, so the raft snapshot decides about them.
         self.machine = StateMachine::open(committed, self.settings)?;
         self.machine.start_at(LogPosition {
             index: mark.index.0,
@@ -582,8 +616,10 @@ impl<W> ApplyLoop<W> {
         });
         rebuild_members(&mut self.machine, &mark.conf_state, data, []);
         assert!(mark.index > self.last_entry, "a snapshot never undoes an entry");
+
+        // The log now begins at the snapshot, and the uncommitted changes are gone with the old state.
         self.configuration = mark.conf_state.clone();
-        self.snapshot_index = mark.index.0;
+        self.snapshot_index = mark.index;
         self.log_bytes = 0;
         self.version = self.machine.members().version_numbers();
         self.truncation = LogTruncation::Unneeded;

@@ -69,10 +69,9 @@ impl CheckpointFile {
     /// If the disk fails or is full. The previous checkpoint stays valid.
     pub fn write(&self, index: &IndexSnapshot, leases: &Leases) -> Result<(CheckpointId, u64), StorageError> {
         self.remove(&self.new_path);
-        let written = self
-            .write_new(index, leases)
-            .map_err(StorageError::io("write", &self.new_path));
-        written.inspect_err(|_| self.remove(&self.new_path))
+        self.write_new(index, leases)
+            .map_err(StorageError::io("write", &self.new_path))
+            .inspect_err(|_| self.remove(&self.new_path))
     }
 
     fn write_new(&self, index: &IndexSnapshot, leases: &Leases) -> std::io::Result<(CheckpointId, u64)> {
@@ -80,17 +79,21 @@ impl CheckpointFile {
         let attached = leases
             .iter()
             .flat_map(|(id, lease)| lease.keys().map(move |key| (&key[..], id)));
+
         let (mut hash, mut size, mut synced) = (Sha256::new(), 0, 0);
         index.encode(attached, |piece| {
             hash.update(piece);
             file.write_at(piece, size)?;
             size += piece.len() as u64;
+
             if size - synced < SYNC_BYTES {
                 return Ok(());
             }
             synced = size;
             file.sync()
         })?;
+
+        // The file and its name must be durable before a commit names the checkpoint.
         let id: CheckpointId = hash.finalize().into();
         file.write_at(&id, size)?;
         file.sync()?;
@@ -103,8 +106,9 @@ impl CheckpointFile {
     /// # Errors
     /// If the disk fails.
     pub fn activate(&self) -> Result<(), StorageError> {
-        let renamed = self.disk.rename(&self.new_path, &self.path);
-        renamed.map_err(StorageError::io("rename", &self.new_path))
+        self.disk
+            .rename(&self.new_path, &self.path)
+            .map_err(StorageError::io("rename", &self.new_path))
     }
 
     /// Removes the checkpoint, so that the next start reads and checks the whole database.
@@ -131,15 +135,19 @@ impl CheckpointFile {
                 Ok(None)
             };
         };
+
+        // After a crash between steps 2 and 3, the named checkpoint is still in the new file.
         let bytes = match self.read(&self.new_path, id) {
             Ok(Some(bytes)) => self.activate().map(|()| bytes)?,
             _ => self.read(&self.path, id)?.ok_or(UnusableCheckpoint::NotFound)?,
         };
         self.remove(&self.new_path);
+
         if Sha256::digest(&bytes)[..] != id {
             return Err(UnusableCheckpoint::Damaged);
         }
         let checkpoint = Checkpoint::decode(&bytes).ok_or(UnusableCheckpoint::UnknownFormat)?;
+
         // If the database cannot be read, the scan that follows reports it.
         match checkpoint.fits(store.committed()) {
             Ok(true) => Ok(Some(checkpoint)),
@@ -153,6 +161,8 @@ impl CheckpointFile {
             if !self.disk.exists(path)? {
                 return Ok(None);
             }
+
+            // The last bytes identify the file, so another checkpoint is rejected without reading all of it.
             let file = self.disk.open(path, OpenMode::Read)?;
             let Some(size) = file.size()?.checked_sub(ID_BYTES) else {
                 return Ok(None);
@@ -162,6 +172,7 @@ impl CheckpointFile {
             if last != id {
                 return Ok(None);
             }
+
             let mut bytes = vec![0; size as usize];
             file.read_at(&mut bytes, 0)?;
             Ok(Some(bytes))

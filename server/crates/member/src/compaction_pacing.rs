@@ -56,7 +56,8 @@ impl CompactionPacing {
     /// The end of the pause in progress, unless more writes arrive. `is_awaited` says whether a caller waits for the
     /// compaction.
     pub(crate) fn due(&self, is_awaited: bool) -> Option<Duration> {
-        let pause = if is_awaited || self.written >= self.writes_needed {
+        let has_enough_writes = self.written >= self.writes_needed;
+        let pause = if is_awaited || has_enough_writes {
             self.pause
         } else {
             self.pause.max(WRITES_TIMEOUT)

@@ -56,8 +56,10 @@ impl DataPart {
             DataPart::Compaction { revision, previous } => view
                 .compaction_hashes()
                 .iter()
-                .find(|it| it.revision.0 == revision && it.compact_revision == previous.map(Revision))
-                .map(|it| it.hash.into()),
+                .find(|hashed| {
+                    hashed.revision == Revision(revision) && hashed.compact_revision == previous.map(Revision)
+                })
+                .map(|hashed| hashed.hash.into()),
             DataPart::Revision { applied } => (applied == applied_index).then(|| view.revision().0.cast_unsigned()),
             DataPart::Rights { revision } => {
                 let stored = Auth::load(view.committed())?;
@@ -71,9 +73,9 @@ impl DataPart {
     pub fn compactions(view: &View) -> Vec<DataPart> {
         view.compaction_hashes()
             .iter()
-            .map(|it| DataPart::Compaction {
-                revision: it.revision.0,
-                previous: it.compact_revision.map(|revision| revision.0),
+            .map(|hashed| DataPart::Compaction {
+                revision: hashed.revision.0,
+                previous: hashed.compact_revision.map(|revision| revision.0),
             })
             .collect()
     }

@@ -7,8 +7,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use consensus::Index;
+use state_machine::MemberId;
 use storage::StorageError;
 use storage::disk::{Disk, OpenMode, parent_dir};
+
+const UNKNOWN_SENDER: MemberId = MemberId(0);
 
 /// The marker of a data directory.
 pub struct CopyMarker {
@@ -20,8 +24,8 @@ pub struct CopyMarker {
 #[derive(Clone, Copy)]
 struct Snapshot {
     /// 0 if it was installed before the start.
-    index: u64,
-    sender: u64,
+    index: Index,
+    sender: MemberId,
 }
 
 impl CopyMarker {
@@ -29,10 +33,14 @@ impl CopyMarker {
     #[must_use]
     pub fn in_dir(disk: Arc<dyn Disk>, data: &Path) -> CopyMarker {
         let path = data.join("member/unconfirmed");
-        let snapshot = disk.exists(&path).unwrap_or(true).then(|| Snapshot {
-            index: 0,
-            sender: read_sender(&*disk, &path).unwrap_or(0),
+
+        // If the disk cannot tell whether the marker exists, the safe assumption is that the data is a copy.
+        let is_copy = disk.exists(&path).unwrap_or(true);
+        let snapshot = is_copy.then(|| Snapshot {
+            index: Index(0),
+            sender: read_sender(&*disk, &path).unwrap_or(UNKNOWN_SENDER),
         });
+
         CopyMarker {
             disk,
             path,
@@ -42,7 +50,7 @@ impl CopyMarker {
 
     /// The member of which the data is an unconfirmed copy; 0 if that member is unknown.
     pub fn sender(&self) -> Option<u64> {
-        self.lock().map(|it| it.sender)
+        self.lock().map(|snapshot| snapshot.sender.0)
     }
 
     /// Writes the marker durably, before the snapshot at `index` is installed.
@@ -50,10 +58,15 @@ impl CopyMarker {
     /// # Errors
     /// If the disk fails.
     pub fn write(&self, index: u64, sender: u64) -> Result<(), StorageError> {
-        let mode = match self.lock().replace(Snapshot { index, sender }) {
+        let snapshot = Snapshot {
+            index: Index(index),
+            sender: MemberId(sender),
+        };
+        let mode = match self.lock().replace(snapshot) {
             Some(_) => OpenMode::Write,
             None => OpenMode::Create,
         };
+
         let write = || {
             let file = self.disk.open(&self.path, mode)?;
             file.write_at(format!("{sender:016x}\n").as_bytes(), 0)?;
@@ -69,7 +82,8 @@ impl CopyMarker {
     /// If the disk fails.
     pub fn remove(&self, applied: u64) -> Result<(), StorageError> {
         let mut snapshot = self.lock();
-        if snapshot.is_some_and(|it| it.index <= applied) {
+        let was_compared = snapshot.is_some_and(|installed| installed.index <= Index(applied));
+        if was_compared {
             self.disk
                 .remove(&self.path)
                 .map_err(StorageError::io("remove", &self.path))?;
@@ -83,10 +97,11 @@ impl CopyMarker {
     }
 }
 
-fn read_sender(disk: &dyn Disk, path: &Path) -> Option<u64> {
+fn read_sender(disk: &dyn Disk, path: &Path) -> Option<MemberId> {
     let mut digits = [0; 16];
     disk.open(path, OpenMode::Read).ok()?.read_at(&mut digits, 0).ok()?;
-    u64::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()
+    let text = std::str::from_utf8(&digits).ok()?;
+    u64::from_str_radix(text, 16).ok().map(MemberId)
 }
 
 #[cfg(test)]

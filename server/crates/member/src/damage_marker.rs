@@ -44,12 +44,13 @@ impl DamageMarker {
     /// # Errors
     /// If the marker exists.
     pub fn require_absent(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
-        if !disk
+        let exists = disk
             .exists(&self.path)
-            .map_err(StorageError::io("look for", &self.path))?
-        {
+            .map_err(StorageError::io("look for", &self.path))?;
+        if !exists {
             return Ok(());
         }
+
         let reason = self.read(disk).map_err(StorageError::io("read", &self.path))?;
         Err(DataDirError::Unusable {
             path: self.data.clone(),

@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use consensus::{ConfState, ConfigurationChange, Entry, HardState, InitialState, NodeId, SnapshotMark};
+use consensus::{ConfState, ConfigurationChange, Entry, HardState, Index, InitialState, NodeId, SnapshotMark};
 use mvcc::{Checkpoint, Revision};
 use state_machine::{
     Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema, version_numbers,
@@ -132,18 +132,21 @@ pub fn create(
     for dir in dirs.into_iter().chain(log_parent) {
         create_dir_durably(&**disk, dir)?;
     }
+
     let mut store = open_store(disk, paths)?;
     store.rescan()?;
     let machine = open_machine(&store, None, settings)?;
+
+    // The log comes last, because a directory with a log counts as that of an existing member.
     let hard_state = entries.last().map(|last| HardState {
         term: last.term,
         vote: NodeId(0),
         commit: last.index,
     });
-    let first = entries.iter().cloned().map(wal::Record::Entry);
-    let state = hard_state.map(wal::Record::State);
-    let first: Vec<wal::Record> = first.chain(state).collect();
-    let log = wal::Log::create(disk.clone(), &paths.wal, metadata, &first, options)?;
+    let entry_records = entries.iter().cloned().map(wal::Record::Entry);
+    let records: Vec<wal::Record> = entry_records.chain(hard_state.map(wal::Record::State)).collect();
+    let log = wal::Log::create(disk.clone(), &paths.wal, metadata, &records, options)?;
+
     let initial = InitialState {
         hard_state: hard_state.unwrap_or_default(),
         snapshot: SnapshotMark::default(),
@@ -170,8 +173,7 @@ fn open_machine(
     checkpoint: Option<Checkpoint>,
     settings: StateMachineSettings,
 ) -> Result<StateMachine, DataDirError> {
-    let machine = StateMachine::open_from(store.committed().clone(), checkpoint, settings);
-    machine.map_err(|source| DataDirError::Database {
+    StateMachine::open_from(store.committed().clone(), checkpoint, settings).map_err(|source| DataDirError::Database {
         path: store.path().to_owned(),
         source,
     })
@@ -189,11 +191,13 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErro
     let Some(parent) = dir.parent() else {
         return Ok(());
     };
+
     let existed = disk.exists(dir).map_err(StorageError::io("look for", dir))?;
     if !existed {
         create_dir_durably(disk, parent)?;
         disk.create_dir(dir).map_err(StorageError::io("create", dir))?;
     }
+
     let parent = parent_dir(dir);
     match disk.sync_dir(parent) {
         // If this user cannot read the parent directory, or the parent cannot be synced at all, then no earlier start
@@ -264,7 +268,7 @@ pub fn reopen(
 
     // 1. Find the start of the log: the newest snapshot that has both a record in the log and a snapshot file.
     let snapshots = raft_snapshot::list(&**disk, &paths.snap)?;
-    let oldest = snapshots.first().map_or(wal::Index(0), |name| name.index);
+    let oldest = snapshots.first().map_or(Index(0), |name| name.index);
     let marks = wal::valid_snapshots_from(&**disk, &paths.wal, oldest)?;
     let loaded = raft_snapshot::load_newest(&**disk, &paths.snap, &marks)?;
     for (path, reason) in &loaded.unreadable {
@@ -288,7 +292,7 @@ pub fn reopen(
     }
     if !Store::exists(&**disk, &paths.db)? {
         // Only a log that is complete from its first entry can rebuild the database.
-        if start.index.0 > 0 {
+        if start.index > Index(0) {
             return Err(DataDirError::Unusable {
                 path: paths.db.clone(),
                 what: format!(
@@ -300,6 +304,8 @@ pub fn reopen(
         create_dir_durably(&**disk, &paths.snap)?;
     }
     let mut store = open_store(disk, paths)?;
+
+    // 4. Load the state. Without a usable checkpoint of the key index, this reads the whole database.
     let file = CheckpointFile::in_dir(disk, &paths.data);
     let loaded_index = file.load(&store).unwrap_or_else(|why| {
         notify(&StartupNotice::DiscardedCheckpoint(&why));
@@ -311,21 +317,26 @@ pub fn reopen(
     }
     let checkpoint = loaded_index.as_ref().map(Checkpoint::revision);
     let mut machine = open_machine(&store, loaded_index, settings)?;
+
+    // 5. Refuse data that is too new, does not belong together, or is damaged.
     let own_id = recovered.metadata.node_id;
     check_storage_version(paths, &store, &machine, supported)?;
     check_db_matches_wal(paths, &machine, own_id, &snapshot, recovered)?;
     verify_if_small(&store, &machine)?;
     check_entries_decode(paths, machine.applied(), &recovered.entries)?;
+
+    // 6. Take from the log what the database may lack or have wrong: the term of its last entry, and the members.
     recover_applied_term(paths, &mut machine, &snapshot, &recovered.entries)?;
-    let tree = loaded.snapshot.as_ref().map_or(&[][..], |it| &it.data);
-    let applied = machine.applied().index;
-    let applied_entries = recovered.entries.iter().take_while(|entry| entry.index.0 <= applied);
+    let tree = loaded.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.data);
+    let applied = Index(machine.applied().index);
+    let applied_entries = recovered.entries.iter().take_while(|entry| entry.index <= applied);
     if rebuild_members(&mut machine, &snapshot.conf_state, tree, applied_entries) {
         notify(&StartupNotice::CorrectedMembers);
     }
     if let Some(position) = log_end_if_behind_db(&snapshot, &recovered.entries, applied) {
         machine.start_at(position);
     }
+
     Ok(RecoveredDataDir {
         store,
         machine,
@@ -340,6 +351,7 @@ fn verify_if_small(store: &Store, machine: &StateMachine) -> Result<(), DataDirE
     if store.committed().size_in_use() >= SMALL_DATABASE_BYTES {
         return Ok(());
     }
+
     storage::check_tree(store.committed())?;
     machine
         .view()
@@ -361,15 +373,19 @@ fn check_storage_version(
     supported: &str,
 ) -> Result<(), DataDirError> {
     let supported_version = version_numbers(supported);
-    let file = store.committed().bucket(schema::META)?;
-    let file = file.map(|meta| meta.get(schema::STORAGE_VERSION));
-    let file = file.transpose()?.flatten();
-    let file = file.as_deref().and_then(|it| std::str::from_utf8(it).ok());
-    let cluster = machine.members();
-    let newest = [file, cluster.version()]
+    let stored = match store.committed().bucket(schema::META)? {
+        Some(meta) => meta.get(schema::STORAGE_VERSION)?,
+        None => None,
+    };
+    let storage_version = stored.as_deref().and_then(|bytes| std::str::from_utf8(bytes).ok());
+
+    // Data of a version before 3.6 has no storage version, so the cluster version counts too.
+    let members = machine.members();
+    let newest = [storage_version, members.version()]
         .into_iter()
         .flatten()
         .max_by_key(|text| version_numbers(text));
+
     match newest {
         Some(newest) if version_numbers(newest) > supported_version => Err(DataDirError::Unusable {
             path: paths.data.clone(),
@@ -398,35 +414,40 @@ fn check_db_matches_wal(
         })
     };
     let members = machine.members();
-    let applied = machine.applied().index;
+    let applied = Index(machine.applied().index);
+
     // The members in the raft snapshot also count as known, because they may be more current than the members in the
     // database: see `rebuild_members`.
     let ConfState { voters, learners, .. } = &snapshot.conf_state;
-    let known = members.get(MemberId(own_id.0)).is_some()
-        || members.is_removed(MemberId(own_id.0))
-        || voters.contains(&own_id)
-        || learners.contains(&own_id);
-    let added = member_added_index(own_id, snapshot, &recovered.entries);
-    if !known && added.is_some_and(|added| added <= applied) && applied > 0 {
+    let member_id = MemberId(own_id.0);
+    let is_in_database = members.get(member_id).is_some() || members.is_removed(member_id);
+    let is_in_snapshot = voters.contains(&own_id) || learners.contains(&own_id);
+    let added_at = member_added_index(own_id, snapshot, &recovered.entries);
+    let is_addition_applied = applied > Index(0) && added_at.is_some_and(|index| index <= applied);
+    if is_addition_applied && !is_in_database && !is_in_snapshot {
         return refused(format!(
             "the log in {} belongs to member {}, which is unknown to the database {}; \
              they belong to different clusters, so put the matching ones together",
             paths.wal.display(),
-            MemberId(own_id.0),
+            member_id,
             paths.db.display()
         ));
     }
-    if applied < snapshot.index.0 {
+
+    // The log cannot supply the entries between the database and the snapshot.
+    if applied < snapshot.index {
         return refused(format!(
             "failed to find database snapshot file (snap: snapshot file doesn't exist): the database holds entries \
              up to {applied}, but the log starts after snapshot {}; {DAMAGE_ADVICE}",
             snapshot.index.0
         ));
     }
-    let last = recovered.entries.last().map_or(snapshot.index.0, |entry| entry.index.0);
+
     // A database that came with a leader's snapshot may be ahead of the log: see `StateMachine::start_at`. That is
     // accepted only if there is another voter, because a single member would never receive the missing entries.
-    let can_catch_up = recovered.entries.is_empty() && voters.iter().any(|it| *it != own_id);
+    let last = recovered.entries.last().map_or(snapshot.index, |entry| entry.index);
+    let has_other_voter = voters.iter().any(|voter| *voter != own_id);
+    let can_catch_up = recovered.entries.is_empty() && has_other_voter;
     if applied > last && !can_catch_up {
         return refused(format!(
             "the database holds entries up to {applied}, but the log ends at {last} \
@@ -438,12 +459,15 @@ fn check_db_matches_wal(
 }
 
 /// The index at which the log ends, if the database is ahead of the log.
-fn log_end_if_behind_db(snapshot: &SnapshotMark, entries: &[wal::Entry], applied: u64) -> Option<LogPosition> {
+fn log_end_if_behind_db(snapshot: &SnapshotMark, entries: &[wal::Entry], applied: Index) -> Option<LogPosition> {
     let (index, term) = match entries.last() {
-        Some(last) => (last.index.0, last.term.0),
-        None => (snapshot.index.0, snapshot.term.0),
+        Some(last) => (last.index, last.term),
+        None => (snapshot.index, snapshot.term),
     };
-    (applied > index).then_some(LogPosition { index, term })
+    (applied > index).then_some(LogPosition {
+        index: index.0,
+        term: term.0,
+    })
 }
 
 /// Recovers the term of the last applied entry. etcd before 3.5 does not store that term, but the next raft snapshot
@@ -461,6 +485,7 @@ fn recover_applied_term(
         None if snapshot.index.0 == index => snapshot.term.0,
         None => return Ok(()),
     };
+
     machine
         .set_applied(LogPosition { index, term })
         .map_err(|source| DataDirError::Database {
@@ -471,16 +496,17 @@ fn recover_applied_term(
 
 /// The index at which the log adds this member to the cluster. A member that has joined may so far have applied only
 /// earlier entries, and its database then does not list it yet.
-fn member_added_index(own_id: NodeId, snapshot: &SnapshotMark, entries: &[wal::Entry]) -> Option<u64> {
+fn member_added_index(own_id: NodeId, snapshot: &SnapshotMark, entries: &[wal::Entry]) -> Option<Index> {
     let ConfState { voters, learners, .. } = &snapshot.conf_state;
     if voters.contains(&own_id) || learners.contains(&own_id) {
-        return Some(snapshot.index.0);
+        return Some(snapshot.index);
     }
-    let adds_it = |entry: &&wal::Entry| {
+
+    let names_this_member = |entry: &&wal::Entry| {
         entry.kind == wal::EntryKind::ConfChange
             && ConfigurationChange::decode(&entry.data).is_ok_and(|change| change.node_id == own_id)
     };
-    entries.iter().find(adds_it).map(|entry| entry.index.0)
+    entries.iter().find(names_this_member).map(|entry| entry.index)
 }
 
 /// Refuses a log with entries that this version cannot decode, because no entry may be skipped.
@@ -493,6 +519,7 @@ fn check_entries_decode(
         path: paths.data.clone(),
         what: format!("entry {} of the log: {error}", index.0),
     };
+
     for entry in entries {
         let decoded = match entry.kind {
             wal::EntryKind::Normal if entry.index.0 <= applied.index => Ok(()),

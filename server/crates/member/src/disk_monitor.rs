@@ -57,8 +57,10 @@ pub(crate) struct DiskMonitor {
     samples: u32,
     slow_samples: u32,
     behind_samples: u32,
-    /// This member's commit index at the last sample, and whether it had advanced then.
-    commit: (Index, bool),
+    /// This member's commit index at the last sample.
+    commit: Index,
+    /// Whether the commit index had advanced at the last sample.
+    had_commit_advanced: bool,
     /// The leader's commit index at the last sample.
     leader_commit: Index,
     lagging_since: Option<Duration>,
@@ -76,7 +78,7 @@ impl DiskMonitor {
     }
 
     pub(crate) fn write_finished(&mut self, now: Duration) {
-        let took = self.writing_since.take().map(|at| now.saturating_sub(at));
+        let took = self.writing_since.take().map(|start| now.saturating_sub(start));
         self.longest_write = self.longest_write.max(took);
     }
 
@@ -90,8 +92,11 @@ impl DiskMonitor {
         if now < self.sampled_at + SAMPLE_INTERVAL {
             return false;
         }
-        (self.sampled_at, self.samples) = (now, self.samples.wrapping_add(1));
-        let running = self.writing_since.map(|at| now.saturating_sub(at));
+        self.sampled_at = now;
+        self.samples = self.samples.wrapping_add(1);
+
+        // The write in progress counts too, because a stalled disk finishes none.
+        let running = self.writing_since.map(|start| now.saturating_sub(start));
         let finished = self.longest_write.take();
         let is_slow = running.max(finished) >= Some(SLOW_WRITE);
         let is_fast = finished.is_some() || self.samples.is_multiple_of(IDLE_SAMPLES);
@@ -102,15 +107,20 @@ impl DiskMonitor {
         };
 
         let leader_commit = std::mem::replace(&mut self.leader_commit, status.leader_commit);
-        let is_lagging = status.unsynced_bytes >= status.unsynced_bytes_max || status.commit < leader_commit;
+        let is_backlog_full = status.unsynced_bytes >= status.unsynced_bytes_max;
+        let is_lagging = is_backlog_full || status.commit < leader_commit;
+
         // A member with a fast disk also lags while it catches up, and its requests then rightly wait.
+        let may_still_be_slow = is_slow || (running.is_some() && !is_fast);
         self.lagging_since = match self.lagging_since {
-            Some(since) if is_lagging && (is_slow || running.is_some() && !is_fast) => Some(since),
+            Some(since) if is_lagging && may_still_be_slow => Some(since),
             _ => (is_lagging && is_slow).then_some(now),
         };
+
         let has_lagged = |since| now >= since + REFUSE_AFTER;
         self.health.is_database_stalled = self.database.writing_for >= STALLED_COMMIT;
         self.health.is_refusing = self.is_apply_stalled() || self.lagging_since.is_some_and(has_lagged);
+
         self.should_hand_over(now, status)
     }
 
@@ -121,20 +131,23 @@ impl DiskMonitor {
     /// An entry that is committed but not durable here was synced by a quorum of the followers. If that is still so a
     /// sample later, their disks are clearly better.
     fn should_hand_over(&mut self, now: Duration, status: &Status) -> bool {
-        let (commit, had_advanced) = self.commit;
-        self.commit = (status.commit, status.commit > commit);
+        let commit = std::mem::replace(&mut self.commit, status.commit);
+        let had_advanced = std::mem::replace(&mut self.had_commit_advanced, status.commit > commit);
         if status.role != Role::Leader {
             self.behind_samples = 0;
             return false;
         }
+
         let is_behind = status.persisted < commit;
         count(&mut self.behind_samples, is_behind, had_advanced);
-        let has_paused = |pause| self.transferred_at.is_none_or(|at| now >= at + pause);
-        let is_backlogged = is_behind && status.unsynced_bytes >= status.unsynced_bytes_max / 2;
+        let stays_behind = is_behind && self.behind_samples >= BEHIND_SAMPLES;
+
         // A leader that cannot apply soon accepts no proposal, from any member.
+        let is_backlogged = is_behind && status.unsynced_bytes >= status.unsynced_bytes_max / 2;
         let is_urgent = is_backlogged || self.is_apply_stalled();
-        is_behind && self.behind_samples >= BEHIND_SAMPLES && has_paused(TRANSFER_PAUSE)
-            || is_urgent && has_paused(URGENT_TRANSFER_PAUSE)
+
+        let has_paused = |pause| self.transferred_at.is_none_or(|transfer| now >= transfer + pause);
+        (stays_behind && has_paused(TRANSFER_PAUSE)) || (is_urgent && has_paused(URGENT_TRANSFER_PAUSE))
     }
 }
 

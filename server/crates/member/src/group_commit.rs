@@ -90,12 +90,17 @@ impl<P> GroupCommit<P> {
     /// Returns the proposals for a new round, or none if they go on waiting. `uncommitted` is the number of entries in
     /// the leader's log that are not committed now.
     pub(crate) fn poll(&mut self, now: Duration, uncommitted: usize) -> Vec<P> {
-        if self.waiting.len() > std::mem::replace(&mut self.polled, self.waiting.len()) {
+        let has_new_proposals = self.waiting.len() > self.polled;
+        self.polled = self.waiting.len();
+        if has_new_proposals {
             self.last_arrival = now;
         }
+
         // No client can have had a response since the last poll, so the new proposals are from other clients.
         self.expected = self.expected.max(self.waiting.len() + self.uncommitted);
-        if self.uncommitted > 0 && uncommitted == 0 {
+
+        let has_round_ended = self.uncommitted > 0 && uncommitted == 0;
+        if has_round_ended {
             self.committed_at = now;
             self.round_time = now.saturating_sub(self.round_started);
         }
@@ -104,25 +109,33 @@ impl<P> GroupCommit<P> {
         let Some(deadline) = self.deadline() else {
             return Vec::new();
         };
+
+        // Waiting pays only while more proposals are expected, or the previous round is in progress.
         let is_full = self.waiting.len() >= FULL_PROPOSALS || self.waiting_bytes >= FULL_BYTES;
         let is_large = self.waiting.len() >= LARGE_PROPOSALS;
         let has_enough = self.waiting.len() >= self.expected || (is_large && self.early_rounds > 0);
         let is_complete = uncommitted == 0 && has_enough;
-        if !is_full && !is_complete && now >= self.suspended_until {
+        let is_suspended = now < self.suspended_until;
+        let should_wait = !is_full && !is_complete && !is_suspended;
+        if should_wait {
             if now < deadline {
                 assert!(deadline - now <= INTERVAL_MAX, "the wait is bounded");
                 return Vec::new();
             }
-            if uncommitted == 0 && self.last_arrival < deadline {
+
+            let has_waited_for_clients = uncommitted == 0 && self.last_arrival < deadline;
+            if has_waited_for_clients {
                 self.record_expired_wait(deadline);
             }
         }
+
         if uncommitted > 0 {
             // Rounds that always overlap never leave the log committed, so this is their only measurement.
             self.round_time = self.round_time.max(now.saturating_sub(self.round_started));
         } else if is_large {
             self.record_large_round(now);
         }
+
         self.round_started = now;
         self.uncommitted += self.waiting.len();
         self.expected = self.uncommitted;
@@ -150,10 +163,12 @@ impl<P> GroupCommit<P> {
     }
 
     fn record_expired_wait(&mut self, deadline: Duration) {
-        if deadline < self.last_arrival.max(self.committed_at) + SILENCE {
+        let was_in_vain = deadline >= self.last_arrival.max(self.committed_at) + SILENCE;
+        if !was_in_vain {
             self.vain_waits = self.vain_waits.saturating_sub(1);
             return;
         }
+
         self.vain_waits += 1;
         if self.vain_waits == VAIN_WAITS_MAX {
             self.vain_waits /= 2;

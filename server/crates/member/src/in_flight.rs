@@ -55,7 +55,8 @@ impl<T> InFlightProposals<T> {
     pub(crate) fn record(&mut self, proposal: Proposal<T>, term: Term, is_bound_to_term: bool) {
         let id = proposal.id;
         if id != RequestId(0) {
-            let proposal = (is_bound_to_term && proposal.is_repeatable).then_some(proposal);
+            let may_repeat = is_bound_to_term && proposal.is_repeatable;
+            let proposal = may_repeat.then_some(proposal);
             self.uncommitted.insert(id, Sent { term, proposal });
         }
     }
@@ -84,6 +85,7 @@ impl<T> InFlightProposals<T> {
     /// Records committed entries. They must follow the earlier ones, or a snapshot, without a gap.
     pub(crate) fn committed(&mut self, entries: &[Entry]) {
         for entry in entries {
+            // A member without proposals of its own need not decode the entry.
             if !self.uncommitted.is_empty()
                 && let Some(id) = entry_id(entry)
                 && self.uncommitted.remove(&id).is_some()
@@ -96,7 +98,8 @@ impl<T> InFlightProposals<T> {
 
     /// Records that a snapshot replaces entries which this member has not seen.
     pub(crate) fn skipped_to(&mut self, snapshot: &SnapshotMark) {
-        for sent in self.uncommitted.values_mut().filter(|it| it.term <= snapshot.term) {
+        // The snapshot may contain these proposals, so repeating one could apply it twice.
+        for sent in self.uncommitted.values_mut().filter(|sent| sent.term <= snapshot.term) {
             sent.proposal = None;
         }
         self.advance_term(snapshot.term);
@@ -116,9 +119,15 @@ impl<T> InFlightProposals<T> {
         if !std::mem::take(&mut self.may_miss) {
             return Vec::new();
         }
-        let (term, may_arrive) = (self.committed_term, self.forwarded_until.is_some());
-        let is_missing =
-            |_: &RequestId, sent: &mut Sent<T>| sent.term < term && (sent.proposal.is_some() || !may_arrive);
+
+        // Only a proposal that cannot be repeated has a reason to wait for the previous leader to forward it.
+        let committed_term = self.committed_term;
+        let is_forwarding = self.forwarded_until.is_some();
+        let is_missing = |_: &RequestId, sent: &mut Sent<T>| {
+            let may_arrive = is_forwarding && sent.proposal.is_none();
+            sent.term < committed_term && !may_arrive
+        };
+
         let classify = |(id, sent): (RequestId, Sent<T>)| match sent.proposal {
             // Its entry would not have been recognized if it had another ID.
             Some(proposal) if content_id(&proposal.content) == Some(id) => Missing::Lost(proposal),

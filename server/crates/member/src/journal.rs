@@ -73,20 +73,21 @@ impl Journal {
         if let Some(received) = &write.snapshot {
             self.save_received(received, write.hard_state, on_step)?;
         }
+
+        // Raft's safety depends on these rules, so a violation must not reach the disk.
         if let Some(first) = write.entries.first() {
             assert!(
-                first.index.0 > self.log.hard_state().commit.0,
+                first.index > self.log.hard_state().commit,
                 "committed entries are never overwritten"
             );
         }
         if let Some(state) = write.hard_state {
             let stored = self.log.hard_state();
-            assert!(state.term.0 >= stored.term.0, "the term never decreases");
-            assert!(
-                state.term.0 > stored.term.0 || [NodeId(0), state.vote].contains(&stored.vote),
-                "a member votes once in a term"
-            );
+            assert!(state.term >= stored.term, "the term never decreases");
+            let may_vote = state.term > stored.term || stored.vote == NodeId(0);
+            assert!(may_vote || state.vote == stored.vote, "a member votes once in a term");
         }
+
         self.log.append(&write.entries, write.hard_state.as_ref())
     }
 
@@ -115,6 +116,7 @@ impl Journal {
             data: received.data.clone(),
         };
         self.save(&snapshot, on_step)?;
+
         // The WAL's snapshot record takes effect once the commit index has reached it. So write that commit index
         // before any entry after the snapshot, capped at the snapshot's index so that it does not commit those entries.
         if let Some(state) = hard_state {
@@ -122,6 +124,7 @@ impl Journal {
             let state = HardState { commit, ..state };
             self.log.append(&[], Some(&state))?;
         }
+
         self.log.release_to(snapshot.index);
         Ok(())
     }
@@ -142,13 +145,17 @@ impl Journal {
             snapshot.index <= self.log.last_index(),
             "the database is ahead of the log"
         );
+
         // A start ignores snapshots beyond the log's commit index, and would then need the segments that are purged
         // below. After a crash, that commit index can be behind the database until a leader is known.
         let mut state = self.log.hard_state();
         state.commit = state.commit.max(snapshot.index);
         self.log.append(&[], Some(&state))?;
+
         self.save(snapshot, on_step)?;
         self.saved = snapshot.index;
+
+        // The segments may be removed only now that the snapshot is durable.
         self.log.release_to(snapshot.index);
         Ok(SavedSnapshot {
             needed_from: Index(snapshot.index.0.saturating_sub(self.files.entries_kept)),
@@ -171,6 +178,7 @@ impl Journal {
         if files.snapshots_max == 0 {
             return Ok(());
         }
+
         // The newest files may be snapshots from a leader that a crash has left without effect.
         let names = raft_snapshot::list(&*files.disk, &files.snapshot_dir)?;
         let needed = names.iter().skip_while(|name| name.index < self.saved).count();

@@ -42,11 +42,14 @@ impl LogReader {
             _ => WalTailer::open(self.disk.clone(), &self.dir, after)?,
         };
         let entries = tailer.read(read.committed, read.bytes_max)?;
+
         // The tailer takes a bad record in the newest segment for a write in progress, but this entry was synced.
-        if entries.is_empty() && read.after < read.committed {
+        let lacks_synced_entry = entries.is_empty() && read.after < read.committed;
+        if lacks_synced_entry {
             let what = format!("the log cannot be read after entry {}", read.after);
             return Err(StorageError::damaged(&self.dir, what).into());
         }
+
         self.tailers.insert(read.to, tailer);
         Ok(entries)
     }

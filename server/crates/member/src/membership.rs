@@ -45,6 +45,7 @@ pub fn rebuild_members<'e>(
         learners: &ids(&snapshot.learners),
         tree,
     };
+
     let entries = entries.into_iter().filter_map(|entry| match entry.kind {
         wal::EntryKind::Normal => Some(LoggedEntry::Command(&entry.data)),
         wal::EntryKind::ConfChange => {

@@ -57,8 +57,10 @@ impl Origin {
             directory: paths.data.join("member"),
             id: None,
         };
+
         let last_term = log.entries.last().map_or(log.snapshot.term, |entry| entry.term);
-        if last_term.max(log.hard_state.term) > INITIAL_TERM {
+        let has_seen_election = last_term.max(log.hard_state.term) > INITIAL_TERM;
+        if has_seen_election {
             origin.id = origin.read();
             return Ok(origin);
         }
@@ -70,6 +72,7 @@ impl Origin {
                 source,
             })?);
         }
+
         // If only one member is restored, all later ones are copies of it.
         let is_one_of_several_restores = log.snapshot.conf_state.voters.len() > 1;
         origin
@@ -104,6 +107,7 @@ impl Origin {
         let file = self.disk.open(&self.directory.join(ORIGIN_FILE), OpenMode::Read).ok()?;
         let mut bytes = vec![0; file.size().ok()?.min(LINE_BYTES_MAX) as usize];
         file.read_at(&mut bytes, 0).ok()?;
+
         let text = String::from_utf8(bytes).ok()?;
         let (id, _checksum) = text.rsplit_once(' ')?;
         (text == line(id)).then(|| id.to_owned())
@@ -120,6 +124,7 @@ impl Origin {
         if self.disk.exists(&path)? {
             self.disk.remove(&path)?;
         }
+
         if let Some(content) = content {
             let file = self.disk.open(&path, OpenMode::Create)?;
             file.write_at(content.as_bytes(), 0)?;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use consensus::{
     ConfState, ConfigurationChange, ConfigurationChangeKind, ConsensusError, DeathEvidence, Entry, EntryKind, Envelope,
     EnvelopeError, EnvelopeKind, Index, LogRead, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status,
-    Term, UNAPPLIED_ENTRIES_MAX, WorkNumber,
+    Term, UNAPPLIED_ENTRIES_MAX, Work, WorkNumber,
 };
 use state_machine::RequestId;
 use storage::raft_snapshot::RaftSnapshot;
@@ -205,6 +205,7 @@ impl<R, T> RaftLoop<R, T> {
             Some(uncommitted) => self.next_round.poll(now, uncommitted),
             None => self.next_round.reset(),
         };
+
         for pending in round {
             match pending {
                 Pending::Local(proposal) => self.submit(proposal, effects),
@@ -216,7 +217,8 @@ impl<R, T> RaftLoop<R, T> {
 
     /// Passes a proposal to consensus, or queues it until there is a leader.
     fn submit(&mut self, mut proposal: Proposal<T>, effects: &mut Effects<R, T>) {
-        if proposal.required_leader_term.is_some_and(|term| !self.leads_in(term)) {
+        let lacks_leadership = proposal.required_leader_term.is_some_and(|term| !self.leads_in(term));
+        if lacks_leadership {
             effects.push(Effect::Reject(proposal.id, ProposalFailure::NotLeader));
             return;
         }
@@ -228,6 +230,7 @@ impl<R, T> RaftLoop<R, T> {
             self.hold(proposal, &ProposeError::NoLeader, effects);
             return;
         }
+
         let proposed = match &proposal.content {
             ProposalContent::Request(data) => self.node.propose(data.clone()),
             ProposalContent::Configuration(change) => self.node.propose_configuration(change),
@@ -273,6 +276,7 @@ impl<R, T> RaftLoop<R, T> {
             return;
         }
 
+        // The queue is taken out, because `submit` may put a proposal back into it.
         let mut rest = std::mem::take(&mut self.held);
         let (mut count, mut bytes, mut last) = (0, 0, None);
         while count < HELD_BATCH_PROPOSALS
@@ -300,7 +304,8 @@ impl<R, T> RaftLoop<R, T> {
     fn is_batch_in_progress(&self) -> bool {
         self.held_behind.is_some_and(|last| {
             let status = self.node.status();
-            self.in_flight.is_uncommitted(last) || status.commit.0 > status.applied.0 + UNAPPLIED_ENTRIES_MAX / 2
+            let has_apply_backlog = status.commit.0 > status.applied.0 + UNAPPLIED_ENTRIES_MAX / 2;
+            self.in_flight.is_uncommitted(last) || has_apply_backlog
         })
     }
 
@@ -323,6 +328,8 @@ impl<R, T> RaftLoop<R, T> {
         if !envelope.is_proposal() || !self.leads() {
             return self.node.step(envelope);
         }
+
+        // A follower's proposal joins the next round. It is checked now, while the caller can still get the error.
         self.node.check(&envelope)?;
         let bytes = envelope.entry_bytes();
         self.next_round.push(Pending::Forwarded(Box::new(envelope)), bytes);
@@ -417,16 +424,19 @@ impl<R, T> RaftLoop<R, T> {
         self.node.tick();
         self.reads.tick(now);
         self.writes.flush();
+
         let status = self.node.status();
         self.in_flight.tick(now, is_waiting);
         self.check_disk(now, &status, effects);
+
         self.held.retain(|proposal| is_waiting(proposal.id));
         self.propose_held(is_waiting, effects);
     }
 
     fn check_disk(&mut self, now: Duration, status: &Status, effects: &mut Effects<R, T>) {
         let before = self.disk.health();
-        if self.disk.sample(now, status)
+        let should_hand_over = self.disk.sample(now, status);
+        if should_hand_over
             && status.transferee.is_none()
             && let Some(to) = self.best_follower(status)
         {
@@ -434,27 +444,30 @@ impl<R, T> RaftLoop<R, T> {
             self.node.transfer_leader(to);
             effects.push(Effect::HandingOver(to));
         }
+
         let health = self.disk.health();
         if health != before {
             effects.push(Effect::DiskHealth(health));
         }
+
+        // The requests fail now instead of at their timeout, so that their clients can turn to another member.
         if health.is_refusing {
             let submitted = self.in_flight.take_all();
             effects.extend(submitted.map(|id| Effect::Reject(id, ProposalFailure::Abandoned)));
             let held = self.held.drain(..);
-            effects.extend(held.map(|it| Effect::Reject(it.id, ProposalFailure::DiskBehind)));
+            effects.extend(held.map(|proposal| Effect::Reject(proposal.id, ProposalFailure::DiskBehind)));
         }
     }
 
     /// The voter whose durable log is longest.
     fn best_follower(&self, status: &Status) -> Option<NodeId> {
-        let is_candidate = |it: &Progress| it.id != status.id && status.voters.contains(&it.id);
+        let is_candidate = |member: &Progress| member.id != status.id && status.voters.contains(&member.id);
         self.node
             .progress()
             .into_iter()
             .filter(is_candidate)
-            .max_by_key(|it| (it.matched, it.id))
-            .map(|it| it.id)
+            .max_by_key(|follower| (follower.matched, follower.id))
+            .map(|follower| follower.id)
     }
 
     /// See [`ReadBatcher::take_delays`].
@@ -482,37 +495,23 @@ impl<R, T> RaftLoop<R, T> {
     pub fn process(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
         self.start_round(now, effects);
         effects.extend(self.node.take_log_reads().into_iter().map(Effect::ReadLog));
+
         loop {
             let commit = self.node.sole_leader_commit();
             if commit.is_some() != self.has_local_reads {
                 self.has_local_reads = commit.is_some();
                 effects.push(Effect::LocalReads(commit));
             }
+
             // This call is repeated after each work, because the work may have completed the ReadIndex request in
             // flight, and the reads that arrived meanwhile need a new request.
             self.reads.send_request(&mut self.node, now);
+
+            // Each of these steps can give consensus more work, so the loop ends only when none of them applies.
             if self.withheld.is_none()
-                && let Some(mut work) = self.node.next_work()
+                && let Some(work) = self.node.next_work()
             {
-                let (first_effect, must_sync_commit) = (effects.len(), self.must_sync_commit(&work.committed));
-                send(std::mem::take(&mut work.messages), effects);
-                if let Some(snapshot) = &work.snapshot {
-                    self.in_flight.skipped_to(&snapshot.mark);
-                }
-                let committed = std::mem::take(&mut work.committed);
-                if !committed.is_empty() {
-                    self.in_flight.committed(&committed);
-                    effects.push(Effect::Apply(committed));
-                }
-                let confirmed = self.reads.take_confirmed(&work.reads);
-                effects.extend(confirmed.map(|(readers, at)| Effect::ReadIndexReady(readers, at)));
-                if must_sync_commit {
-                    work.must_sync = true;
-                    self.withheld = Some((work.number, effects.split_off(first_effect)));
-                }
-                if let Some(after) = self.writes.push(work) {
-                    self.persisted(after, effects);
-                }
+                self.handle_work(work, effects);
             } else if self.publish_status(now, effects) {
                 self.reads.leader_changed(self.leader);
                 self.propose_held(is_waiting, effects);
@@ -521,6 +520,38 @@ impl<R, T> RaftLoop<R, T> {
             } else if !self.resolve_missing(is_waiting, effects) {
                 return;
             }
+        }
+    }
+
+    /// Adds the effects of `work` that need not wait for the disk, and queues the rest behind its writes.
+    fn handle_work(&mut self, mut work: Work, effects: &mut Effects<R, T>) {
+        let first_effect = effects.len();
+        let must_sync_commit = self.must_sync_commit(&work.committed);
+
+        // These messages leave before the write, so that the followers sync while the leader does.
+        send(std::mem::take(&mut work.messages), effects);
+
+        if let Some(snapshot) = &work.snapshot {
+            self.in_flight.skipped_to(&snapshot.mark);
+        }
+        let committed = std::mem::take(&mut work.committed);
+        if !committed.is_empty() {
+            self.in_flight.committed(&committed);
+            effects.push(Effect::Apply(committed));
+        }
+
+        if let Some((readers, index)) = self.reads.take_confirmed(&work.reads) {
+            effects.push(Effect::ReadIndexReady(readers, index));
+        }
+
+        // Any of the effects above could reveal the commit, so all of them wait for its sync.
+        if must_sync_commit {
+            work.must_sync = true;
+            self.withheld = Some((work.number, effects.split_off(first_effect)));
+        }
+
+        if let Some(after) = self.writes.push(work) {
+            self.persisted(after, effects);
         }
     }
 
@@ -567,6 +598,7 @@ impl<R, T> RaftLoop<R, T> {
 
     fn persisted(&mut self, after: AfterSync, effects: &mut Effects<R, T>) {
         self.node.persisted(after.number);
+
         effects.extend(after.snapshots.into_iter().map(Effect::Install));
         send(after.messages, effects);
         if let Some((_, withheld)) = self.withheld.take_if(|(number, _)| *number <= after.number) {
@@ -579,10 +611,15 @@ impl<R, T> RaftLoop<R, T> {
         let status = self.node.status();
         let before = std::mem::replace(&mut self.leader, status.leader);
         let has_changed = before != status.leader;
-        if has_changed && status.leader.is_some() && status.term == self.node.transfer_term() {
+
+        // After a transfer, the previous leader is still running, and may forward the proposals that it has received.
+        let has_new_leader = has_changed && status.leader.is_some();
+        let was_transferred = has_new_leader && status.term == self.node.transfer_term();
+        if was_transferred {
             self.in_flight.wait_until(now + FORWARDING_TIME);
             self.disk.transferred(now);
         }
+
         effects.push(Effect::Status {
             now: Box::new(status),
             before,
@@ -607,12 +644,14 @@ fn reject<R, T>(id: RequestId, error: &ProposeError) -> Effect<R, T> {
 /// Adds the effects that send these messages. Snapshot messages go through the apply loop, which owns the state that
 /// they carry.
 fn send<R, T>(envelopes: Vec<Envelope>, effects: &mut Effects<R, T>) {
+    // Snapshots are rare, so the usual case avoids the allocation of a partition.
     let is_snapshot = |envelope: &Envelope| envelope.kind() == EnvelopeKind::Snapshot;
     let (snapshots, others) = if envelopes.iter().any(is_snapshot) {
         envelopes.into_iter().partition(is_snapshot)
     } else {
         (Vec::new(), envelopes)
     };
+
     if !others.is_empty() {
         effects.push(Effect::Send(others));
     }

@@ -60,8 +60,10 @@ impl<R> ReadBatcher<R> {
         if self.in_flight.is_some() || self.waiting.is_empty() {
             return;
         }
+
         self.slow_at.get_or_insert(now + RETRY_INTERVAL);
         let context = ReadContext((self.next_context)());
+
         // If there is no leader, or the leader has not committed an entry yet, the reads keep waiting.
         if node.read_index(context).is_ok() {
             self.in_flight = Some(InFlightRequest {
@@ -86,10 +88,12 @@ impl<R> ReadBatcher<R> {
     /// Abandons the request in flight if it has waited too long for a response. [`ReadBatcher::send_request`] then
     /// sends a new request.
     pub fn tick(&mut self, now: Duration) {
-        if self.slow_at.take_if(|at| *at <= now).is_some() {
+        if self.slow_at.take_if(|deadline| *deadline <= now).is_some() {
             self.delays.slow += 1;
         }
-        if self.in_flight.as_ref().is_some_and(|it| it.retry_at <= now) {
+
+        let is_retry_due = self.in_flight.as_ref().is_some_and(|request| request.retry_at <= now);
+        if is_retry_due {
             self.abandon_request();
         }
     }

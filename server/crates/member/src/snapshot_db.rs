@@ -66,11 +66,14 @@ impl IncomingSnapshot {
     /// # Errors
     /// If the disk fails.
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
-        let written = self.file.write_at(chunk, self.size);
-        written.map_err(StorageError::io("write", &self.temp_path))?;
+        self.file
+            .write_at(chunk, self.size)
+            .map_err(StorageError::io("write", &self.temp_path))?;
+
         let before = self.size;
         self.size += chunk.len() as u64;
-        if before / SYNC_BYTES != self.size / SYNC_BYTES {
+        let is_sync_due = before / SYNC_BYTES != self.size / SYNC_BYTES;
+        if is_sync_due {
             self.sync()?;
         }
         Ok(())
@@ -91,12 +94,13 @@ impl IncomingSnapshot {
     /// If the disk fails.
     pub fn finish(mut self, index: Index) -> Result<u64, StorageError> {
         let path = self.temp_path.with_file_name(snapshot_db_name(index));
-        let renamed = self.disk.rename(&self.temp_path, &path);
-        renamed.map_err(StorageError::io("rename", &self.temp_path))?;
+        self.disk
+            .rename(&self.temp_path, &path)
+            .map_err(StorageError::io("rename", &self.temp_path))?;
         self.is_finished = true;
+
         let dir = parent_dir(&path);
-        let synced = self.disk.sync_dir(dir);
-        synced.map_err(StorageError::io("sync", dir))?;
+        self.disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
         Ok(self.size)
     }
 }
@@ -121,14 +125,18 @@ fn index_of(name: &str) -> Option<Index> {
 pub(crate) fn adopt(disk: &dyn Disk, paths: &DataDirPaths, index: Index) -> Result<bool, DataDirError> {
     let received = paths.snap.join(snapshot_db_name(index));
     let exists = |path: &Path| disk.exists(path).map_err(StorageError::io("look for", path));
-    if index.0 == 0 || !exists(&received)? {
+    if index == Index(0) || !exists(&received)? {
         return Ok(false);
     }
-    if exists(&paths.db)? && read_applied_index(disk, &paths.db)? >= index.0 {
+
+    let has_reached_snapshot = exists(&paths.db)? && read_applied_index(disk, &paths.db)? >= index;
+    if has_reached_snapshot {
         return Ok(false);
     }
+
+    // The log begins after the snapshot, so it cannot supply entries that the received database lacks.
     let received_index = read_applied_index(disk, &received)?;
-    if received_index < index.0 {
+    if received_index < index {
         return Err(DataDirError::Unusable {
             path: received,
             what: format!(
@@ -138,6 +146,8 @@ pub(crate) fn adopt(disk: &dyn Disk, paths: &DataDirPaths, index: Index) -> Resu
             ),
         });
     }
+
+    // The lock fails if another process has the old database open.
     let _lock = if exists(&paths.db)? {
         Some(lock(disk, &paths.db)?)
     } else {
@@ -151,13 +161,13 @@ pub(crate) fn adopt(disk: &dyn Disk, paths: &DataDirPaths, index: Index) -> Resu
 }
 
 /// The index of the last entry applied to the database at `path`.
-fn read_applied_index(disk: &dyn Disk, path: &Path) -> Result<u64, DataDirError> {
+fn read_applied_index(disk: &dyn Disk, path: &Path) -> Result<Index, DataDirError> {
     let (committed, _lock) = open_read_only(disk, path)?;
     let position = read_position(&committed).map_err(|source| DataDirError::Database {
         path: path.to_owned(),
         source,
     })?;
-    Ok(position.index)
+    Ok(Index(position.index))
 }
 
 fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
@@ -177,7 +187,7 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
 /// # Errors
 /// If the disk fails.
 pub fn clean_snapshot_dir(disk: &dyn Disk, dir: &Path, applied: Index) -> Result<Vec<PathBuf>, StorageError> {
-    let is_unfinished = |name: &str| TEMP_PREFIXES.iter().any(|it| name.starts_with(it));
+    let is_unfinished = |name: &str| TEMP_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     remove(disk, dir, |name| is_stale(name, applied) || is_unfinished(name))
 }
 
@@ -196,12 +206,14 @@ fn is_stale(name: &str, applied: Index) -> bool {
 
 fn remove(disk: &dyn Disk, dir: &Path, is_old: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, StorageError> {
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
+
     let mut removed = Vec::new();
     for name in names.iter().filter(|name| is_old(name)) {
         let path = dir.join(name);
         disk.remove(&path).map_err(StorageError::io("remove", &path))?;
         removed.push(path);
     }
+
     if !removed.is_empty() {
         disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
     }

@@ -17,11 +17,14 @@ pub fn start_consensus(
 ) -> Result<(Node, ConfState), ConsensusError> {
     let snapshot = initial.snapshot.index;
     options.applied = Index(machine.members_applied()).max(snapshot);
+
+    // The applied entries after the snapshot may have changed the members, and are not applied again.
     if options.applied > snapshot {
         let members = to_conf_state(&machine.members());
         let node = Node::resume(&options, initial, &members)?;
         return Ok((node, members));
     }
+
     let members = initial.snapshot.conf_state.clone();
     Ok((Node::new(&options, initial)?, members))
 }

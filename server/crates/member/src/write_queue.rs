@@ -57,7 +57,9 @@ impl WriteQueue {
             snapshots: Vec::from_iter(work.snapshot.clone()),
             messages: work.messages_after_sync,
         };
-        if work.must_sync || work.hard_state.is_some() {
+
+        let has_records = work.must_sync || work.hard_state.is_some();
+        if has_records {
             self.merge(LogWrite {
                 snapshot: work.snapshot,
                 entries: work.entries,
@@ -65,6 +67,8 @@ impl WriteQueue {
             });
         }
         self.next.must_sync |= work.must_sync;
+
+        // Work is reported as durable in order. So work that needs no sync still waits for the last sync before it.
         match (&mut self.after_next, &mut self.after_current) {
             (Some(after), _) => after.extend(own),
             (None, _) if work.must_sync => self.after_next = Some(own),
@@ -75,13 +79,16 @@ impl WriteQueue {
     }
 
     fn merge(&mut self, write: LogWrite) {
-        let last = self.next.writes.last_mut();
-        let Some(last) = last.filter(|_| write.snapshot.is_none()) else {
-            return self.next.writes.push(write);
+        // A write begins with its snapshot, so a snapshot cannot be merged behind earlier records.
+        let last = match self.next.writes.last_mut() {
+            Some(last) if write.snapshot.is_none() => last,
+            _ => return self.next.writes.push(write),
         };
         last.hard_state = write.hard_state.or(last.hard_state);
+
+        // The entries of a new leader replace the queued ones from their first index on.
         if let Some(first) = write.entries.first() {
-            let kept = last.entries.partition_point(|it| it.index < first.index);
+            let kept = last.entries.partition_point(|entry| entry.index < first.index);
             last.entries.truncate(kept);
         }
         if last.entries.is_empty() {
@@ -106,12 +113,14 @@ impl WriteQueue {
         if self.is_writing || !is_due {
             return None;
         }
+
         assert!(self.after_current.is_none(), "the previous batch has finished");
         assert_eq!(
             self.after_next.is_some(),
             self.next.must_sync,
             "acknowledgements follow a sync"
         );
+
         (self.is_writing, self.is_flush_due) = (true, false);
         self.after_current = self.after_next.take();
         Some(std::mem::take(&mut self.next))
@@ -130,6 +139,7 @@ impl AfterSync {
         assert!(later.number > self.number, "work is persisted in order");
         self.number = later.number;
         self.snapshots.extend(later.snapshots);
+
         for message in later.messages {
             // One acknowledgement covers all earlier ones, so a stalled disk does not collect them.
             self.messages.pop_if(|last| message.supersedes(last));

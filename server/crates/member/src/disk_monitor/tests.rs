@@ -39,6 +39,7 @@ impl Member {
             transferee: None,
             is_replication_stalled: false,
         };
+
         Member {
             monitor: DiskMonitor::default(),
             status,

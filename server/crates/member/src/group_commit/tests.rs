@@ -50,6 +50,7 @@ fn run(load: Load) -> Outcome {
     let mut next_sends: Vec<_> = (0..load.closed_loop_clients).map(turnaround).collect();
     let mut rounds: VecDeque<(Duration, Vec<Proposal>)> = VecDeque::new();
     let mut executed_at = Duration::ZERO;
+
     for now in (0..).map(|step| STEP * step).take_while(|now| *now < RUN) {
         for (client, _) in (0..).zip(&next_sends).filter(|(_, at)| **at == now) {
             policy.push((now, Some(client)), 100);
@@ -57,6 +58,8 @@ fn run(load: Load) -> Outcome {
         if rng.f64() < STEP.as_secs_f64() * f64::from(load.open_loop_rate) {
             policy.push((now, None), 100);
         }
+
+        // A client sends again only after its proposal is committed and executed.
         if let Some((_, committed)) = rounds.pop_front_if(|(end, _)| *end <= now) {
             for client in committed.into_iter().filter_map(|(_, client)| client) {
                 executed_at = executed_at.max(now);
@@ -67,6 +70,7 @@ fn run(load: Load) -> Outcome {
                 outcome.closed_loop_responses += 1;
             }
         }
+
         let round = policy.poll(now, rounds.iter().map(|(_, round)| round.len()).sum());
         if let Some((first_arrival, _)) = round.first() {
             outcome.longest_wait = outcome.longest_wait.max(now - *first_arrival);
@@ -75,6 +79,7 @@ fn run(load: Load) -> Outcome {
             rounds.push_back((now + load.round_time, round));
         }
     }
+
     assert!(outcome.longest_wait <= INTERVAL_MAX + TURNAROUND_MAX, "{outcome:?}");
     outcome
 }

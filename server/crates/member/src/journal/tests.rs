@@ -19,6 +19,7 @@ fn journal_with_old_commit_index(disk: &SimulatedDisk) -> Journal {
     };
     let metadata = wal::Metadata::default();
     let log = wal::Log::create(disk.clone(), Path::new(WAL), metadata, &[], options).unwrap();
+
     let files = RetentionOptions {
         disk,
         snapshot_dir: "/".into(),
@@ -27,6 +28,7 @@ fn journal_with_old_commit_index(disk: &SimulatedDisk) -> Journal {
         snapshots_max: 1,
     };
     let mut journal = Journal::new(log, files);
+
     for index in 1..=LAST_INDEX {
         let write = LogWrite {
             snapshot: None,

@@ -25,6 +25,7 @@ fn member_with_id(id: NodeId, voters: &[u64]) -> Loop {
         seed: 1,
         applied: Index(1),
     };
+
     let snapshot = SnapshotMark {
         index: Index(1),
         term: Term(1),
@@ -41,6 +42,7 @@ fn member_with_id(id: NodeId, voters: &[u64]) -> Loop {
         entries: Vec::new(),
     };
     let node = Node::new(&options, initial).expect("a valid log");
+
     let mut context = 0;
     let contexts = move || {
         context += 1;
@@ -110,9 +112,9 @@ fn sole_voter_leads_and_proposes_held_requests() {
     assert!(effects.is_empty(), "there is no leader yet");
     let effects = drain_work(&mut raft);
     let has_effect = |predicate: fn(&Effect<u32, &'static str>) -> bool| effects.iter().any(predicate);
-    assert!(has_effect(|it| matches!(it, Effect::Proposed("trace"))));
+    assert!(has_effect(|effect| matches!(effect, Effect::Proposed("trace"))));
     assert!(has_effect(
-        |it| matches!(it, Effect::Status { now, before: None } if now.leader == Some(LOCAL_ID))
+        |effect| matches!(effect, Effect::Status { now, before: None } if now.leader == Some(LOCAL_ID))
     ));
     let proposed = effects
         .iter()
@@ -161,6 +163,7 @@ fn local_reads(effects: &Effects<u32, &'static str>) -> Vec<Option<Index>> {
 fn sole_member_stops_skipping_read_index_once_a_conf_change_is_proposed() {
     let mut raft = member(&[1]);
     assert_eq!(local_reads(&drain_work(&mut raft)), [Some(Index(2))]);
+
     let change = |kind| ConfigurationChange {
         id: 0,
         kind,
@@ -181,6 +184,7 @@ fn sole_member_stops_skipping_read_index_once_a_conf_change_is_proposed() {
         raft.process(Duration::ZERO, &|_| true, &mut effects);
         assert_eq!(local_reads(&effects), on_proposal, "before it is written");
         assert_eq!(local_reads(&drain_work(&mut raft)), []);
+
         index += 1;
         let applied = raft.apply_configuration(Some(&change(kind)));
         applied.expect("a voter is left");
@@ -209,7 +213,11 @@ fn reads_do_not_wait_with_the_next_round() {
     process(&mut raft, 1100);
     assert_eq!(raft.status().last_index, committed);
     assert_eq!(raft.next_round_due(), Some(Duration::from_millis(4)));
-    assert!(effects.iter().any(|it| matches!(it, Effect::ReadIndexReady(..))));
+    assert!(
+        effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::ReadIndexReady(..)))
+    );
 
     raft.process(Duration::from_millis(4), &|_| true, &mut effects);
     assert_eq!(raft.status().last_index, Index(committed.0 + 1));
@@ -236,8 +244,8 @@ fn exchange_messages(members: &mut [Loop; 3], now: Duration) -> Vec<Bytes> {
                         applied.extend(
                             entries
                                 .into_iter()
-                                .filter(|it| !it.data.is_empty())
-                                .map(|it| it.data.slice(5..)),
+                                .filter(|entry| !entry.data.is_empty())
+                                .map(|entry| entry.data.slice(5..)),
                         );
                     }
                     Effect::Reject(id, failure) => panic!("request {id:?} has failed: {failure:?}"),
