@@ -31,12 +31,12 @@ pub struct LogPosition {
     pub term: u64,
 }
 
-/// The record of the raft configuration, with etcd's field names.
+/// The record of the raft configuration, with etcd's field names. etcd stores the IDs as numbers.
 #[derive(Serialize)]
-struct ConfStateRecord<'a> {
-    voters: &'a [MemberId],
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    learners: &'a [MemberId],
+struct ConfStateRecord {
+    voters: Vec<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    learners: Vec<u64>,
     auto_leave: bool,
 }
 
@@ -542,14 +542,17 @@ impl StateMachine {
         body: impl FnOnce(&mut KvWriter<'_>) -> Result<CommandResult, ApplyError>,
     ) -> Result<CommandResult, ApplyError> {
         let before = self.store.revision();
-        let mut writer = KvWriter {
-            change: self.store.write_txn(),
-            leases: &mut self.leases,
-            operations: &mut self.key_operations,
+        let (result, changed) = {
+            let mut writer = KvWriter {
+                change: self.store.write_txn(),
+                leases: &mut self.leases,
+                operations: &mut self.key_operations,
+            };
+            let result = body(&mut writer)?;
+            (result, writer.change.finish())
         };
-        let result = body(&mut writer)?;
 
-        if let Some(changed) = writer.change.finish() {
+        if let Some(changed) = changed {
             assert_eq!(changed.revision, before.next(), "revisions are consecutive");
             self.debug_assert_changes(&changed);
             self.changes.push(changed);
@@ -651,8 +654,8 @@ pub(crate) fn has_put(txn: &Txn) -> bool {
 /// Encodes the record of the raft configuration.
 pub(crate) fn encode_conf_state(voters: &[MemberId], learners: &[MemberId]) -> Bytes {
     let configuration = ConfStateRecord {
-        voters,
-        learners,
+        voters: voters.iter().map(|id| id.0).collect(),
+        learners: learners.iter().map(|id| id.0).collect(),
         auto_leave: false,
     };
     go_json(&configuration).into()

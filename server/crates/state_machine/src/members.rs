@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
+pub use etcd_types::MemberId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use storage::{Batch, Committed};
@@ -11,21 +12,11 @@ use storage::{Batch, Committed};
 use crate::schema;
 use crate::{Command, Downgrade, Request, RequestError, StateMachineError};
 
-/// ID of a member, which never changes. Displayed in lower-case hexadecimal without leading zeros.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct MemberId(pub u64);
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:x}", self.0)
-    }
-}
-
 /// A member. Its JSON form is used in bucket `members` and in configuration changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The ID.
+    #[serde(with = "etcd_types::as_number")]
     pub id: MemberId,
     /// The member's peer URLs. A configuration change that promotes the member omits them.
     #[serde(rename = "peerURLs", deserialize_with = "null_is_empty", default)]
@@ -522,7 +513,7 @@ fn parse_id(bucket: &str, key: &[u8]) -> Result<MemberId, StateMachineError> {
 }
 
 fn hex_id(text: &str) -> Option<MemberId> {
-    u64::from_str_radix(text, 16).ok().map(MemberId)
+    text.parse().ok()
 }
 
 /// Major and minor number of a version `X.Y` or `X.Y.Z`. A suffix after `-` or `+` is ignored.
