@@ -1,5 +1,7 @@
 //! One client's connection: parses frames, enforces the protocol, and encodes responses as frames.
 
+mod invariants;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -221,6 +223,7 @@ impl Connection {
         if let Err(failure) = received {
             self.go_away(failure.code);
         }
+        self.debug_assert_invariants();
         received
     }
 
@@ -466,6 +469,8 @@ impl Connection {
         head: Result<(Arc<RequestHead>, Option<u64>), HeadError>,
         events: &mut Vec<Event>,
     ) {
+        debug_assert!(!self.is_open(block.stream), "a stream is opened once");
+
         let id = block.stream;
         if self.streams.len() >= self.limits.streams as usize {
             self.send_reset(id, ErrorCode::RefusedStream);
@@ -499,6 +504,7 @@ impl Connection {
 
     /// Sends `RST_STREAM` and records the stream as closed. No event is emitted.
     fn send_reset(&mut self, id: StreamId, code: ErrorCode) {
+        debug_assert!(!self.is_open(id), "a stream is removed before it is reset");
         self.put_reset(id, code);
         self.closed.add(id, CloseReason::LocalReset);
     }
@@ -695,6 +701,7 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+        debug_assert!(!stream.has_head, "a response has one head");
         stream.has_head = true;
         let digits = [status / 100, status / 10 % 10, status % 10].map(|digit| b'0' + digit as u8);
         let status = std::iter::once((&b":status"[..], &digits[..]));
@@ -724,6 +731,8 @@ impl Connection {
             self.send_trailers(id, GRPC_OK_TRAILERS);
             return;
         }
+
+        debug_assert!(!self.streams[&id].has_head, "a response has one head");
         self.response_headers.update(&GRPC_RESPONSE_HEADERS, &mut self.encoder);
         let head = &self.response_headers.bytes;
         let out = self.out.tail_for(2 * FRAME_HEADER_BYTES + head.len() + size);
@@ -745,6 +754,8 @@ impl Connection {
         if !self.is_open(id) {
             return;
         }
+        debug_assert!(self.streams[&id].has_head, "data follows the head");
+
         if self.is_output_full() || !self.take_window(id, bytes.len()) {
             self.queue(id, QueuedItem::Data { bytes, end_stream });
             return;
@@ -761,6 +772,7 @@ impl Connection {
         let size = first.len() + sizes.clone().sum::<usize>();
         let are_small = sizes.all(|size| size < ZERO_COPY_BYTES_MIN);
         if are_small && !self.is_output_full() && self.take_window(id, size) {
+            debug_assert!(self.streams[&id].has_head, "data follows the head");
             self.out.put_data_parts(id, size, first, rest);
             return 0;
         }
@@ -825,6 +837,8 @@ impl Connection {
         let Some(stream) = self.streams.get(&id) else {
             return;
         };
+        debug_assert!(stream.has_head, "trailers follow the head");
+
         if stream.queue.is_empty() {
             self.put_fields(id, fields, true);
             self.finish(id);
@@ -847,9 +861,12 @@ impl Connection {
 
     fn queue(&mut self, id: StreamId, chunk: QueuedItem) {
         let stream = self.streams.get_mut(&id).expect("the stream is open");
-        if let QueuedItem::Data { bytes, .. } = &chunk {
-            stream.queued_bytes += bytes.len();
-        }
+        debug_assert!(
+            !stream.queue.back().is_some_and(QueuedItem::ends_stream),
+            "nothing follows the end of a response"
+        );
+
+        stream.queued_bytes += chunk.data_bytes();
         stream.queue.push_back(chunk);
         if !stream.is_ready && stream.can_send() {
             stream.is_ready = true;
@@ -893,6 +910,8 @@ impl Connection {
         let Some(stream) = self.streams.remove(&id) else {
             return;
         };
+        debug_assert_eq!(stream.queued_bytes, 0, "a complete response has no unsent data");
+
         if stream.is_remote_closed {
             self.closed.add(id, CloseReason::Finished);
         } else {
@@ -913,6 +932,7 @@ impl Connection {
             let Some(stream) = self.streams.get_mut(&id) else {
                 continue;
             };
+            debug_assert!(stream.is_ready, "a stream is in the ready queue once");
             stream.is_ready = false;
             match stream.queue.front_mut() {
                 None => continue,
@@ -961,6 +981,8 @@ impl Connection {
                 }
             }
         }
+
+        self.debug_assert_invariants();
     }
 
     /// The bytes to write to the socket. The caller must advance the buffer by the number of bytes written.

@@ -84,6 +84,14 @@ impl FrameHeader {
 
 /// Appends the header of a frame with a payload of `length` bytes.
 pub(crate) fn put_frame_header(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: StreamId) {
+    debug_assert!(length <= PAYLOAD_BYTES_MAX, "every client accepts a frame of this size");
+    debug_assert!(stream <= MAX_31_BITS, "the reserved bit is not set");
+    match kind {
+        SETTINGS | PING | GOAWAY => debug_assert_eq!(stream, 0, "frame type {kind} belongs to the connection"),
+        WINDOW_UPDATE => {}
+        _ => debug_assert_ne!(stream, 0, "frame type {kind} belongs to a stream"),
+    }
+
     let [_, length @ ..] = u32::try_from(length).expect("payloads are short").to_be_bytes();
     let [a, b, c, d] = stream.to_be_bytes();
     let [x, y, z] = length;
@@ -92,6 +100,11 @@ pub(crate) fn put_frame_header(out: &mut BytesMut, length: usize, kind: u8, flag
 
 /// Appends a frame whose payload is one `u32`.
 pub(crate) fn put_u32_frame(out: &mut BytesMut, kind: u8, stream: StreamId, number: u32) {
+    debug_assert!(
+        kind != WINDOW_UPDATE || (1..=MAX_31_BITS).contains(&number),
+        "a window increment is valid (RFC 9113, section 6.9)"
+    );
+
     put_frame_header(out, 4, kind, 0, stream);
     out.put_u32(number);
 }

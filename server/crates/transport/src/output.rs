@@ -56,6 +56,12 @@ impl OutputBuffer {
 
     /// Appends a part of a response by copying `first` and `rest`, which have `size` bytes in total.
     pub(crate) fn put_data_parts(&mut self, stream: StreamId, size: usize, first: &[u8], rest: &[Bytes]) {
+        debug_assert_eq!(
+            size,
+            first.len() + rest.iter().map(Bytes::len).sum::<usize>(),
+            "a frame has the length that its header announces"
+        );
+
         self.start_data_frame(stream, size, size, false);
         self.tail.extend_from_slice(first);
         for part in rest {
@@ -73,6 +79,11 @@ impl OutputBuffer {
             && last.end == self.tail.len()
             && last.end - last.start - FRAME_HEADER_BYTES + size <= PAYLOAD_BYTES_MAX
         {
+            debug_assert_eq!(
+                self.tail[last.start + FLAGS_OFFSET] & END_STREAM,
+                0,
+                "no data follows the end of a stream"
+            );
             last.end += size;
             let length = (last.end - last.start - FRAME_HEADER_BYTES) as u32;
             let [_, length @ ..] = length.to_be_bytes();
@@ -136,6 +147,7 @@ impl OutputBuffer {
     }
 
     fn push(&mut self, part: Bytes) {
+        debug_assert!(!part.is_empty(), "an empty chunk would look like the end of the output");
         self.parts_bytes += part.len();
         self.parts.push_back(part);
     }
@@ -189,6 +201,8 @@ impl Buf for OutputBuffer {
             }
             self.parts.pop_front();
         }
+
+        debug_assert_eq!(self.parts_bytes, 0, "only the bytes of parts are counted");
         self.tail.advance(count);
     }
 }

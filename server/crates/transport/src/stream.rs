@@ -35,6 +35,24 @@ pub(crate) enum QueuedItem {
     Trailers(Vec<HeaderField>),
 }
 
+impl QueuedItem {
+    /// Whether this is the last part of its response.
+    pub(crate) fn ends_stream(&self) -> bool {
+        match self {
+            QueuedItem::Data { end_stream, .. } => *end_stream,
+            QueuedItem::Trailers(_) => true,
+        }
+    }
+
+    /// The bytes that count against the send windows.
+    pub(crate) fn data_bytes(&self) -> usize {
+        match self {
+            QueuedItem::Data { bytes, .. } => bytes.len(),
+            QueuedItem::Trailers(_) => 0,
+        }
+    }
+}
+
 impl Stream {
     pub(crate) fn new(receive_window: u32, send_window: i64, content_remaining: Option<u64>) -> Stream {
         Stream {
@@ -68,6 +86,8 @@ impl Stream {
 
     /// Counts a chunk of the request body; false if the body does not match its `content-length`.
     pub(crate) fn receive(&mut self, bytes: usize, end_stream: bool) -> bool {
+        debug_assert!(!self.is_remote_closed, "a half-closed stream accepts no data");
+
         self.is_remote_closed = end_stream;
         let Some(content_remaining) = &mut self.content_remaining else {
             return true;

@@ -300,3 +300,62 @@ fn send_unary_response_writes_same_bytes_as_separate_headers_data_and_trailers()
         assert_eq!(outputs[0], outputs[1], "step {number}");
     }
 }
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
+    /// Random bytes seldom get past the first frames. Valid frames in a random order take the connection's assertions
+    /// to exhausted and negative windows, and to streams that are reset while they wait for their turn.
+    #[test]
+    fn responses_complete_after_any_order_of_data_window_changes_and_resets(
+        steps in prop::collection::vec((0..12u8, 0..4usize, 1..16_384u32), 0..80),
+    ) {
+        check_responses_complete(&steps);
+    }
+}
+
+/// Each step is an action, the position of its stream, and a size.
+fn check_responses_complete(steps: &[(u8, usize, u32)]) {
+    const STREAMS: [StreamId; 4] = [1, 3, 5, 7];
+    let initial_window = |size: u32| frame(4, 0, 0, &[&[0, 4][..], &size.to_be_bytes()].concat());
+    let window_update = |stream, size: u32| frame(8, 0, stream, &size.to_be_bytes());
+    let request = |stream| frame(1, 4, stream, &[0x83, 0x86, 0x84]);
+    let data = |stream, size: u32| frame(0, 0, stream, &vec![0; size as usize]);
+    let reset = |stream| frame(3, 0, stream, &[0; 4]);
+    let receive = |connection: &mut Connection, input: &[u8]| {
+        let mut events = Vec::new();
+        connection
+            .receive(&mut BytesMut::from(input), &mut events)
+            .expect("valid frames");
+        for event in events {
+            echo(connection, event);
+        }
+    };
+
+    let mut connection = Connection::new(LIMITS);
+    receive(&mut connection, &initial_window(20_000));
+    receive(&mut connection, &STREAMS.map(request).concat());
+
+    for &(action, position, size) in steps {
+        let stream = STREAMS[position];
+        match action {
+            0 => receive(&mut connection, &initial_window(size)),
+            1 => receive(&mut connection, &window_update(0, size)),
+            2 | 3 => receive(&mut connection, &window_update(stream, size)),
+            4 if position == 0 => receive(&mut connection, &reset(stream)),
+            5 | 6 => {
+                connection.fill(size as usize);
+                drain_output(connection.output());
+            }
+            _ => receive(&mut connection, &data(stream, size)),
+        }
+    }
+
+    // Once the requests have ended and the windows are large, no response may be left behind.
+    let end_of_request = |stream| frame(0, 1, stream, &[]);
+    receive(&mut connection, &STREAMS.map(end_of_request).concat());
+    receive(&mut connection, &initial_window(1 << 30));
+    receive(&mut connection, &window_update(0, 1 << 30));
+    connection.fill(usize::MAX);
+    assert_eq!(STREAMS.map(|stream| connection.is_open(stream)), [false; 4]);
+}

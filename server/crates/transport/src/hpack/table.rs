@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::TABLE_BYTES;
+
 /// A header field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeaderField {
@@ -137,6 +139,8 @@ impl DynamicTable {
     }
 
     pub(super) fn set_max_size(&mut self, size_max: usize) {
+        debug_assert!(size_max <= TABLE_BYTES, "a client cannot enlarge a table");
+
         self.version += 1;
         self.size_max = size_max;
         self.evict();
@@ -148,5 +152,11 @@ impl DynamicTable {
             let oldest = self.fields.pop_back().expect("an empty table has no size");
             self.size -= oldest.size();
         }
+
+        debug_assert_eq!(
+            self.size,
+            self.fields.iter().map(HeaderField::size).sum::<usize>(),
+            "the size of a table is that of its fields"
+        );
     }
 }
