@@ -74,6 +74,7 @@ pub(crate) fn decide(
     mut comparison: Comparison,
     must_rebuild: bool,
 ) -> Result<Decision, CommandError> {
+    // A member without a survey may have the newest data, so it takes part in the comparison.
     for member in &situation.members {
         if comparison.survey_of(&member.name).is_none() {
             comparison
@@ -81,33 +82,28 @@ pub(crate) fn decide(
                 .push((member.name.clone(), survey_from_outside(member)));
         }
     }
-    let newest = match comparison.newest() {
-        Err(_) if comparison.wanted.is_some() && !situation.serving_clusters().is_empty() => {
-            let stop = shell_command!["systemctl", "stop", "holdfast"];
-            return Err(
-                CommandError::refused("another cluster serves, and no backup replaces a serving one")
-                    .hint(Hint::run("to give its data up, first run on its hosts", stop)),
-            );
-        }
-        newest => newest?,
-    };
+
+    let newest = find_newest(situation, &comparison)?;
     let cluster = newest.source.origin.cluster;
     let surveyed = with_surveys(situation, &comparison);
 
+    // A serving cluster reports its voters. For one that is down, the newest data has the best list.
     let is_serving = situation.serving_clusters().contains_key(&cluster);
     let voters = match comparison.survey_of(&newest.host) {
         Some(survey) if !is_serving && !survey.voters.is_empty() => survey.voters.clone(),
         _ => surveyed.voters(Some(cluster)),
     };
 
-    // A quorum has every acknowledged write. If a backup or the archive is ahead all the same, its disks were rolled back.
+    // A quorum has every acknowledged write. If a backup or the archive is ahead all the same, its disks were rolled
+    // back. But a member that could not be copied, for example for lack of space, is no reason to use a backup.
+    let is_any_unread = comparison.unread().any(|(_, unread)| unread.kind == UnreadKind::Member);
+    let may_members_be_newest = newest.source.kind == SourceKind::Member || is_any_unread;
+
     // If the host has recorded another cluster than its data has, a rebuild was interrupted there.
     let recorded = situation.member(&newest.host).and_then(|member| member.cluster);
-    // A member that could not be copied, for example for lack of space, is no reason to fall back on a backup.
-    let is_any_unread = comparison.unread().any(|(_, unread)| unread.kind == UnreadKind::Member);
-    let can_start = (newest.source.kind == SourceKind::Member || is_any_unread)
-        && recorded.is_none_or(|recorded| recorded == cluster)
-        && surveyed.can_have_quorum(Some(cluster), &voters);
+    let is_half_rebuilt = recorded.is_some_and(|recorded| recorded != cluster);
+
+    let can_start = may_members_be_newest && !is_half_rebuilt && surveyed.can_have_quorum(Some(cluster), &voters);
     let way = if is_serving {
         Way::Keep
     } else if can_start && !must_rebuild {
@@ -121,20 +117,21 @@ pub(crate) fn decide(
         Way::Rebuild => member.name == newest.host,
         Way::Keep | Way::Start { .. } => can_continue_in(member, cluster, &voters),
     };
-    let given_up = surveyed
-        .select(|member| member.observation.is_some() && member.condition != Condition::Empty && !keeps_data(member));
-    let given_up: Vec<String> = given_up.iter().map(|member| member.name.clone()).collect();
+    let has_reachable_data = |member: &Member| member.observation.is_some() && member.condition != Condition::Empty;
+    let given_up: Vec<String> = surveyed
+        .members
+        .iter()
+        .filter(|member| has_reachable_data(member) && !keeps_data(member))
+        .map(|member| member.name.clone())
+        .collect();
 
     // Members of the cluster that continues lose nothing: they get each other's entries.
     let mut discarded = comparison.clone();
     if way != Way::Rebuild {
-        let is_foreign = |host: &str| {
-            surveyed
-                .member(host)
-                .is_some_and(|member| member.cluster.is_some_and(|own| own != cluster))
-        };
         for (host, survey) in &mut discarded.surveys {
-            let is_discarded = given_up.contains(host) && is_foreign(host);
+            let own_cluster = surveyed.member(host).and_then(|member| member.cluster);
+            let is_foreign = own_cluster.is_some_and(|own| own != cluster);
+            let is_discarded = given_up.contains(host) && is_foreign;
             survey
                 .sources
                 .retain(|source| is_discarded && source.kind == SourceKind::Member);
@@ -143,11 +140,9 @@ pub(crate) fn decide(
                 .retain(|unread| is_discarded && unread.kind == UnreadKind::Member);
         }
     }
-    let losses = [
-        discarded.unread_losses(&newest.source),
-        discarded.diverged_losses(&newest.source),
-    ]
-    .concat();
+    let mut losses = discarded.unread_losses(&newest.source);
+    losses.extend(discarded.diverged_losses(&newest.source));
+
     Ok(Decision {
         way,
         newest,
@@ -155,6 +150,19 @@ pub(crate) fn decide(
         losses,
         comparison,
     })
+}
+
+fn find_newest(situation: &Situation, comparison: &Comparison) -> Result<Found, CommandError> {
+    let newest = comparison.newest();
+
+    // No backup is read while a cluster serves, so the comparison's own error would mislead.
+    let lacks_wanted_cluster = newest.is_err() && comparison.wanted.is_some();
+    if lacks_wanted_cluster && !situation.serving_clusters().is_empty() {
+        let cause = "another cluster serves, and no backup replaces a serving one";
+        let stop = shell_command!["systemctl", "stop", "holdfast"];
+        return Err(CommandError::refused(cause).hint(Hint::run("to give its data up, first run on its hosts", stop)));
+    }
+    newest
 }
 
 /// What is known about the data of a member whose host has made no survey.
@@ -169,6 +177,7 @@ fn survey_from_outside(member: &Member) -> Survey {
             ..Survey::default()
         };
     }
+
     match &member.condition {
         Condition::Empty => Survey::default(),
         Condition::Damaged(damage) => Survey::unread_member(UnreadKind::DamagedMember, damage.clone()),
@@ -184,6 +193,7 @@ fn with_surveys(situation: &Situation, comparison: &Comparison) -> Situation {
         let Some(survey) = comparison.survey_of(&member.name) else {
             continue;
         };
+
         if let Some(own) = survey.sources.iter().find(|source| source.kind == SourceKind::Member) {
             member.cluster = Some(own.origin.cluster);
         }
@@ -213,7 +223,8 @@ fn refuse_if_out_of_reach(situation: &Situation, way: Way, newest: &Found) -> Re
     let is_usable = |member: &Member| {
         member.observation.is_some() && member.is_serving() && member.cluster == Some(newest.source.origin.cluster)
     };
-    if way == Way::Keep && situation.file.is_some() && situation.select(is_usable).is_empty() {
+    let needs_serving_host = way == Way::Keep && situation.file.is_some();
+    if needs_serving_host && !situation.members.iter().any(is_usable) {
         let login = situation.member(&newest.host).and_then(|member| member.login.clone());
         let cause = format!(
             "the cluster serves on {}, but no host of a serving member can be observed",
@@ -222,6 +233,7 @@ fn refuse_if_out_of_reach(situation: &Situation, way: Way, newest: &Found) -> Re
         return Err(CommandError::refused(cause).with_hints(login.map(|login| Hint::run("check", login))));
     }
 
+    // The member of an unobserved host can be neither stopped nor rebuilt from here.
     for member in situation.select(|member| member.observation.is_none()) {
         let name = &member.name;
         if way != Way::Keep && member.is_serving() {

@@ -378,6 +378,7 @@ impl World {
         let Some(data) = &host.data else {
             return Observation::default();
         };
+
         let is_serving = self.serving(data.cluster).contains(&index);
         let is_running = host.runs_in(data.cluster);
         let condition = if data.is_damaged {
@@ -389,6 +390,7 @@ impl World {
         } else {
             Condition::Stopped
         };
+
         Observation {
             condition,
             cluster: Some(prefix(data.cluster).cluster),
@@ -427,6 +429,7 @@ impl World {
             })
         };
         let peers: Vec<Peer> = (0..self.hosts.len()).filter_map(peer).collect();
+
         let member = |(index, host): (usize, &Host)| {
             let (name, login) = (index.to_string(), Some(shell_command!["ssh", index]));
             match host.access {
@@ -441,6 +444,7 @@ impl World {
                 Access::Filtered | Access::Off => Member::unobserved(&name, Condition::Unreachable, login),
             }
         };
+
         let mut situation = Situation::new(
             Some("c.toml".to_owned()),
             self.hosts.iter().enumerate().map(member).collect(),
@@ -465,6 +469,7 @@ impl World {
         if reading == Reading::Members || (has_survivor && self.planted == Some(Planted::SurvivorIsNotCompared)) {
             return survey;
         }
+
         let ignores_archive = !has_survivor && self.planted == Some(Planted::RestoreIgnoresArchive);
         let own = survey.sources.first().cloned();
         for (id, cluster) in self.clusters.iter().enumerate().rev() {
@@ -509,6 +514,7 @@ impl World {
                 .into_iter()
                 .for_each(|host| self.join(host, cluster));
         }
+
         let situation = self.situation();
         let reading = required_reading(&situation).ok()?;
         let mut built = Vec::new();
@@ -641,6 +647,7 @@ impl World {
                 }
             }) as usize
         };
+
         let members = self
             .open_hosts()
             .filter_map(|(_, host)| host.intact())

@@ -49,6 +49,7 @@ pub(crate) fn run(
         ..Options::changing()
     };
     let context = Context::open(ClusterFile::read(path)?, options, output)?;
+
     let removals = arguments.remove.iter().cloned().map(Consent::Remove);
     let intent = Intent {
         consents: arguments.allow.iter().cloned().chain(removals).collect(),
@@ -68,6 +69,7 @@ pub(crate) fn run(
         run,
         confirmation,
     };
+
     let result = recovery.execute();
     if recovery.run.is_preview {
         context.remove_staged_files();
@@ -102,6 +104,7 @@ impl ClusterRecovery<'_> {
             context.output.result(json!({ "best": decision.newest.host }));
             return Ok(Exit::Done);
         }
+
         match decision.way {
             Way::Rebuild => self.rebuild(&hosts, &decision),
             Way::Keep | Way::Start { .. } => self.keep_cluster(&hosts, &decision, &file_losses),
@@ -112,10 +115,8 @@ impl ClusterRecovery<'_> {
     fn situation(&self, hosts: &[Host]) -> Situation {
         let mut situation = situation::of_hosts(self.context, hosts);
         for member in &mut situation.members {
-            if hosts
-                .iter()
-                .any(|host| host.name() == member.name && was_given_up(host, hosts))
-            {
+            let is_given_up = |host: &Host| host.name() == member.name && was_given_up(host, hosts);
+            if hosts.iter().any(is_given_up) {
                 member.condition = Condition::Empty;
             }
         }
@@ -124,8 +125,11 @@ impl ClusterRecovery<'_> {
 
     fn required_reading(&self, hosts: &[Host]) -> Result<Reading, CommandError> {
         let reading = required_reading(&self.situation(hosts))?;
-        let is_resumed = RecoveryRecord::find(hosts).is_some();
-        if reading == Reading::Members && self.mode != Mode::Recover && !is_resumed {
+
+        // `recover-quorum` accepts a leader only if an interrupted recovery has left it.
+        let has_leader = reading == Reading::Members;
+        let accepts_leader = self.mode == Mode::Recover || RecoveryRecord::find(hosts).is_some();
+        if has_leader && !accepts_leader {
             let recover = shell_command!["provision", "recover", "--cluster", self.context.file_argument()];
             return Err(
                 CommandError::refused("the cluster has a leader, so a majority of its members is running")
@@ -135,10 +139,12 @@ impl ClusterRecovery<'_> {
         Ok(reading)
     }
 
-    /// Gives new hosts their package, certificates and settings, and starts no server. Returns the exit code if a plan ends
-    /// here.
+    /// Gives new hosts their package, certificates and settings, and starts no server. Returns the exit code if a
+    /// plan ends here.
     fn set_up(&mut self, hosts: &[Host]) -> Result<Option<Exit>, CommandError> {
         let context = self.context;
+
+        // After a total loss, the newest backup says which CA and which protections the cluster had.
         if hosts.iter().all(|host| !host.state.has_data) {
             self.run.intent.backups = find_backups(&hosts[0].remote, self.arguments.from_cluster)?;
         }
@@ -146,23 +152,21 @@ impl ClusterRecovery<'_> {
         if plan.steps.iter().all(|step| step.action == Action::Check) {
             return Ok(None);
         }
+
         if self.run.is_preview {
             context
                 .output
                 .line("The data is compared after these steps, which start no server.");
-            return Ok(Some(confirm::show_plan(
-                context,
-                hosts,
-                &plan,
-                &[],
-                &self.run.intent.consents,
-            )?));
+            let exit = confirm::show_plan(context, hosts, &plan, &[], &self.run.intent.consents)?;
+            return Ok(Some(exit));
         }
 
         confirm::show_notes(context, hosts, &plan);
-        if !confirm::with_undone(context, hosts, &plan.losses, &self.run.intent.consents).is_empty() {
+        let has_losses = !confirm::with_undone(context, hosts, &plan.losses, &self.run.intent.consents).is_empty();
+        if has_losses {
             self.confirm(hosts, &plan.losses)?;
         }
+
         context.secrets.create()?;
         execute::steps(context, &plan.steps)?;
         Ok(None)
@@ -170,7 +174,6 @@ impl ClusterRecovery<'_> {
 
     fn decide(&self, hosts: &[Host]) -> Result<Decision, CommandError> {
         let (situation, reading) = (self.situation(hosts), self.required_reading(hosts)?);
-        let has_data = |host: &Host| host.state.has_data && !was_given_up(host, hosts);
         let configured = || {
             hosts
                 .iter()
@@ -178,15 +181,15 @@ impl ClusterRecovery<'_> {
         };
 
         // Hosts without data or backups of their own all see the same bucket.
-        let mut asked: Vec<&Host> = match reading {
-            Reading::Members => configured().filter(|host| has_data(host)).collect(),
-            Reading::Everything => configured()
-                .filter(|host| has_data(host) || host.has_backups())
-                .collect(),
+        let has_own_source = |host: &&Host| match reading {
+            Reading::Members => host.state.has_data,
+            Reading::Everything => host.state.has_data || host.has_backups(),
         };
+        let mut asked: Vec<&Host> = configured().filter(has_own_source).collect();
         if asked.is_empty() {
             asked.extend(configured().next());
         }
+
         let comparison = survey_hosts(
             self.context,
             asked,
@@ -194,7 +197,8 @@ impl ClusterRecovery<'_> {
             self.arguments.from_cluster,
             self.run.is_preview,
         );
-        decide(&situation, comparison, self.mode != Mode::Recover)
+        let must_rebuild = self.mode != Mode::Recover;
+        decide(&situation, comparison, must_rebuild)
     }
 
     /// Continues with a cluster that serves, or can start.
@@ -235,10 +239,13 @@ impl ClusterRecovery<'_> {
             .expect("a rebuild is on an observed host");
         let plan = plan::before_recovery(hosts, &self.run.intent(context)?)?;
 
-        // Members that ssh does not reach may have a leader. Those of a former cluster that it reaches are stopped below.
-        if best.has_recovery_steps() && hosts.iter().all(|host| host.state.member.is_none()) {
+        // Members that ssh does not reach may have a leader. Those of a former cluster that it reaches are stopped
+        // below.
+        let is_any_serving = hosts.iter().any(|host| host.state.member.is_some());
+        if best.has_recovery_steps() && !is_any_serving {
             send(context, best, Request::CheckClusterIsDown, PHASE)?;
         }
+
         context.show(StepStatus::Pending, best.name(), PHASE, &describe_rebuild(decision));
         self.show_given_up(hosts, decision);
         for name in &context.absent {
@@ -250,6 +257,7 @@ impl ClusterRecovery<'_> {
             return Ok(finish_plan_only(Exit::ChangesPending, context.output));
         }
 
+        // An earlier release has one command for its member's data, and another for the backups.
         let (source, from_cluster) = (&decision.newest.source, self.arguments.from_cluster);
         let confirmed = Execution::Confirmed(context.file.name.as_str());
         let request = if best.has_recovery_steps() {
@@ -262,6 +270,7 @@ impl ClusterRecovery<'_> {
         } else {
             restore_latest(from_cluster, confirmed)
         };
+
         context.secrets.create()?;
         execute::steps(context, &plan.steps)?;
         continue_alone(context, hosts, best, TASK, request, PHASE)?;
@@ -273,6 +282,7 @@ impl ClusterRecovery<'_> {
             .iter()
             .filter(|host| decision.given_up.iter().any(|name| name == host.name()))
             .collect();
+
         let step = |host: &&'h Host| {
             (
                 host.name(),
@@ -307,6 +317,8 @@ fn need_setup_to_read(hosts: &[Host]) -> bool {
         let dir = host.remote.run(&Script::FindDir(host.spec().backup.dir.as_str()));
         dir.is_ok_and(|dir| !dir.is_empty()) && host.has_backups()
     };
-    let mut new = hosts.iter().filter(|host| host.present.is_none());
-    !hosts.iter().any(Host::has_usable_data) || new.any(|host| host.state.has_data || has_kept_backups(host))
+    let has_unread_data = |host: &Host| host.present.is_none() && (host.state.has_data || has_kept_backups(host));
+
+    let has_survivor = hosts.iter().any(Host::has_usable_data);
+    !has_survivor || hosts.iter().any(has_unread_data)
 }

@@ -1,7 +1,7 @@
 //! `provision deploy --restore`: takes a whole cluster back to a stored state.
 //!
-//! It verifies the data before it stops anything, makes one host a cluster of one, and lets an ordinary deployment add the
-//! others. So no server ever runs with an empty store.
+//! It verifies the data before it stops anything, makes one host a cluster of one, and lets an ordinary deployment add
+//! the others. So no server ever runs with an empty store.
 
 use std::path::{Path, PathBuf};
 
@@ -90,47 +90,24 @@ pub(super) fn restore(
         request.text,
         request.storage_prefix.map(|id| format!(" of {id}")).unwrap_or_default()
     );
-    if let Some((host, _)) = RecoveryRecord::find(&hosts).filter(|(_, record)| record.request == task) {
+
+    // An operator who repeats an interrupted command must not lose the writes since its restore.
+    if let Some((host, record)) = RecoveryRecord::find(&hosts)
+        && record.request == task
+    {
         let text = "has already restored this; the run continues from there, and keeps what was written since";
         context.show(StepStatus::Ok, host.name(), RESTORE, text);
         return converge(context, run);
     }
-    let has_finished = |host: &Host| {
-        host.state.member.is_some()
-            && host
-                .recovery
-                .as_ref()
-                .is_some_and(|it| it.is_finished && it.request == task)
-    };
-    if hosts.iter().any(has_finished) && !request.may_repeat {
-        let text = "this restore was interrupted, and another run has finished it";
-        return Err(DeployError::new(Exit::RefusedForSafety, text)
-            .hint(rerun::hint(
-                "to restore once more, and undo what was written since",
-                &["--again"],
-            ))
-            .into());
-    }
-    if hosts.iter().all(|host| !host.state.has_data) {
-        run.intent.backups = find_backups(&hosts[0].remote, request.storage_prefix)?;
-    }
-    let mut plan = plan::before_restore(&hosts, &run.intent(context)?)?;
-    plan.losses = confirm::with_undone(context, &hosts, &plan.losses, &run.intent.consents);
-    if run.is_preview && plan.steps.iter().any(|step| step.action != Action::Check) {
-        context
-            .output
-            .line("The backup is chosen and verified after these steps, which start no server.");
-        return Ok(confirm::show_plan(context, &hosts, &plan, &[], &run.intent.consents)?);
-    }
-    confirm::show_notes(context, &hosts, &plan);
-    if run.is_preview {
-        confirm::require_flags(&plan.losses, &run.intent.consents)?;
-    } else {
-        confirm::require_consent(context, &plan.losses, &mut run.intent.consents)?;
-        context.secrets.create()?;
-        execute::steps(context, &plan.steps)?;
+    if !request.may_repeat {
+        refuse_if_finished(&hosts, &task)?;
     }
 
+    if let Some(exit) = set_up(context, run, &hosts, request.storage_prefix)? {
+        return Ok(exit);
+    }
+
+    // The data is fetched and verified before any member stops.
     let source = request.source.argument();
     let may_discard = run.intent.consents.contains(&Consent::Discard("backups".to_owned()));
     let restore = |execution| Request::Restore {
@@ -143,15 +120,13 @@ pub(super) fn restore(
     let (best, preview) = match previewed {
         // The hosts are only prepared, so a refusal keeps its exit code.
         Err(error) if error.exit == Exit::RefusedForSafety && context.changes() > 0 => {
-            context.output.error(
-                &error
-                    .and("The hosts are prepared, but nothing was restored.")
-                    .to_string(),
-            );
+            let error = error.and("The hosts are prepared, but nothing was restored.");
+            context.output.error(&error.to_string());
             return Ok(Exit::RefusedForSafety);
         }
         previewed => previewed?,
     };
+
     context.show(StepStatus::Pending, best.name(), RESTORE, &preview.summary);
     let losses = show_undone(context, &hosts, request.source, &preview);
     if let Some(ca) = preview.ca_fingerprint
@@ -168,8 +143,11 @@ pub(super) fn restore(
         confirm::require_flags(&losses, &run.intent.consents)?;
         return Ok(finish_plan_only(Exit::ChangesPending, context.output));
     }
+
+    // Empty hosts need no confirmation, but a name that the operator has given must be right.
     let name = context.file.name.as_str();
-    if hosts.iter().any(|host| host.state.has_data) || request.confirmation.is_some() {
+    let replaces_data = hosts.iter().any(|host| host.state.has_data);
+    if replaces_data || request.confirmation.is_some() {
         Confirmation::new(name, request.confirmation).require(
             "replacing the cluster's data",
             &losses,
@@ -177,15 +155,59 @@ pub(super) fn restore(
             context.output,
         )?;
     }
-    continue_alone(
-        context,
-        &hosts,
-        best,
-        &task,
-        restore(Execution::Confirmed(name)),
-        RESTORE,
-    )?;
+
+    let confirmed = restore(Execution::Confirmed(name));
+    continue_alone(context, &hosts, best, &task, confirmed, RESTORE)?;
     converge(context, run)
+}
+
+fn refuse_if_finished(hosts: &[Host], task: &str) -> Result<(), DeployError> {
+    let is_finished = hosts
+        .iter()
+        .filter(|host| host.state.member.is_some())
+        .filter_map(|host| host.recovery.as_ref())
+        .any(|record| record.is_finished && record.request == task);
+    if !is_finished {
+        return Ok(());
+    }
+
+    let text = "this restore was interrupted, and another run has finished it";
+    let again = rerun::hint("to restore once more, and undo what was written since", &["--again"]);
+    Err(DeployError::new(Exit::RefusedForSafety, text).hint(again))
+}
+
+/// Prepares the hosts to read the backups, and starts no server. Returns the exit code if a plan ends here.
+fn set_up(
+    context: &Context<'_>,
+    run: &mut Run,
+    hosts: &[Host],
+    storage_prefix: Option<StoragePrefix>,
+) -> Result<Option<Exit>, CommandError> {
+    // After a total loss, the newest backup says which CA and which protections the cluster had.
+    if hosts.iter().all(|host| !host.state.has_data) {
+        run.intent.backups = find_backups(&hosts[0].remote, storage_prefix)?;
+    }
+    let mut plan = plan::before_restore(hosts, &run.intent(context)?)?;
+    plan.losses = confirm::with_undone(context, hosts, &plan.losses, &run.intent.consents);
+
+    let changes_hosts = plan.steps.iter().any(|step| step.action != Action::Check);
+    if run.is_preview && changes_hosts {
+        context
+            .output
+            .line("The backup is chosen and verified after these steps, which start no server.");
+        let exit = confirm::show_plan(context, hosts, &plan, &[], &run.intent.consents)?;
+        return Ok(Some(exit));
+    }
+
+    confirm::show_notes(context, hosts, &plan);
+    if run.is_preview {
+        confirm::require_flags(&plan.losses, &run.intent.consents)?;
+    } else {
+        confirm::require_consent(context, &plan.losses, &mut run.intent.consents)?;
+        context.secrets.create()?;
+        execute::steps(context, &plan.steps)?;
+    }
+    Ok(None)
 }
 
 /// Prints what the restore undoes. Returns the losses that the operator cannot have meant: who asks for the latest data
@@ -199,6 +221,8 @@ fn show_undone(context: &Context<'_>, hosts: &[Host], source: &Source, preview: 
         true,
     );
     let is_serving = hosts.iter().any(|host| host.state.member.is_some());
+    let expects_no_loss = *source == Source::Latest && !is_serving;
+
     for text in &preview.undone {
         context.warn(RESTORE, text);
     }
@@ -210,6 +234,7 @@ fn show_undone(context: &Context<'_>, hosts: &[Host], source: &Source, preview: 
             Position::committed(0, 0, preview.revision),
         )
     };
+
     let (mut losses, mut lines) = (Vec::new(), Vec::new());
     for (host, member) in members.sources() {
         let Some(amount) = member.lead_over(&restored(member.origin)) else {
@@ -221,7 +246,7 @@ fn show_undone(context: &Context<'_>, hosts: &[Host], source: &Source, preview: 
             "its member"
         };
         let text = format!("{subject} is ahead, and the restore undoes {amount}");
-        if *source == Source::Latest && !is_serving {
+        if expects_no_loss {
             let recover = shell_command!["provision", "recover", "--cluster", context.file_argument()];
             losses.push(Loss {
                 consent: Consent::Discard(host.to_owned()),
@@ -230,7 +255,9 @@ fn show_undone(context: &Context<'_>, hosts: &[Host], source: &Source, preview: 
         }
         lines.push((host, text));
     }
-    if *source == Source::Latest && !is_serving {
+
+    // A member that cannot be read may be ahead too.
+    if expects_no_loss {
         let origin = StoragePrefix {
             cluster: ClusterId::default(),
             incarnation: None,
@@ -276,6 +303,8 @@ fn preview<'a>(
     } else {
         asked.extend(others.iter().filter(|host| host.state.record.is_some()));
     }
+
+    // Only `latest` needs a comparison. For any other source, the first host that has it will do.
     let (mut previews, mut failure) = (Vec::new(), None);
     for host in asked {
         match send(context, host, request, RESTORE).and_then(|outcome| outcome.result::<RestorePreview>()) {
@@ -286,6 +315,8 @@ fn preview<'a>(
             Err(error) => failure = failure.or(Some(error)),
         }
     }
+
+    // `max_by_key` returns the last of equal elements, and the first host is preferred.
     previews
         .into_iter()
         .rev()

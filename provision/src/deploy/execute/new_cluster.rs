@@ -1,4 +1,5 @@
-//! The steps on the hosts that a restore and a recovery share: reading their data, and making one of them a new cluster.
+//! The steps on the hosts that a restore and a recovery share: reading their data, and making one of them a new
+//! cluster.
 
 use crate::backup::commands::restore::RestorePreview;
 use crate::backup::newest::{Comparison, Position, Source, SourceKind, Survey, UnreadKind};
@@ -42,6 +43,7 @@ pub(crate) fn survey_hosts<'a>(
     let surveys = parallel_map(hosts, |host| {
         let row = table.row(host.name());
         row.show("reading its data");
+
         let survey = if host.has_recovery_steps() {
             let request = Request::Survey {
                 reading,
@@ -52,9 +54,11 @@ pub(crate) fn survey_hosts<'a>(
         } else {
             survey_earlier_release(context, host, reading, from_cluster)
         };
+
         let unread = |error: DeployError| Survey::unread_member(UnreadKind::Member, error.to_string());
         (host.name().to_owned(), survey.unwrap_or_else(unread))
     });
+
     Comparison {
         surveys,
         wanted: from_cluster,
@@ -77,6 +81,7 @@ fn survey_earlier_release(
         incarnation: None,
     };
     let member_at = |revision| Source::member(origin, Position::committed(0, 0, revision));
+
     let mut survey = Survey::default();
     if let Some(damage) = &host.state.damage {
         survey = Survey::unread_member(UnreadKind::DamagedMember, damage.clone());
@@ -87,7 +92,8 @@ fn survey_earlier_release(
         survey.sources.push(member_at(state.revision));
     }
 
-    if reading == Reading::Everything && (host.spec().backup.remote.is_some() || host.has_backups()) {
+    let may_have_backups = || host.spec().backup.remote.is_some() || host.has_backups();
+    if reading == Reading::Everything && may_have_backups() {
         let request = restore_latest(from_cluster, Execution::Preview);
         match send_quietly(context, host, request).and_then(|outcome| outcome.result::<RestorePreview>()) {
             Ok(preview) => survey.sources.push(Source {
@@ -118,7 +124,9 @@ pub(crate) fn stop_members<'a>(
 ) -> Result<(), DeployError> {
     let stop = |host: &Host| {
         context.count_change();
-        if host.has_recovery_steps() && host.present.is_some() && (host.state.has_data || host.state.record.is_some()) {
+        let was_member = host.state.has_data || host.state.record.is_some();
+        let can_record_units = host.has_recovery_steps() && host.present.is_some();
+        if was_member && can_record_units {
             host.remote.send(Request::StopMember)?.success()?;
         }
         host.remote.run(&Script::StopMember)
@@ -135,6 +143,7 @@ pub(crate) fn continue_alone(
     request: Request<'_>,
     phase: &str,
 ) -> Result<(), DeployError> {
+    // The record is written first, so that a run after an interruption knows whose data is given up.
     context.count_change();
     execute::end_recovery(hosts)?;
     best.remote
@@ -152,6 +161,7 @@ pub(crate) fn continue_alone(
     {
         context.show(step.status, best.name(), phase, &step.detail);
     }
+
     context.output.line(&format!(
         "If this run is interrupted from here on, continue with: {}",
         same_command()

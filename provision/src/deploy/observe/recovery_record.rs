@@ -46,8 +46,10 @@ impl RecoveryRecord {
     /// The host that has recovered the cluster and still has its data, with its record.
     pub(crate) fn find(hosts: &[Host]) -> Option<(&Host, &RecoveryRecord)> {
         hosts.iter().find_map(|host| {
-            let record = host.recovery.as_ref().filter(|record| !record.is_finished)?;
-            (host.has_usable_data() && !record.gives_up(host)).then_some((host, record))
+            let record = host.recovery.as_ref()?;
+            // The record precedes the recovery, so its host may still have the old data.
+            let has_recovered = host.has_usable_data() && !record.gives_up(host);
+            (has_recovered && !record.is_finished).then_some((host, record))
         })
     }
 }

@@ -40,30 +40,50 @@ pub(crate) fn plan<'a>(
     hosts: &'a [Host],
     signer: Option<&'a Host>,
 ) -> Result<AccessPlan<'a>, DeployError> {
-    let wanted = wanted_clients(file);
+    // All members have the same users, so any host that could list them will do.
     let reports = hosts.iter().filter_map(|host| host.state.access.clone());
     let (state, listing_error) = match reports.reduce(Result::or).transpose() {
         Ok(state) => (state.unwrap_or_default(), None),
         Err(error) => (AccessState::default(), Some(error.message)),
     };
-    let changes = access_changes(&state, &wanted.users).map_err(|error| DeployError::of(&error))?;
-    if changes.contains(&AccessChange::Enable) {
+
+    let wanted = wanted_clients(file);
+    let user_changes = access_changes(&state, &wanted.users).map_err(|error| DeployError::of(&error))?;
+    if user_changes.contains(&AccessChange::Enable) {
         refuse_lockout(file, hosts, &state)?;
     }
-    let mut changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
+
+    let mut changes: Vec<String> = user_changes.iter().map(ToString::to_string).collect();
     if signer.is_some_and(|host| host.state.pki.applications != wanted.applications) {
         changes.push("update the list of clients that may renew".to_owned());
     }
-    if let Some(why) = listing_error.as_ref().filter(|_| !changes.is_empty()) {
+
+    // Without the present users, the losses of a change are unknown.
+    if let Some(why) = &listing_error
+        && !changes.is_empty()
+    {
         let text = format!("cannot list the users, so none is changed: {why}");
         return Err(DeployError::new(Exit::Failed, text));
     }
-    // A member forgets its clients at a restart, so a client that none has seen may still be in use.
+
+    let mut losses = revocations(hosts, &state, &wanted.users);
+    losses.extend(readmissions(file, hosts, &state));
+    Ok(AccessPlan {
+        host: signer.unwrap_or(&hosts[0]),
+        changes,
+        wanted,
+        losses,
+        listing_error,
+    })
+}
+
+/// A member forgets its clients at a restart, so a client that none has seen may still be in use, and counts too.
+fn revocations(hosts: &[Host], state: &AccessState, wanted: &[ManagedUser]) -> Vec<Loss> {
     let loss = |(name, what): (&str, String)| {
         let is_seen = hosts
             .iter()
             .flat_map(|host| &host.state.connecting)
-            .any(|it| it == name);
+            .any(|client| client == name);
         let seen = if is_seen {
             ", which has connected within the last day,"
         } else {
@@ -74,20 +94,17 @@ pub(crate) fn plan<'a>(
             text: format!("the application {name}{seen} would lose {what}. Check that the file is up to date"),
         }
     };
-    let losses = lost_access(&state, &wanted.users).into_iter().map(loss);
-    Ok(AccessPlan {
-        losses: losses.chain(readmissions(file, hosts, &state)).collect(),
-        host: signer.unwrap_or(&hosts[0]),
-        changes,
-        wanted,
-        listing_error,
-    })
+    lost_access(state, wanted).into_iter().map(loss).collect()
 }
 
 /// A certificate outlives its user, so adding a deleted application again makes its old keys work.
 fn readmissions(file: &ClusterFile, hosts: &[Host], state: &AccessState) -> Vec<Loss> {
     let history = History::newest(hosts.iter().map(|host| &host.history), file);
-    let added = file.clients.iter().filter(|it| !state.users.contains_key(&it.name));
+    let added = file
+        .clients
+        .iter()
+        .filter(|client| !state.users.contains_key(&client.name));
+
     let readmission = |ClientEntry { name, .. }: &ClientEntry| {
         Some(Loss {
             text: format!(
@@ -121,6 +138,7 @@ fn refuse_lockout(file: &ClusterFile, hosts: &[Host], state: &AccessState) -> Re
     let of_hosts = [LeafRole::Client, LeafRole::Metrics].map(|role| common_name(role, &[]));
     let declared = file.clients.iter().map(|client| &client.name);
     let known: BTreeSet<&String> = declared.chain(state.users.keys()).chain(&of_hosts).collect();
+
     let unknown: BTreeSet<&str> = hosts
         .iter()
         .flat_map(|host| &host.state.connecting)
@@ -130,6 +148,7 @@ fn refuse_lockout(file: &ClusterFile, hosts: &[Host], state: &AccessState) -> Re
     if unknown.is_empty() {
         return Ok(());
     }
+
     let text = format!(
         "[[clients]] enables authentication, which would lock out {}, who connected within the last day",
         Vec::from_iter(unknown).join(", ")

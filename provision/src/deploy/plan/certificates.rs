@@ -1,12 +1,13 @@
 //! Plans where the CA is, and how each host gets its certificates.
 
+use provision_base::hint::with_hints;
+
 use super::{Action, CaIdentity, Intent, Plan, running_cluster, select};
 use crate::command::guard::Consent;
 use crate::command::{Hint, shell_command};
 use crate::config::{HttpUrl, TlsMode};
 use crate::deploy::observe::{Backups, ClusterMember, Host, NewestBackup};
 use crate::pki::{Rotation, SIGNER_PORT};
-use provision_base::hint::with_hints;
 
 /// What happens if a host needs certificates, and nobody has the key of the members' CA.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,17 +24,21 @@ pub(crate) fn signing_host(hosts: &[Host]) -> Option<&Host> {
     if members.is_empty() {
         members = select(hosts, |host| host.state.has_data);
     }
+
+    let trusts = |host: &Host, ca: &String| host.state.pki.trusted.contains(ca);
     hosts.iter().find(|host| {
-        host.state.pki.authority.as_ref().is_some_and(|ca| {
-            host.state.pki.trusted.contains(ca) && members.iter().all(|member| member.state.pki.trusted.contains(ca))
-        })
+        let is_current = |ca: &String| trusts(host, ca) && members.iter().all(|member| trusts(member, ca));
+        host.state.pki.authority.as_ref().is_some_and(is_current)
     })
 }
 
 /// The CAs that the hosts with data trust.
 fn cas_in_use(hosts: &[Host], intent: &Intent) -> Vec<String> {
-    let members = hosts.iter().filter(|host| intent.keeps_data(host));
-    members.flat_map(|it| it.state.pki.trusted.clone()).collect()
+    hosts
+        .iter()
+        .filter(|host| intent.keeps_data(host))
+        .flat_map(|host| host.state.pki.trusted.clone())
+        .collect()
 }
 
 /// The CA for hosts without data: that of the newest backup, or else one that a host or the operator has. A CA that the
@@ -45,12 +50,14 @@ fn ca_for_empty_hosts(hosts: &[Host], intent: &Intent) -> Option<String> {
             created: host.state.pki.authority_created.unwrap_or(0),
         })
     });
-    // Hosts with data that trust no CA have just moved theirs aside.
-    let saved = intent
-        .saved_ca
-        .clone()
-        .filter(|_| hosts.iter().all(|host| !host.state.has_data));
-    let mut known: Vec<CaIdentity> = of_hosts.chain(saved).collect();
+    let mut known: Vec<CaIdentity> = of_hosts.collect();
+
+    // Hosts with data that trust no CA have just moved theirs aside, so the saved copy must not bring it back.
+    if hosts.iter().all(|host| !host.state.has_data) {
+        known.extend(intent.saved_ca.clone());
+    }
+
+    // Any other CA that existed at the time of the backup had been replaced by then.
     if let Backups::Newest(NewestBackup {
         ca_fingerprint: Some(current),
         time,
@@ -69,31 +76,36 @@ pub(super) fn guard_restore(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent
     if spec.tls.mode != TlsMode::ClusterCa || !cas_in_use(hosts, intent).is_empty() {
         return;
     }
+
     let chosen = ca_for_empty_hosts(hosts, intent);
     let newest = match &intent.backups {
         Backups::Newest(backup) => Some(backup),
         Backups::None | Backups::Unknown(_) => None,
     };
-    let why = match (newest.and_then(|it| it.ca_fingerprint.as_ref()), &chosen) {
+    let recorded = newest.and_then(|backup| backup.ca_fingerprint.as_ref());
+    let has_existed = newest.is_some() || intent.known_cluster.is_some();
+
+    // Consent is needed if the CA is known to change. If that is unknown, a note must do.
+    let why = match (recorded, &chosen) {
         (Some(current), Some(chosen)) if current == chosen => return,
         (Some(current), _) if intent.saved_ca.is_some() => {
             format!("the cluster last had the CA {current:.16}, but the ca.key on this machine is another")
         }
         (Some(current), _) => format!("the cluster last had the CA {current:.16}, whose key this machine lacks"),
-        (None, None) if newest.is_some() || intent.known_cluster.is_some() => {
-            "this machine lacks the key of the cluster's CA".to_owned()
-        }
+        (None, None) if has_existed => "this machine lacks the key of the cluster's CA".to_owned(),
         (None, None) => {
-            return plan
-                .notes
-                .push("the cluster gets a new CA, so its clients need new files".to_owned());
+            let note = "the cluster gets a new CA, so its clients need new files";
+            plan.notes.push(note.to_owned());
+            return;
         }
         (None, Some(chosen)) => {
-            return plan.notes.push(format!(
+            plan.notes.push(format!(
                 "no backup in a bucket records the cluster's CA, so make sure that {chosen:.16} has not been replaced"
             ));
+            return;
         }
     };
+
     let text = format!(
         "{why}. With another CA, every client is locked out until it has new files. To keep the CA, copy the current \
          ca.key into the secrets directory beside the file"
@@ -109,32 +121,44 @@ pub(super) fn provide<'a>(
     intent: &Intent,
     lost_ca: LostCa,
 ) {
-    let Some(first) = wanted.first().filter(|it| it.spec().tls.mode == TlsMode::ClusterCa) else {
+    let Some(first) = wanted.first() else {
         return;
     };
+    if first.spec().tls.mode != TlsMode::ClusterCa {
+        return;
+    }
+
+    // If no member trusts a CA, the members do not restrict the choice.
     let in_use = cas_in_use(hosts, intent);
     if in_use.is_empty() {
         let ca = ca_for_empty_hosts(hosts, intent);
-        if ca.is_none() && !intent.has_begun && hosts.iter().any(has_lost_certificates) {
+        let replaces_lost_ca = ca.is_none() && hosts.iter().any(has_lost_certificates);
+        if replaces_lost_ca && !intent.has_begun {
             let text =
                 "the hosts have data, but no CA. With a new one, every client is locked out until it has new files";
             plan.lose(Consent::NewCa(first.spec().token.to_string()), text.to_owned());
         }
         return distribute(plan, hosts, wanted, intent, ca.as_slice());
     }
+
+    // The saved key is not restored while a skipped host may have the CA, or while a rotation replaces it.
     let is_in_use = |ca: Option<&String>| ca.is_some_and(|ca| in_use.contains(ca));
-    let is_on_a_host = hosts.iter().any(|it| is_in_use(it.state.pki.authority.as_ref()));
+    let is_on_a_host = hosts.iter().any(|host| is_in_use(host.state.pki.authority.as_ref()));
     let is_being_replaced = hosts
         .iter()
-        .flat_map(|it| &it.state.pki.rotation)
+        .flat_map(|host| &host.state.pki.rotation)
         .any(Rotation::lacks_old_key);
-    let mut members = running_cluster(hosts).into_iter().flatten();
-    let may_be_skipped = members.any(|member| intent.skipped.contains(&member.name));
-    let is_saved = is_in_use(intent.saved_ca.as_ref().map(|it| &it.fingerprint));
-    if is_on_a_host || (is_saved && !may_be_skipped && !is_being_replaced) {
+    let may_be_skipped = running_cluster(hosts)
+        .into_iter()
+        .flatten()
+        .any(|member| intent.skipped.contains(&member.name));
+    let is_saved = is_in_use(intent.saved_ca.as_ref().map(|ca| &ca.fingerprint));
+    let may_restore = is_saved && !may_be_skipped && !is_being_replaced;
+    if is_on_a_host || may_restore {
         return distribute(plan, hosts, wanted, intent, &in_use);
     }
 
+    // This run has no key of the members' CA. The advice depends on the reason.
     let problem = if may_be_skipped {
         "the CA is on none of the hosts of this run, so it issues no certificates"
     } else if intent.saved_ca.is_some() && !is_saved {
@@ -157,24 +181,24 @@ pub(super) fn provide<'a>(
             vec![Hint::text(remedy), Hint::run("otherwise replace the CA", rotate)],
         )
     };
-    if !wanted.iter().any(|host| is_unusable(host, &in_use)) {
+
+    // The missing key holds up the run only if a host cannot do with the certificates that it has.
+    let needs_certificates = wanted.iter().any(|host| is_unusable(host, &in_use));
+    if !needs_certificates {
         plan.notes.push(with_hints(&text, &hints));
     } else if lost_ca == LostCa::Rotate {
-        plan.refusals.push(text.to_owned());
+        plan.refuse_cluster(text);
         plan.hints.extend(hints);
     } else {
         let text = format!("{problem}. With a new CA, every client is locked out until it has new files. {remedy}");
         plan.lose(Consent::NewCa(first.spec().token.to_string()), text);
+
+        // Members with different CAs reject each other, so all of them change.
         let others = hosts
             .iter()
             .filter(|host| intent.keeps_data(host) && !wanted.contains(host));
-        distribute(
-            plan,
-            hosts,
-            &Vec::from_iter(wanted.iter().copied().chain(others)),
-            intent,
-            &[],
-        );
+        let all = Vec::from_iter(wanted.iter().copied().chain(others));
+        distribute(plan, hosts, &all, intent, &[]);
     }
 }
 
@@ -199,22 +223,28 @@ fn distribute<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], wanted: &[&'a Host], i
     let has_ca = |host: &Host| host.state.pki.authority.as_ref().is_some_and(|ca| trusted.contains(ca));
     let holder = hosts.iter().find(|host| has_ca(host));
     let signer = holder.unwrap_or(wanted[0]);
+
+    // A host cannot join a CA while it has the files of another one.
     let foreign = select(wanted.iter().copied(), |host| is_foreign(host, trusted));
     plan.together(Action::DiscardCertificates, &foreign);
-    if holder.is_none()
-        && intent
-            .saved_ca
-            .as_ref()
-            .is_some_and(|ca| trusted.contains(&ca.fingerprint))
-    {
+
+    // `InitCa` keeps a CA that it finds, so the saved one is copied first.
+    let is_saved = intent
+        .saved_ca
+        .as_ref()
+        .is_some_and(|ca| trusted.contains(&ca.fingerprint));
+    if holder.is_none() && is_saved {
         plan.together(Action::RestoreCa, &[signer]);
     }
     if holder.is_none() || is_unusable(signer, trusted) {
         plan.together(Action::InitCa, &[signer]);
     }
+
+    // A new signer knows no host, so even those with valid certificates join it.
     let can_renew = |host: &Host| has_ca(host) || (holder.is_some() && has_joined(host, signer));
+    let needs_certificates = |host: &Host| is_unusable(host, trusted) || !can_renew(host);
     let joining = select(wanted.iter().copied(), |host| {
-        host != signer && (is_unusable(host, trusted) || !can_renew(host))
+        host != signer && needs_certificates(host)
     });
     if !joining.is_empty() && !has_signing_unit(signer) {
         plan.together(Action::Apply { now: false }, &[signer]);
@@ -243,14 +273,17 @@ pub(super) fn keep_only_copy(plan: &mut Plan<'_>, hosts: &[Host], leaving: &[&Cl
     if plan.signer.is_some() {
         return;
     }
+
+    // The host of a leaving member is not observed, but the others know where they renew.
     let is_signer = |url: HttpUrl| {
         let address = Some(url.with_port(SIGNER_PORT).authority());
         hosts.iter().any(|host| host.state.pki.signer == address)
     };
-    let has_ca = |member: &&&ClusterMember| member.client_urls.iter().flat_map(|url| url.parse()).any(is_signer);
-    if let Some(member) = leaving.iter().find(has_ca) {
+    let has_ca = |member: &ClusterMember| member.client_urls.iter().flat_map(|url| url.parse()).any(is_signer);
+    if let Some(member) = leaving.iter().find(|member| has_ca(member)) {
         plan.refusals.push(format!(
-            "{}: its host has the only copy of the CA; first copy /etc/holdfast/pki/authority/ca.key to a host that stays",
+            "{}: its host has the only copy of the CA; first copy /etc/holdfast/pki/authority/ca.key to a host that \
+             stays",
             member.label()
         ));
     }

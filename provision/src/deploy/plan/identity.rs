@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Intent, Plan};
-use crate::command::{Hint, rerun, shell_command};
+use crate::command::{Hint, rerun};
 use crate::config::{self, CheckId, ClusterId};
 use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
@@ -17,8 +17,9 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
             plan.advise(advice);
         }
         check_address(plan, host, hosts);
-        if let Some(name) = &host.state.name
-            && (intent.keeps_data(host) || host.state.etcd_config.is_some())
+
+        if intent.keeps_member(host)
+            && let Some(name) = &host.state.name
             && name != host.name()
         {
             let text = format!("{} has the data of member {name}", host.entry().ssh);
@@ -41,13 +42,16 @@ fn check_address(plan: &mut Plan<'_>, host: &Host, hosts: &[Host]) {
     let config::Host::Ip(ip) = &host.entry().address else {
         return;
     };
-    for other in hosts.iter().filter(|it| *it != host && it.state.addresses.contains(ip)) {
+
+    let is_other_owner = |other: &&Host| *other != host && other.state.addresses.contains(ip);
+    for other in hosts.iter().filter(is_other_owner) {
         let text = format!(
             "its address {ip} is assigned to {}; correct the file or that host's network configuration",
             other.name()
         );
         plan.refuse(host, &text);
     }
+
     let skipped = &host.spec().skipped_checks;
     let is_behind_nat = skipped.iter().any(|check| check.id == CheckId::NameResolve);
     if !host.state.addresses.contains(ip) && !is_behind_nat {
@@ -65,16 +69,19 @@ fn check_address(plan: &mut Plan<'_>, host: &Host, hosts: &[Host]) {
 pub(super) fn describe_split(hosts: &[Host], intent: &Intent) -> Option<String> {
     let mut clusters: BTreeMap<ClusterId, Vec<&Host>> = BTreeMap::new();
     for host in hosts {
-        if let Some(id) = host.state.cluster_id()
-            && (intent.keeps_data(host) || host.state.member.is_some())
-        {
+        // A member that still serves counts even if its data is given up.
+        let is_in_use = intent.keeps_data(host) || host.state.member.is_some();
+        if is_in_use && let Some(id) = host.state.cluster_id() {
             clusters.entry(id).or_default().push(host);
         }
     }
+
     // If all data is damaged, there is nothing to choose from.
-    if clusters.len() < 2 || !clusters.values().flatten().any(|host| host.has_usable_data()) {
+    let has_usable_data = clusters.values().flatten().any(|host| host.has_usable_data());
+    if clusters.len() < 2 || !has_usable_data {
         return None;
     }
+
     let mut text = "the hosts have the data of different clusters:".to_owned();
     for (id, hosts) in clusters {
         let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
@@ -99,22 +106,29 @@ pub(super) fn describe_split(hosts: &[Host], intent: &Intent) -> Option<String> 
 /// and the CA.
 fn describe_foreign(host: &Host, intent: &Intent) -> Option<(String, Hint)> {
     let is_given_up = intent.replaces(host) && host.state.member.is_none();
-    let id = host
-        .state
-        .cluster_id()
-        .filter(|_| host.state.has_data && !is_given_up && !intent.has_begun)?;
+    let has_data_to_protect = host.state.has_data && !is_given_up;
+    // A run that has begun has passed this check, and may have created the cluster since.
+    if !has_data_to_protect || intent.has_begun {
+        return None;
+    }
+
+    let id = host.state.cluster_id()?;
     if [intent.known_cluster, intent.accepted_cluster].contains(&Some(id)) {
         return None;
     }
+
+    // A machine that has never deployed the cluster can compare only its name.
     let wanted = &host.spec().token;
     let name = host.present.as_ref().map_or(wanted, |present| &present.token);
     let has_our_ca = intent
         .saved_ca
         .as_ref()
         .is_some_and(|ca| host.state.pki.trusted.contains(&ca.fingerprint));
-    if name == wanted && (intent.known_cluster.is_none() || has_our_ca) {
+    let may_be_ours = intent.known_cluster.is_none() || has_our_ca;
+    if name == wanted && may_be_ours {
         return None;
     }
+
     let (problem, condition) = if name == wanted {
         (
             format!("a cluster named {name}, but with another ID and CA than this machine knows"),
@@ -126,11 +140,12 @@ fn describe_foreign(host: &Host, intent: &Intent) -> Option<(String, Hint)> {
             "if you are renaming the cluster",
         )
     };
+
     let accept = ["--accept-cluster".to_owned(), id.to_string()];
     let command = if intent.can_accept_cluster {
         rerun::with(accept)
     } else {
-        shell_command!["provision", "deploy", intent.file].args(accept)
+        intent.deploy_command().args(accept)
     };
     Some((
         format!("{}: it belongs to {problem}; check its address", host.name()),

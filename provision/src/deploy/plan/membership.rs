@@ -1,26 +1,12 @@
 //! Plans which hosts start, join, leave and restart, and in which order.
 
-use std::collections::BTreeSet;
-
 use super::certificates::LostCa;
+use super::standing::{self, Standing};
 use super::{Action, Intent, Plan, certificates, identity, leader_last, running_cluster, select};
 use crate::command::guard::Consent;
-use crate::command::{Hint, ShellCommand, rerun, shell_command};
+use crate::command::{Hint, rerun, shell_command};
 use crate::config::{Stage, quorum};
 use crate::deploy::observe::{Backups, ClusterMember, Host};
-
-/// How a host relates to the running cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
-    Serving,
-    /// A member with its data, or a first member that never started.
-    Stopped,
-    /// Added to the cluster, but not promoted.
-    Joining,
-    /// The cluster lists a member of this name, whose data is lost or given up.
-    Rebuilt,
-    New,
-}
 
 struct Planner<'a, 'p> {
     plan: &'p mut Plan<'a>,
@@ -30,9 +16,11 @@ struct Planner<'a, 'p> {
 
 pub(super) fn converge<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Intent) {
     // An operator who asks for an adoption must not get an empty cluster beside etcd.
-    if intent.adopt && !hosts.iter().any(|host| host.runs_etcd() || host.state.has_data) {
+    let has_any_member = hosts.iter().any(|host| host.runs_etcd() || host.state.has_data);
+    if intent.adopt && !has_any_member {
         for host in hosts.iter().filter(|host| host.state.other_etcd.is_some()) {
-            let text = "its etcd has neither the data directory nor the ports that the file describes; write the file with --import, or leave out --adopt";
+            let text = "its etcd has neither the data directory nor the ports that the file describes; write the \
+                        file with --import, or leave out --adopt";
             plan.refuse(host, text);
         }
     }
@@ -50,12 +38,9 @@ pub(super) fn converge<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Inte
     } else if let Some(members) = running_cluster(hosts) {
         planner.change(members);
     } else if !intent.skipped.is_empty() {
-        let text = "--skip needs a running cluster";
-        plan.refusals.push(text.to_owned());
-        plan.advise(Hint::run(
-            "see",
-            shell_command!["provision", "status", "--cluster", intent.file],
-        ));
+        // A skipped host may have data, so the others must not found a cluster without it.
+        plan.refuse_cluster("--skip needs a running cluster");
+        plan.advise(Hint::run("see", intent.status_command()));
     } else if is_new_cluster(hosts) {
         planner.create();
     } else {
@@ -73,9 +58,12 @@ pub(super) fn refuse_etcd(plan: &mut Plan<'_>, hosts: &[Host]) {
 pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Intent) {
     let (running, stopped): (Vec<_>, Vec<_>) = hosts.iter().partition(|host| host.state.running_version.is_some());
     Planner { plan, hosts, intent }.prepare(&stopped, &running, LostCa::Replace);
+
+    // A restore reads the host's settings. The host of the CA may already get them with the steps above.
     let is_applied = |host: &Host| {
-        let mut steps = plan.steps.iter();
-        steps.any(|step| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(&host))
+        plan.steps
+            .iter()
+            .any(|step| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(&host))
     };
     // Applying enables the server. An interrupted restore has disabled it, so that old members form no second cluster.
     let is_member = |host: &Host| host.state.has_data && host.state.record.is_some();
@@ -92,20 +80,23 @@ pub(super) fn surplus<'m>(hosts: &[Host], members: &'m [ClusterMember], intent: 
             .entry()
             .peer_url()
             .is_some_and(|peer| member.peer_urls.contains(&peer));
+        // A member has no name before its first start.
         member.name == host.name() || (member.name.is_empty() && has_peer)
     };
+    let is_left_out = |name: &String| intent.skipped.contains(name) || intent.absent.contains(name);
+
     members
         .iter()
         .filter(|member| !hosts.iter().any(|host| is_listed(member, host)))
-        .filter(|member| !intent.skipped.contains(&member.name) && !intent.absent.contains(&member.name))
+        .filter(|member| !is_left_out(&member.name))
         .collect()
 }
 
 /// Whether no host has been a member so far. The creation of the cluster may have been interrupted.
 fn is_new_cluster(hosts: &[Host]) -> bool {
     let stages: Vec<Stage> = hosts.iter().filter_map(|host| host.state.stage()).collect();
-    let has_data = hosts.iter().any(|host| host.state.has_data);
-    stages.iter().all(|stage| *stage == Stage::Founding) && (!has_data || !stages.is_empty())
+    let has_unrecorded_data = stages.is_empty() && hosts.iter().any(|host| host.state.has_data);
+    stages.iter().all(|stage| *stage == Stage::Founding) && !has_unrecorded_data
 }
 
 fn needs_upgrade(host: &Host) -> bool {
@@ -115,7 +106,9 @@ fn needs_upgrade(host: &Host) -> bool {
 impl<'a> Planner<'a, '_> {
     fn adopt(&mut self, etcd: &[&'a Host]) {
         for host in etcd {
-            if !self.intent.adopt && !host.state.is_adopting {
+            // The operator has already agreed to an adoption that was interrupted.
+            let may_adopt = self.intent.adopt || host.state.is_adopting;
+            if !may_adopt {
                 let text = "etcd runs on this host";
                 self.plan.refuse(host, text);
                 self.plan.advise(rerun::hint(
@@ -126,8 +119,10 @@ impl<'a> Planner<'a, '_> {
             for note in &host.state.adoption_notes {
                 self.plan.notes.push(format!("{}: {note}", host.name()));
             }
+
+            // A member that the file omits would stay with etcd.
             let listed = host.present.iter().flat_map(|spec| spec.cluster.listed());
-            let is_in_file = |name: &str| self.hosts.iter().any(|it| it.name() == name);
+            let is_in_file = |name: &str| self.hosts.iter().any(|other| other.name() == name);
             for member in listed.filter(|member| !is_in_file(member.name.as_str())) {
                 let text = format!(
                     "its cluster has the member {}, which the file does not list; add that host",
@@ -136,57 +131,79 @@ impl<'a> Planner<'a, '_> {
                 self.plan.refuse(host, &text);
             }
         }
+
         self.install(etcd);
         self.plan.one_by_one(&Action::Adopt, etcd);
         self.plan.is_partial = true;
     }
 
     fn create(&mut self) {
-        let name = &self.hosts[0].spec().token;
-        let restore = format!(
-            "To bring it back from its backups, run: {}",
-            self.intent.recover_command()
-        );
-        let has_flag_without_name = self.intent.consents.contains(&Consent::Recreate(String::new()));
-        let earlier = match &self.intent.backups {
-            _ if self.hosts.iter().any(|host| host.state.has_data) => None,
-            Backups::Newest(backup) => {
-                let time = timespec::format_utc(backup.time);
-                Some(format!("the bucket has backups of it up to {time}. {restore}"))
-            }
-            _ if self.intent.known_cluster.is_some() && !has_flag_without_name => Some(format!(
-                "it was deployed from this file before. Check the addresses. {restore}"
-            )),
-            Backups::Unknown(why) => Some(format!(
-                "the bucket may have backups of it, and cannot be listed: {why}"
-            )),
-            Backups::None => None,
-        };
-        if let Some(earlier) = earlier {
-            let text = format!("no host has data, so the cluster {name} would be created empty. But {earlier}");
-            self.plan.lose(Consent::Recreate(name.to_string()), text);
+        // If a host has data, an interrupted run has already begun the creation.
+        if self.hosts.iter().all(|host| !host.state.has_data) {
+            self.guard_recreation();
         }
+
+        // The first members start together, because each waits for a quorum.
         let all = Vec::from_iter(self.hosts);
         self.prepare(&all, &[], LostCa::Replace);
         self.plan.together(Action::Bootstrap, &all);
     }
 
+    /// After a total loss, the hosts look like new ones. Only the bucket and the operator's machine know better.
+    fn guard_recreation(&mut self) {
+        let name = &self.hosts[0].spec().token;
+        let restore = format!(
+            "To bring it back from its backups, run: {}",
+            self.intent.recover_command()
+        );
+
+        // A bare `--recreate` overrides the record on this machine, but not the bucket.
+        let has_flag_without_name = self.intent.consents.contains(&Consent::Recreate(String::new()));
+        let was_deployed = self.intent.known_cluster.is_some() && !has_flag_without_name;
+        let earlier = match &self.intent.backups {
+            Backups::Newest(backup) => {
+                let time = timespec::format_utc(backup.time);
+                format!("the bucket has backups of it up to {time}. {restore}")
+            }
+            _ if was_deployed => format!("it was deployed from this file before. Check the addresses. {restore}"),
+            Backups::Unknown(why) => format!("the bucket may have backups of it, and cannot be listed: {why}"),
+            Backups::None => return,
+        };
+
+        let text = format!("no host has data, so the cluster {name} would be created empty. But {earlier}");
+        self.plan.lose(Consent::Recreate(name.to_string()), text);
+    }
+
     /// Starts the stopped members of a cluster without a quorum.
     fn restart(&mut self) {
         let Planner { hosts, intent, .. } = *self;
-        let with_data = select(hosts, Host::has_usable_data);
-        let records = hosts.iter().filter_map(|it| it.state.record.as_ref());
-        let size = records.map(|record| record.members.len()).max();
-        let needed = quorum(intent.voters.unwrap_or(size.unwrap_or(1).min(hosts.len())));
-        let (running, stopped): (Vec<_>, Vec<_>) =
-            select(hosts, |host| intent.keeps_data(host) && host.has_usable_data())
-                .into_iter()
-                .partition(|host| host.state.running_version.is_some());
+        let intact = select(hosts, |host| intent.keeps_data(host) && host.has_usable_data());
+        let (running, stopped): (Vec<_>, Vec<_>) = intact
+            .into_iter()
+            .partition(|host| host.state.running_version.is_some());
+
         // Members with expired certificates run, but reject each other.
         let expired = select(running, |host| host.state.pki.is_incomplete);
+        let returning = [&stopped[..], &expired].concat();
+        self.refuse_unless_quorum_returns(&returning);
+
+        self.install(&stopped);
+        // A teardown deletes the secrets, and an overdue backup runs as soon as its timer starts.
+        self.install_secrets(&stopped);
+        certificates::provide(self.plan, hosts, &returning, intent, LostCa::Replace);
+
+        // All other changes depend on the list of members, which only a quorum reports.
+        self.plan.together(Action::Bootstrap, &stopped);
+        self.plan.is_partial = true;
+    }
+
+    /// `returning` has the hosts that a start or a new certificate brings back.
+    fn refuse_unless_quorum_returns(&mut self, returning: &[&Host]) {
+        let Planner { hosts, intent, .. } = *self;
+        let with_data = select(hosts, Host::has_usable_data);
         if with_data.is_empty() {
-            let text = "the hosts were members, but none has its data intact";
-            self.plan.refusals.push(text.to_owned());
+            self.plan
+                .refuse_cluster("the hosts were members, but none has its data intact");
             self.plan.advise(Hint::run(
                 "mount their disks, or continue from the backups",
                 intent.recover_command(),
@@ -195,91 +212,76 @@ impl<'a> Planner<'a, '_> {
                 "to start empty on purpose, run on every host",
                 shell_command!["provision", "bootstrap", "--recreate", hosts[0].spec().token],
             ));
-        } else if with_data.len() < needed {
-            let names: Vec<&str> = with_data.iter().map(|host| host.name()).collect();
-            self.plan.refusals.push(format!(
-                "the cluster has no quorum; hosts with data: {}",
-                names.join(", ")
-            ));
-            self.plan.advise(Hint::run(
-                "see",
-                shell_command!["provision", "status", "--cluster", intent.file],
-            ));
-            self.plan.advise(Hint::run(
-                "if most members are lost for good, run",
-                intent.recover_command(),
-            ));
-        } else if stopped.is_empty() && expired.is_empty() {
-            self.plan
-                .refusals
-                .push("the servers run, but none responds with a leader".to_owned());
-            self.plan.advise(Hint::run(
-                "see",
-                shell_command!["provision", "status", "--cluster", intent.file],
-            ));
-            self.plan.advise(Hint::run(
-                "see on the hosts",
-                shell_command!["journalctl", "-u", "holdfast"],
-            ));
-            self.plan.advise(Hint::run(
-                "if most members are lost for good, run",
-                intent.recover_command(),
-            ));
+            return;
         }
-        self.install(&stopped);
-        // A teardown deletes them, and an overdue backup runs as soon as its timer starts.
-        let lacking = select(stopped.iter().copied(), |host| host.secrets.are_outdated);
-        self.plan.together(Action::InstallSecrets, &lacking);
-        certificates::provide(
-            self.plan,
-            hosts,
-            &[&stopped[..], &expired].concat(),
-            intent,
-            LostCa::Replace,
-        );
-        self.plan.together(Action::Bootstrap, &stopped);
-        self.plan.is_partial = true;
+
+        // A record may still list members that have left, so the file limits the estimate.
+        let records = hosts.iter().filter_map(|host| host.state.record.as_ref());
+        let recorded_size = records.map(|record| record.members.len()).max().unwrap_or(1);
+        let voters = intent.voters.unwrap_or(recorded_size.min(hosts.len()));
+
+        let status = Hint::run("see", intent.status_command());
+        let recover = Hint::run("if most members are lost for good, run", intent.recover_command());
+        if with_data.len() < quorum(voters) {
+            let names: Vec<&str> = with_data.iter().map(|host| host.name()).collect();
+            let text = format!("the cluster has no quorum; hosts with data: {}", names.join(", "));
+            self.plan.refuse_cluster(&text);
+            self.plan.hints.extend([status, recover]);
+        } else if returning.is_empty() {
+            let journal = Hint::run("see on the hosts", shell_command!["journalctl", "-u", "holdfast"]);
+            self.plan
+                .refuse_cluster("the servers run, but none responds with a leader");
+            self.plan.hints.extend([status, journal, recover]);
+        }
     }
 
     /// Plans for a running cluster. Members that are down are started or removed first, because neither a restart nor
     /// an addition is allowed while one is down.
     fn change(&mut self, members: &[ClusterMember]) {
         let Planner { hosts, intent, .. } = *self;
-        let standings: Vec<(&Host, Standing)> = hosts.iter().map(|it| (it, self.standing(it, members))).collect();
+        let standings: Vec<(&Host, Standing)> = hosts
+            .iter()
+            .map(|host| (host, standing::classify(self.plan, host, hosts, members, intent)))
+            .collect();
         let having = |wanted: &[Standing]| -> Vec<&'a Host> {
-            let found = standings.iter().filter(|(_, standing)| wanted.contains(standing));
-            found.map(|(host, _)| *host).collect()
+            standings
+                .iter()
+                .filter(|(_, standing)| wanted.contains(standing))
+                .map(|(host, _)| *host)
+                .collect()
         };
+
+        // The leader restarts last, so that the leadership moves only once.
         let serving = leader_last(having(&[Standing::Serving]));
         let Some(&via) = serving.first() else {
-            let text = "no host has a healthy voting member";
-            self.plan.advise(Hint::run(
-                "see",
-                shell_command!["provision", "status", "--cluster", self.intent.file],
-            ));
-            return self.plan.refusals.push(text.to_owned());
+            self.plan.refuse_cluster("no host has a healthy voting member");
+            self.plan.advise(Hint::run("see", intent.status_command()));
+            return;
         };
+
         let (healthy_surplus, dead_surplus): (Vec<_>, Vec<_>) = self
-            .remove_surplus(members)
+            .guard_surplus(members)
             .into_iter()
             .partition(|member| member.is_serving && !member.is_learner);
         for host in serving.iter().filter(|host| intent.replaces(host)) {
             let note = format!("{} is healthy, so it is not replaced", host.name());
             self.plan.notes.push(note);
         }
-        let is_full = members.iter().any(|member| member.is_out_of_space);
 
-        let changed = select(serving.iter().copied(), |host| !is_full && !host.changes.is_empty());
-        let (quick, probing): (Vec<_>, Vec<_>) = changed.into_iter().partition(|host| host.checks_only_settings());
-        self.plan.together(Action::Check, &quick);
-        // Earlier releases probe the disk, which would slow down a quorum if it happened on all members at once.
-        self.plan.one_by_one(&Action::Check, &probing);
+        // No check may hold up the settings of a full cluster, because they may raise its quota.
+        let is_full = members.iter().any(|member| member.is_out_of_space);
+        if !is_full {
+            self.check_new_settings(&serving);
+        }
 
         let stopped = having(&[Standing::Stopped]);
         let newcomers = having(&[Standing::Joining, Standing::Rebuilt, Standing::New]);
         self.prepare(&[&stopped[..], &newcomers].concat(), &serving, LostCa::Rotate);
         self.plan.together(Action::Bootstrap, &stopped);
+
         certificates::keep_only_copy(self.plan, hosts, &healthy_surplus);
+
+        // A lost voter raises the quorum without contributing to it, so it leaves before any host joins.
         for member in dead_surplus {
             self.plan.together(Action::Remove(member.label()), &[via]);
         }
@@ -287,126 +289,67 @@ impl<'a> Planner<'a, '_> {
         for host in &rebuilt {
             self.plan.together(Action::RemoveLost(host.name().to_owned()), &[via]);
         }
+
         // A single member may have to listen on another address, or enable TLS, before others can join.
         if members.len() == 1 {
             self.roll(&serving, is_full);
         }
+
+        // Interrupted joins finish first, because a cluster limits the number of its learners.
         self.plan.one_by_one(&Action::Join, &having(&[Standing::Joining]));
         for host in having(&[Standing::Rebuilt, Standing::New]) {
             let is_new = !rebuilt.contains(&host) && !host.state.has_data;
-            self.plan
-                .together(if is_new { Action::Join } else { Action::Replace }, &[host]);
+            let action = if is_new { Action::Join } else { Action::Replace };
+            self.plan.together(action, &[host]);
         }
+
+        // A healthy member leaves only after its successor has joined, so the cluster keeps its fault tolerance.
         for member in healthy_surplus {
             self.plan.together(Action::Remove(member.label()), &[via]);
         }
+
         if members.len() > 1 {
             let restarts = serving.iter().any(|host| host.needs_restart || needs_upgrade(host));
-            if restarts && hosts.len() + intent.skipped.len() == 2 {
-                let text = "two members lose their quorum while one restarts";
-                self.plan.refusals.push(text.to_owned());
+            let final_size = hosts.len() + intent.skipped.len();
+            if restarts && final_size == 2 {
+                self.plan
+                    .refuse_cluster("two members lose their quorum while one restarts");
                 self.plan.advise(Hint::text("add a third host, or remove one"));
             }
+
+            // A restart without the lock is safe only while no other member is down.
             let is_whole = members.iter().all(|member| member.is_serving);
             self.roll(&serving, is_full && is_whole);
         }
     }
 
-    /// Returns the members that leave.
-    fn remove_surplus<'m>(&mut self, members: &'m [ClusterMember]) -> Vec<&'m ClusterMember> {
+    fn check_new_settings(&mut self, serving: &[&'a Host]) {
+        let changed = select(serving.iter().copied(), |host| !host.changes.is_empty());
+        let (quick, probing): (Vec<_>, Vec<_>) = changed.into_iter().partition(|host| host.checks_only_settings());
+        self.plan.together(Action::Check, &quick);
+
+        // Earlier releases probe the disk, which would slow down a quorum if it happened on all members at once.
+        self.plan.one_by_one(&Action::Check, &probing);
+    }
+
+    /// Returns the members that leave. Each needs the operator's consent.
+    fn guard_surplus<'m>(&mut self, members: &'m [ClusterMember]) -> Vec<&'m ClusterMember> {
         let surplus = surplus(self.hosts, members, self.intent);
         for name in surplus.iter().map(|member| member.label()) {
             let text =
                 format!("{name}: this member is not in the file, so it would be removed. To keep it, add its host");
             self.plan.lose(Consent::Remove(name), text);
         }
-        // A run that has begun may have removed it.
-        let is_unknown = |name: &&str| !self.intent.has_begun && !members.iter().any(|it| it.label() == *name);
-        for name in self.intent.removed().filter(is_unknown) {
-            self.plan
-                .notes
-                .push(format!("{name} is not a member, so there is nothing to remove"));
+
+        // A run that has begun may have removed the member itself.
+        if !self.intent.has_begun {
+            let is_unknown = |name: &&str| members.iter().all(|member| member.label() != *name);
+            for name in self.intent.removed().filter(is_unknown) {
+                let note = format!("{name} is not a member, so there is nothing to remove");
+                self.plan.notes.push(note);
+            }
         }
         surplus
-    }
-
-    fn standing(&mut self, host: &Host, members: &[ClusterMember]) -> Standing {
-        let state = &host.state;
-        let keeps_data = self.intent.keeps_data(host);
-        let by_name = members.iter().find(|member| member.name == host.name());
-        let own = match state.member_id() {
-            Some(id) => members.iter().find(|member| member.id == id),
-            None => by_name.filter(|_| state.has_data),
-        };
-        let peer = host.entry().peer_url();
-        let is_added = |member: &ClusterMember| member.name.is_empty() && member.peer_urls.first() == peer.as_ref();
-        let is_joining = state.stage() == Some(Stage::Joining);
-        // The other members would reject the new certificate before the member could tell them its new address.
-        if let Some((own, peer)) = own.zip(peer.as_ref())
-            && !own.peer_urls.contains(peer)
-            && members.len() > 1
-            && (own.is_serving || keeps_data)
-        {
-            let text = format!(
-                "the cluster knows it as {}, not as {peer}; correct the file",
-                own.peer_urls.join(", ")
-            );
-            self.plan.refuse(host, &text);
-            self.plan.advise(Hint::run(
-                "to move the member, stop holdfast.service on its host, and run",
-                self.replace_command(host),
-            ));
-        }
-        match (own, by_name) {
-            (Some(own), _) if is_joining || (own.is_learner && state.has_data) => Standing::Joining,
-            (Some(own), _) if own.is_serving && state.member.is_some() => Standing::Serving,
-            (Some(_), _) if keeps_data => {
-                if let Some(damage) = &state.damage {
-                    self.plan.refuse(host, &format!("its data is damaged ({damage})"));
-                    self.plan.advise(Hint::run(
-                        "unless the automatic repair rebuilds it first",
-                        self.intent.recover_command(),
-                    ));
-                }
-                Standing::Stopped
-            }
-            (None, _) if keeps_data => {
-                let text = "it has data, but is not a member of the cluster";
-                self.plan.refuse(host, text);
-                self.plan.advise(Hint::run(
-                    "to move the data aside and add the host",
-                    self.replace_command(host),
-                ));
-                Standing::New
-            }
-            _ if !state.has_data && members.iter().any(is_added) => Standing::Joining,
-            // The ids of the first members follow from the list, so a late one can start only with the same list.
-            (_, Some(member)) if member.client_urls.is_empty() && !state.has_data && self.lists_exactly(members) => {
-                Standing::Stopped
-            }
-            (_, Some(member)) if member.is_serving => {
-                let text = format!(
-                    "{} has no data, but a healthy member of this name runs at {}; correct the address, or give the new \
-                     host its own name",
-                    host.entry().ssh,
-                    member.peer_urls.join(", ")
-                );
-                self.plan.refuse(host, &text);
-                Standing::Rebuilt
-            }
-            (_, Some(_)) => Standing::Rebuilt,
-            (_, None) => Standing::New,
-        }
-    }
-
-    fn replace_command(&self, host: &Host) -> ShellCommand {
-        let replaced = self.intent.replace.iter().map(String::as_str).chain([host.name()]);
-        shell_command!["provision", "deploy", self.intent.file].args(replaced.flat_map(|name| ["--replace", name]))
-    }
-
-    fn lists_exactly(&self, members: &[ClusterMember]) -> bool {
-        let names: BTreeSet<String> = members.iter().map(ClusterMember::label).collect();
-        names == self.hosts.iter().map(|host| host.name().to_owned()).collect()
     }
 
     /// Updates the members in order. A cluster that is out of space cannot grant its lock, so only the settings are
@@ -416,10 +359,13 @@ impl<'a> Planner<'a, '_> {
             if needs_upgrade(host) && !is_full {
                 self.plan.together(Action::Upgrade, &[host]);
             }
-            if host.state.stage() != Some(Stage::Member) && !is_full {
+
+            let is_recorded = host.state.stage() == Some(Stage::Member);
+            let gets_package = host.needs_install && !is_full;
+            if !is_recorded && !is_full {
                 // Unlike `apply`, this records the membership, which keeps the server from starting without its data.
                 self.plan.together(Action::Bootstrap, &[host]);
-            } else if host.needs_apply || (host.needs_install && !is_full) {
+            } else if host.needs_apply || gets_package {
                 // A package replaces the alert rules with those for the default settings.
                 self.plan.together(Action::Apply { now: is_full }, &[host]);
             }
@@ -431,14 +377,19 @@ impl<'a> Planner<'a, '_> {
         self.plan.together(Action::Install, &lacking);
     }
 
+    fn install_secrets(&mut self, hosts: &[&'a Host]) {
+        let lacking = select(hosts.iter().copied(), |host| host.secrets.are_outdated);
+        self.plan.together(Action::InstallSecrets, &lacking);
+    }
+
     /// Checks the hosts that are about to start, installs their package, and gets the certificates of all hosts.
     fn prepare(&mut self, starting: &[&'a Host], serving: &[&'a Host], lost_ca: LostCa) {
-        let all = [serving, starting].concat();
         let empty = select(starting.iter().copied(), |host| !host.state.has_data);
         self.plan.together(Action::Check, &empty);
         self.install(starting);
-        let lacking = select(all.iter().copied(), |host| host.secrets.are_outdated);
-        self.plan.together(Action::InstallSecrets, &lacking);
+
+        let all = [serving, starting].concat();
+        self.install_secrets(&all);
         certificates::provide(self.plan, self.hosts, &all, self.intent, lost_ca);
     }
 }

@@ -1,8 +1,8 @@
 //! The second step: decides which commands to run on which hosts. Does no I/O.
 //!
 //! The plan depends only on the observed state, so an interrupted run needs no journal; only a recovery leaves a
-//! record. The commands check again that
-//! each step is safe; the refusals here make sure that a run which cannot succeed changes nothing.
+//! record. The commands check again that each step is safe; the refusals here make sure that a run which cannot succeed
+//! changes nothing.
 
 pub(crate) mod applications;
 mod certificates;
@@ -13,6 +13,7 @@ mod model_tests;
 mod protection;
 pub(crate) mod rotation;
 mod settings;
+mod standing;
 #[cfg(test)]
 mod tests;
 
@@ -146,6 +147,7 @@ pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<
     let intent = &intent.continuing_recovery(hosts);
     let mut plan = checked(hosts, intent);
     membership::refuse_etcd(&mut plan, hosts);
+
     let lacking = select(hosts, |host| {
         host.has_usable_data() && certificates::has_lost_certificates(host)
     });
@@ -194,11 +196,11 @@ impl Intent {
         if let Some((recovered, record)) = RecoveryRecord::find(hosts) {
             let given_up = hosts.iter().filter(|host| record.gives_up(host));
             intent.replace.extend(given_up.map(|host| host.name().to_owned()));
-            if recovered
-                .present
-                .as_ref()
-                .is_some_and(|it| it.token == recovered.spec().token)
-            {
+
+            // A recovery changes the cluster's ID. Under the file's name, the new ID needs no second confirmation.
+            let present = recovered.present.as_ref();
+            let has_name_of_file = present.is_some_and(|present| present.token == recovered.spec().token);
+            if has_name_of_file {
                 intent.accepted_cluster = intent.accepted_cluster.or(recovered.state.cluster_id());
             }
         }
@@ -213,6 +215,14 @@ impl Intent {
         })
     }
 
+    fn deploy_command(&self) -> ShellCommand {
+        shell_command!["provision", "deploy", self.file]
+    }
+
+    fn status_command(&self) -> ShellCommand {
+        shell_command!["provision", "status", "--cluster", self.file]
+    }
+
     fn recover_command(&self) -> ShellCommand {
         shell_command!["provision", "recover", "--cluster", self.file]
     }
@@ -224,6 +234,11 @@ impl Intent {
     /// Whether the host has data that is to be kept.
     fn keeps_data(&self, host: &Host) -> bool {
         host.state.has_data && !self.replaces(host)
+    }
+
+    /// Whether the host's member continues, with its own data or with that of an etcd.
+    fn keeps_member(&self, host: &Host) -> bool {
+        self.keeps_data(host) || host.state.etcd_config.is_some()
     }
 }
 
@@ -243,6 +258,11 @@ impl<'a> Plan<'a> {
 
     fn refuse(&mut self, host: &Host, problem: &str) {
         self.refusals.push(format!("{}: {problem}", host.name()));
+    }
+
+    /// Refuses because of a problem that is not one host's.
+    fn refuse_cluster(&mut self, problem: &str) {
+        self.refusals.push(problem.to_owned());
     }
 
     fn advise(&mut self, hint: Hint) {

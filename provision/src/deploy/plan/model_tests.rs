@@ -124,7 +124,7 @@ struct World {
 type Stop = String;
 
 fn position(name: &str) -> usize {
-    HOSTS.iter().position(|it| *it == name).expect("a host")
+    HOSTS.iter().position(|host| *host == name).expect("a host")
 }
 
 fn stop(error: impl Into<CommandError>) -> Stop {
@@ -184,6 +184,7 @@ impl World {
             host.state.pki = self.inventory(index);
             host.state.running_version = machine.is_running.then(String::new);
             host.state.damage = machine.is_damaged.then(|| "page 2".to_owned());
+
             if let Some((cluster_id, id)) = machine.data {
                 host.present = Some(host.spec().clone());
                 host.state.has_data = true;
@@ -198,6 +199,7 @@ impl World {
                         })
                         .into(),
                 });
+
                 if serving.as_ref().is_some_and(|(_, up)| up.contains(&index)) {
                     host.state.member = Some(MemberState {
                         id,
@@ -240,6 +242,7 @@ impl World {
                 is_serving: self.is_up(*index, id),
                 ..ClusterMember::default()
             }));
+
         let users = cluster.users.iter();
         host.state.access = Some(Ok(AccessState {
             is_enabled: true,
@@ -251,6 +254,7 @@ impl World {
                 .map(|name| (name.clone(), [Grant::for_prefix("/", true)].into()))
                 .collect(),
         }));
+
         host.state
             .clients
             .extend(self.connected.iter().map(|(name, ca)| SeenClient {
@@ -264,7 +268,7 @@ impl World {
     fn intent(&self) -> Intent {
         let operator = self.operators[self.operator];
         let is_empty = self.machines.iter().all(|machine| machine.data.is_none());
-        let backup = self.backup.clone().filter(|_| is_empty);
+        let backup = if is_empty { self.backup.clone() } else { None };
         Intent {
             file: "c.toml".to_owned(),
             has_begun: self.has_begun,
@@ -331,6 +335,7 @@ impl World {
     fn execute_on(&mut self, action: &Action<'_>, index: usize) {
         let (now, serving) = (self.tick(), self.serving().map(|(id, _)| id));
         let (machine, operator) = (&mut self.machines[index], &mut self.operators[self.operator]);
+
         match action {
             Action::DiscardCertificates => {
                 machine.trusted.clear();
@@ -365,7 +370,7 @@ impl World {
             Action::Join | Action::Replace => {
                 let is_given_up = machine.data.is_none_or(|(id, _)| Some(id) != serving);
                 assert!(
-                    is_given_up || self.flags.replace.iter().any(|it| it == HOSTS[index]),
+                    is_given_up || self.flags.replace.iter().any(|name| name == HOSTS[index]),
                     "data was replaced"
                 );
                 self.join(index, serving.expect("a quorum"));
@@ -397,11 +402,13 @@ impl World {
                 self.execute(&plan.steps)?;
                 continue;
             }
+
+            // The hosts match the file, so the steps that need all members follow.
             self.require_consent(&applications::plan(file, &hosts, plan.signer).map_err(stop)?.losses)?;
             self.proceed()?;
             let (id, _) = self.serving().expect("a cluster that matches its file");
             self.clusters.get_mut(&id).expect("a cluster").users =
-                file.clients.iter().map(|it| it.name.clone()).collect();
+                file.clients.iter().map(|client| client.name.clone()).collect();
             self.machines.iter_mut().for_each(|machine| machine.recovery = None);
             self.operators[self.operator].cluster = Some(id);
             if let Some(signer) = plan.signer {
@@ -419,7 +426,10 @@ impl World {
             &mut self.operators[self.operator],
         );
         operator.ca = machine.authority.or(operator.ca);
-        let next = machine.rotation.as_ref().map(|it| it.new.parse().expect("a CA"));
+        let next = machine
+            .rotation
+            .as_ref()
+            .map(|rotation| rotation.new.parse().expect("a CA"));
         let ca = next.or(machine.authority).expect("a signer has a CA");
         self.issued.extend(
             FILES[operator.version]
@@ -438,6 +448,7 @@ impl World {
         if is_done {
             return self.deploy();
         }
+
         let (best, content) = if command == Command::Restore {
             let plan = before_restore(&hosts, &self.intent()).map_err(stop)?;
             self.require_consent(&plan.losses)?;
@@ -459,6 +470,8 @@ impl World {
                 self.clusters[&best.state.cluster_id().expect("data")].clone(),
             )
         };
+
+        // The run can be interrupted between stopping the old cluster and founding the new one.
         self.proceed()?;
         for machine in &mut self.machines {
             (machine.is_running, machine.recovery) = (false, None);
@@ -475,6 +488,7 @@ impl World {
             let hosts = self.observe();
             let next = rotation::next(&hosts, &self.intent(), has_installed_key).map_err(stop)?;
             self.proceed()?;
+
             match next {
                 Next::Execute(steps) => self.execute(&steps)?,
                 Next::Start(signer) if is_done => {
@@ -512,7 +526,10 @@ impl World {
                 }
                 Next::InstallKey(signer) => {
                     let machine = &mut self.machines[position(signer.name())];
-                    machine.authority = machine.rotation.as_ref().map(|it| it.new.parse().expect("a CA"));
+                    machine.authority = machine
+                        .rotation
+                        .as_ref()
+                        .map(|rotation| rotation.new.parse().expect("a CA"));
                     (machine.issuer, self.operators[self.operator].ca) = (machine.authority, machine.authority);
                     has_installed_key = true;
                 }
@@ -583,7 +600,7 @@ impl World {
                 // Its successor knows none of the hosts that have joined it.
                 self.machines
                     .iter_mut()
-                    .for_each(|it| it.signer = it.signer.filter(|signer| *signer != host));
+                    .for_each(|machine| machine.signer = machine.signer.filter(|signer| *signer != host));
             }
             Event::LoseAllHosts => self.machines = Default::default(),
             Event::Stop(host) => self.machines[host].is_running = false,
@@ -596,11 +613,8 @@ impl World {
     }
 
     fn copy_files(&mut self, name: &str) {
-        if let Some(ca) = self
-            .issued
-            .get(name)
-            .copied()
-            .filter(|ca| self.accepts(name, *ca) == Some(true))
+        if let Some(&ca) = self.issued.get(name)
+            && self.accepts(name, ca) == Some(true)
         {
             self.connected.insert(name.to_owned(), ca);
         }
@@ -639,9 +653,15 @@ impl World {
                 Ok(()) => String::new(),
                 Err(message) => message,
             };
-            let words: Vec<&str> = message.split_whitespace().collect();
+
+            // A message about backups also offers to start empty, so its flags are ignored.
+            let words: Vec<&str> = if message.contains("backups") {
+                Vec::new()
+            } else {
+                message.split_whitespace().collect()
+            };
             let flags_before = format!("{:?}", self.flags);
-            for pair in words.windows(2).filter(|_| !message.contains("backups")) {
+            for pair in words.windows(2) {
                 match (pair[0], pair[1].trim_end_matches(['.', ';'])) {
                     ("--allow", value) => self.flags.consents.push(value.parse().expect("a consent")),
                     ("--replace", name) if HOSTS.contains(&name) => self.flags.replace.push(name.to_owned()),
@@ -649,6 +669,7 @@ impl World {
                     _ => {}
                 }
             }
+
             // These are the choices of `provision recover`, which has a model of its own.
             if message.contains("the automatic repair") {
                 let damaged = HOSTS
@@ -660,13 +681,19 @@ impl World {
             if message.contains("keep the newer one") {
                 self.keep_newest_cluster();
             }
-            command = match () {
-                () if flags_before != format!("{:?}", self.flags) => command,
-                () if message.contains("backups") => Command::Restore,
-                () if message.contains("provision recover") => Command::Recover,
-                () if message.contains("rotate-ca") => Command::Rotate,
-                () => Command::Deploy,
-            };
+
+            let has_new_flags = flags_before != format!("{:?}", self.flags);
+            if !has_new_flags {
+                command = if message.contains("backups") {
+                    Command::Restore
+                } else if message.contains("provision recover") {
+                    Command::Recover
+                } else if message.contains("rotate-ca") {
+                    Command::Rotate
+                } else {
+                    Command::Deploy
+                };
+            }
             messages.push(message);
         }
         panic!("the advice leads nowhere: {messages:#?}\n{:#?}", self.machines);

@@ -3,15 +3,15 @@
 //! The state is the signing host's record of the rotation, so any operator resumes it. No setting is applied, so one
 //! that was changed by hand does not delay the response to a leak.
 //!
-//! With the old key, the members get certificates for their new keys first, and the clients switch while the old CA still
-//! signs. Without it, the members keep their certificates until the clients trust the new CA.
+//! With the old key, the members get certificates for their new keys first, and the clients switch while the old CA
+//! still signs. Without it, the members keep their certificates until the clients trust the new CA.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::certificates::{self, LostCa};
 use super::{Action, Intent, Plan, Step, identity, leader_last, membership, running_cluster, select};
+use crate::command::Hint;
 use crate::command::guard::{Consent, Loss};
-use crate::command::{Hint, shell_command};
 use crate::config::{LeafRole, TlsMode};
 use crate::deploy::DeployError;
 use crate::deploy::observe::{Host, SeenClient};
@@ -54,14 +54,21 @@ pub(crate) fn members(hosts: &[Host]) -> Vec<&Host> {
 pub(crate) fn next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bool) -> Result<Next<'a>, DeployError> {
     let intent = &intent.continuing_recovery(hosts);
     let serving = leader_last(members(hosts));
+
     let removals = remove_lost_members(hosts, &serving, intent)?;
+    if !removals.is_empty() {
+        return Ok(Next::Execute(removals));
+    }
+
+    // Without the old key, no certificate can be issued until the new CA signs.
     let rotating = serving
         .iter()
         .find_map(|host| Some((*host, host.state.pki.rotation.as_ref()?)));
-    if let Some((signer, rotation)) = rotating.filter(|(_, it)| it.lacks_old_key() && removals.is_empty()) {
-        let to = select(serving.iter().copied(), |it| {
-            !it.state.pki.trusted.contains(&rotation.new)
-        });
+    if let Some((signer, rotation)) = rotating
+        && rotation.lacks_old_key()
+    {
+        let lacks_new_ca = |host: &Host| !host.state.pki.trusted.contains(&rotation.new);
+        let to = select(serving.iter().copied(), lacks_new_ca);
         match rotation.phase {
             RotationPhase::BundleHasBoth if !to.is_empty() => return Ok(Next::Distribute { signer, to }),
             RotationPhase::BundleHasBoth => return Ok(switch(hosts, signer, rotation)),
@@ -69,9 +76,8 @@ pub(crate) fn next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bo
             RotationPhase::LeavesReissued | RotationPhase::OldRemoved => {}
         }
     }
-    if !removals.is_empty() {
-        return Ok(Next::Execute(removals));
-    }
+
+    // The members get their new certificates from the signing host, so each must be able to renew there.
     let mut plan = Plan::default();
     certificates::provide(&mut plan, hosts, &serving, intent, LostCa::Rotate);
     let Some(signer) = plan.signer else {
@@ -82,17 +88,18 @@ pub(crate) fn next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bo
             Next::Execute(plan.steps)
         });
     };
+
     if signer.state.member.is_none() {
         plan.refuse(signer, "it has the CA, but is not a member");
-        plan.advise(Hint::run(
-            "first run",
-            shell_command!["provision", "deploy", intent.file],
-        ));
+        plan.advise(Hint::run("first run", intent.deploy_command()));
     }
     discard_certificates_of_others(&mut plan, hosts);
     let steps = plan.finish()?.steps;
+    if !steps.is_empty() {
+        return Ok(Next::Execute(steps));
+    }
+
     Ok(match &signer.state.pki.rotation {
-        _ if !steps.is_empty() => Next::Execute(steps),
         None => Next::Start(signer),
         Some(rotation) if rotation.phase == RotationPhase::BundleHasBoth => switch(hosts, signer, rotation),
         Some(rotation) => Next::Complete {
@@ -121,36 +128,33 @@ fn remove_lost_members<'a>(
     identity::check(&mut plan, hosts, intent);
     plan.refusals.extend(identity::describe_split(hosts, intent));
     if hosts[0].spec().tls.mode != TlsMode::ClusterCa {
-        plan.refusals.push("this needs tls.mode = \"cluster-ca\"".to_owned());
+        plan.refuse_cluster("this needs tls.mode = \"cluster-ca\"");
     }
+
     let members = running_cluster(hosts).unwrap_or_default();
     if members.is_empty() {
-        plan.refusals.push("the cluster has no quorum".to_owned());
-        plan.advise(Hint::run(
-            "first run",
-            shell_command!["provision", "deploy", intent.file],
-        ));
+        plan.refuse_cluster("the cluster has no quorum");
+        plan.advise(Hint::run("first run", intent.deploy_command()));
     }
+
     for member in membership::surplus(hosts, members, intent) {
         let text = "this member is not in the file, so it would not get the new CA";
         plan.refusals.push(format!("{}: {text}", member.label()));
-        plan.advise(Hint::run(
-            "add its host, or first run",
-            shell_command!["provision", "deploy", intent.file],
-        ));
+        plan.advise(Hint::run("add its host, or first run", intent.deploy_command()));
     }
+
+    // A member that is down but has its data may return, so it is not removed.
     for member in members {
         let host = hosts.iter().find(|host| host.name() == member.name);
         let is_lost = intent.absent.contains(&member.name) || host.is_some_and(|host| !host.state.has_data);
+        let lacks_leader = host.is_some_and(|host| host.state.member.is_none());
+        let is_healthy = member.is_serving && !is_lost && !lacks_leader;
         if is_lost && !member.is_serving {
             plan.together(Action::RemoveLost(member.name.clone()), &serving[..1]);
-        } else if is_lost || !member.is_serving || host.is_some_and(|host| host.state.member.is_none()) {
+        } else if !is_healthy {
             let text = "its member is not healthy";
             plan.refusals.push(format!("{}: {text}", member.label()));
-            plan.advise(Hint::run(
-                "start it, or first run",
-                shell_command!["provision", "deploy", intent.file],
-            ));
+            plan.advise(Hint::run("start it, or first run", intent.deploy_command()));
         }
     }
     Ok(plan.finish()?.steps)
@@ -168,15 +172,24 @@ fn losses(hosts: &[Host], rotation: &Rotation) -> Vec<Loss> {
     if rotation.phase == RotationPhase::OldRemoved {
         return Vec::new();
     }
-    let losses = clients_of_old_ca(hosts, &rotation.new).into_iter().map(|(name, addresses)| {
+
+    let loss = |(name, addresses): (&str, BTreeSet<String>)| {
         let text = if addresses.is_empty() {
-            format!("{name} has connected within the last day, and this release of the members cannot tell with which CA")
+            format!(
+                "{name} has connected within the last day, and this release of the members cannot tell with which CA"
+            )
         } else {
-            format!("{name} still uses the old CA, from {}", Vec::from_iter(addresses).join(", "))
+            format!(
+                "{name} still uses the old CA, from {}",
+                Vec::from_iter(addresses).join(", ")
+            )
         };
-        Loss { consent: Consent::Revoke(name.to_owned()), text }
-    });
-    losses.collect()
+        Loss {
+            consent: Consent::Revoke(name.to_owned()),
+            text,
+        }
+    };
+    clients_of_old_ca(hosts, &rotation.new).into_iter().map(loss).collect()
 }
 
 /// The clients that have a connection with a certificate of another CA than `new`, or that have had one within the last
@@ -186,8 +199,9 @@ fn clients_of_old_ca<'a>(hosts: &'a [Host], new: &str) -> BTreeMap<&'a str, BTre
     let is_new = |client: &SeenClient| client.ca.as_deref() == Some(new);
     let has_returned = |old: &SeenClient| {
         seen.iter()
-            .any(|it| is_new(it) && (&it.name, it.address) == (&old.name, old.address))
+            .any(|client| is_new(client) && (&client.name, client.address) == (&old.name, old.address))
     };
+
     // Hosts and operators have these names, and get new certificates without doing anything.
     let shared = [LeafRole::Client, LeafRole::Metrics].map(|role| common_name(role, &[]));
     let is_from_a_host = |client: &SeenClient| {
@@ -195,6 +209,7 @@ fn clients_of_old_ca<'a>(hosts: &'a [Host], new: &str) -> BTreeMap<&'a str, BTre
             .address
             .is_none_or(|ip| ip.is_loopback() || hosts.iter().any(|host| host.state.addresses.contains(&ip)))
     };
+
     let mut clients: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for client in seen.iter().filter(|client| !is_new(client)) {
         let is_affected = if shared.contains(&client.name) {
@@ -209,11 +224,14 @@ fn clients_of_old_ca<'a>(hosts: &'a [Host], new: &str) -> BTreeMap<&'a str, BTre
                 .extend(client.address.map(|ip| ip.to_string()));
         }
     }
-    let of_earlier_releases = hosts.iter().filter(|host| host.state.clients.is_empty());
-    for name in of_earlier_releases
+
+    // An earlier release reports only names, so each of its clients may have the old CA.
+    let with_unknown_ca = hosts
+        .iter()
+        .filter(|host| host.state.clients.is_empty())
         .flat_map(|host| &host.state.connecting)
-        .filter(|name| !shared.contains(name))
-    {
+        .filter(|name| !shared.contains(name));
+    for name in with_unknown_ca {
         clients.entry(name).or_default();
     }
     clients

@@ -10,17 +10,21 @@ use crate::paths;
 
 pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     for host in hosts {
+        // Settings that are already in effect are checked again only for a new package.
         if host.needs_apply || host.needs_install {
             if let Some(why) = &host.state.rejection {
                 plan.refuse(host, &format!("the server rejects its settings: {why}"));
             }
             check_listeners(plan, host, hosts);
         }
+
         plan.notes
             .extend(host.secrets.unavailable.iter().map(ToString::to_string));
         for conflict in &host.conflicts {
             plan.refuse(host, conflict);
         }
+
+        // No flag allows this change of TLS, so the advice to overwrite it as drift would mislead.
         if changes_tls_between_members(host, intent) {
             let text = "the file changes tls.mode or TLS between members, which would cut the first changed member \
                         off from the others";
@@ -33,18 +37,22 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
         } else if !intent.overwrite_drift {
             check_drift(plan, host);
         }
-        if host.spec().os_updates.enabled && host.remote.machine().package_manager != PackageManager::Apt {
+
+        let has_apt = || host.remote.machine().package_manager == PackageManager::Apt;
+        if host.spec().os_updates.enabled && !has_apt() {
             plan.notes.push(format!(
                 "{}: it has no apt, so os_updates.enabled installs no updates there",
                 host.name()
             ));
         }
+
         if host.needs_install && host.is_package_held {
             let text = "the package holdfast is on hold, so apt would refuse to replace it";
             plan.refuse(host, text);
             plan.advise(Hint::run("run there", shell_command!["apt-mark", "unhold", "holdfast"]));
         }
     }
+
     check_quotas(plan, hosts);
 }
 
@@ -54,7 +62,7 @@ fn check_listeners(plan: &mut Plan<'_>, host: &Host, hosts: &[Host]) {
     for url in [&listen.client, &listen.peer, &listen.metrics].into_iter().flatten() {
         if let config::Host::Ip(ip) = url.host()
             && !host.state.addresses.contains(ip)
-            && let Some(owner) = hosts.iter().find(|it| it.state.addresses.contains(ip))
+            && let Some(owner) = hosts.iter().find(|other| other.state.addresses.contains(ip))
         {
             let text = format!("it cannot listen on {url}, which is an address of {}", owner.name());
             plan.refuse(host, &text);
@@ -64,12 +72,13 @@ fn check_listeners(plan: &mut Plan<'_>, host: &Host, hosts: &[Host]) {
 }
 
 fn changes_tls_between_members(host: &Host, intent: &Intent) -> bool {
+    let Some(present) = &host.present else {
+        return false;
+    };
+
+    let has_peers = host.state.members.len() > 1 || present.cluster.listed().len() > 1;
     let tls = |spec: &Spec| (spec.tls.mode, spec.listen.peer[0].is_https());
-    host.present.as_ref().is_some_and(|present| {
-        (host.state.members.len() > 1 || present.cluster.listed().len() > 1)
-            && (intent.keeps_data(host) || host.state.etcd_config.is_some())
-            && tls(present) != tls(host.spec())
-    })
+    has_peers && intent.keeps_member(host) && tls(present) != tls(host.spec())
 }
 
 fn check_drift(plan: &mut Plan<'_>, host: &Host) {
@@ -77,13 +86,16 @@ fn check_drift(plan: &mut Plan<'_>, host: &Host) {
         "move the change into the cluster's file, or discard it",
         &["--overwrite-drift"],
     );
+
     for SettingChange { key, old, new, set_in } in &host.changes {
         if let Some(source) = set_in {
             plan.refuse(host, &format!("{key} is {old} in {source}, but would become {new}"));
             plan.advise(advice.clone());
         }
     }
-    for path in host.drifted.iter().filter(|it| *it != paths::CONFIG_FILE) {
+
+    // The loop above has compared the configuration file, key by key.
+    for path in host.drifted.iter().filter(|path| *path != paths::CONFIG_FILE) {
         let text = format!("{path} was edited by hand");
         plan.refuse(host, &text);
         plan.advise(advice.clone());
@@ -98,8 +110,8 @@ fn check_quotas(plan: &mut Plan<'_>, hosts: &[Host]) {
             .map(|host| format!("{} on {}", host.spec().quota, host.name()))
             .collect();
         plan.notes.push(format!(
-            "storage.quota is {}, and the first member to reach its quota stops the writes of all. Set it above the first \
-             [[hosts]]; a key below one applies only to that host",
+            "storage.quota is {}, and the first member to reach its quota stops the writes of all. Set it above the \
+             first [[hosts]]; a key below one applies only to that host",
             quotas.join(", ")
         ));
     }

@@ -75,12 +75,15 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
         }
     };
     let members: Vec<ClusterMember> = members.chars().map(member).collect();
+
     let observe = |entry: &HostEntry| {
         let name = entry.name.to_string();
-        let own = members.iter().find(|it| it.name == name);
-        let Some(own) = own.filter(|_| !empty.contains(&name)) else {
-            return fresh(remote(entry));
+        let own = members.iter().find(|member| member.name == name);
+        let own = match own {
+            Some(own) if !empty.contains(&name) => own,
+            _ => return fresh(remote(entry)),
         };
+
         let is_first = own.id == members[0].id;
         let recorded = |member: &ClusterMember| RecordedMember {
             name: member.name.clone(),
@@ -98,17 +101,19 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
             pki: PkiInventory {
                 trusted: vec![CA.to_owned()],
                 authority: is_first.then(|| CA.to_owned()),
-                renewable: members.iter().map(|it| it.name.clone()).collect(),
+                renewable: members.iter().map(|member| member.name.clone()).collect(),
                 peer: Some(name),
                 signer: Some(format!("{}.test:2382", members[0].name)),
                 ..PkiInventory::default()
             },
             ..HostState::default()
         };
+
         if own.is_serving {
             state.running_version = Some("1".to_owned());
         }
-        if own.is_serving && members.iter().filter(|it| it.is_serving).count() > members.len() / 2 {
+        let has_quorum = members.iter().filter(|member| member.is_serving).count() > members.len() / 2;
+        if own.is_serving && has_quorum {
             state.members.clone_from(&members);
             state.member = Some(MemberState {
                 id: own.id,
@@ -118,6 +123,7 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
                 revision: Some(7),
             });
         }
+
         Host {
             state,
             present: Some(entry.spec.clone()),
@@ -132,7 +138,7 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
 /// The steps as `Action(hosts)`, or the refusal.
 fn outcome(hosts: &[Host], intent: &Intent) -> String {
     let describe = |step: &Step<'_>| {
-        let names: String = step.hosts.iter().map(|it| it.name()).collect();
+        let names: String = step.hosts.iter().map(|host| host.name()).collect();
         let action = match &step.action {
             Action::GetCertificates(signer) => format!("From-{}", signer.name()),
             Action::Apply { now: false } => "Apply".to_owned(),
@@ -143,6 +149,7 @@ fn outcome(hosts: &[Host], intent: &Intent) -> String {
         };
         format!("{action}({names})")
     };
+
     match deployment(hosts, intent) {
         Ok(plan) => match guard::require_flags(&plan.losses, &intent.consents) {
             Ok(()) => Vec::from_iter(plan.steps.iter().map(describe)).join(" "),
@@ -224,6 +231,7 @@ fn restore_keeps_the_ca_of_the_newest_backup_or_needs_consent() {
         let installs = plan.steps.iter().any(|step| step.action == Action::RestoreCa);
         assert_eq!((!plan.losses.is_empty(), installs), expected);
     };
+
     check(backup(Some(CA), 20), Some(CA), (false, true));
     check(backup(Some(CA), 20), Some("earlier"), (true, false));
     check(backup(Some(CA), 5), Some("later"), (true, true));
@@ -252,6 +260,7 @@ fn turning_a_protection_off_needs_its_flag() {
             Vec::from_iter(keys)
         );
     };
+
     check("", &encrypted, &[]);
     check(&encrypted, &format!("{bucket} }}"), &["backup.remote.encrypt_to"]);
     check(&encrypted, "", &["backup.remote"]);
@@ -289,6 +298,7 @@ fn rotation_waits_for_clients_of_the_old_ca() {
                 ca: Some((*ca).to_owned()),
                 is_connected: *is_connected,
             }));
+
         let Ok(rotation::Next::Switch { losses, .. }) = rotation::next(&hosts, &Intent::default(), false) else {
             panic!("another step");
         };
@@ -298,6 +308,7 @@ fn rotation_waits_for_clients_of_the_old_ca() {
             Vec::from_iter(names)
         );
     };
+
     check(&[("web", 5, CA, false)], &["web"]);
     check(&[("web", 5, CA, false), ("web", 5, "new", false)], &[]);
     check(&[("web", 5, CA, true), ("web", 5, "new", true)], &["web"]);
@@ -354,7 +365,8 @@ fn full_cluster_gets_settings_without_lock_before_upgrade() {
 fn all_lost_members_are_removed_before_any_host_joins() {
     check(
         &cluster(&file("abcdef"), "abCDe", "cd"),
-        "Check(cdf) Install(cdf) From-a(c) From-a(d) From-a(f) RemoveLost-c(b) RemoveLost-d(b) Replace(c) Replace(d) Join(f)",
+        "Check(cdf) Install(cdf) From-a(c) From-a(d) From-a(f) RemoveLost-c(b) RemoveLost-d(b) \
+         Replace(c) Replace(d) Join(f)",
     );
 }
 
@@ -460,26 +472,29 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
         hosts[2].remote = remote(&entry.hosts[0]);
         check_refused(&hosts, &Intent::default(), words);
     }
+
     let refused = |words, change: &dyn Fn(&mut Host)| {
         let mut hosts = cluster(&file, "abc", "");
         change(&mut hosts[2]);
         check_refused(&hosts, &Intent::default(), words);
     };
-    refused("data of member x", &|it| {
-        it.state.name = Some("x".to_owned());
+    refused("data of member x", &|host| {
+        host.state.name = Some("x".to_owned());
     });
-    refused("different clusters", &|it| {
-        it.state.member.as_mut().expect("a member").cluster_id = ClusterId(0xc2);
+    refused("different clusters", &|host| {
+        host.state.member.as_mut().expect("a member").cluster_id = ClusterId(0xc2);
     });
-    refused("--replace c", &|it| {
-        (it.state.member, it.state.members) = (None, Vec::new());
-        it.state.record.as_mut().expect("a record").member_id = Some(MemberId(0));
+    refused("--replace c", &|host| {
+        (host.state.member, host.state.members) = (None, Vec::new());
+        host.state.record.as_mut().expect("a record").member_id = Some(MemberId(0));
     });
-    refused("a healthy member of this name", &|it| *it = fresh(it.remote.clone()));
-    refused("tls.mode", &|it| {
-        it.present.as_mut().expect("a spec").tls.mode = crate::config::TlsMode::Off;
+    refused("a healthy member of this name", &|host| {
+        *host = fresh(host.remote.clone());
     });
-    refused("--adopt", &|it| it.state.etcd_config = Some(String::new()));
+    refused("tls.mode", &|host| {
+        host.present.as_mut().expect("a spec").tls.mode = crate::config::TlsMode::Off;
+    });
+    refused("--adopt", &|host| host.state.etcd_config = Some(String::new()));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::command::confirm::finish_plan_only;
 use crate::command::guard::{self, Confirmation, Consent};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
-use crate::diagnosis::{self, Condition, Situation, State};
+use crate::diagnosis::{self, Condition, Member, Situation, State};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::is_data_disk_unmounted;
@@ -81,7 +81,10 @@ pub(crate) fn run(
         output.line("There is nothing to recover on this host.");
         return Ok(show_result(&recovery.situation, None, output));
     }
-    let must_join = way != Way::Rebuild && (replaces_data || own.condition == Condition::Empty);
+
+    // A member without data gets it from a leader, so its cluster must already serve.
+    let needs_data = replaces_data || own.condition == Condition::Empty;
+    let must_join = way != Way::Rebuild && needs_data;
     if must_join && !rebuild.member.has_service() {
         return Err(CommandError::usage(
             "a member can join its cluster only under holdfast.service",
@@ -116,23 +119,9 @@ pub(crate) fn run(
         output.result(json!({ "revision": rebuilt.map(|rebuilt| rebuilt.data.revision) }));
         return Ok(Exit::Done);
     }
+
     if must_join {
-        let mut peers = own.observation.iter().flat_map(|observation| &observation.peers);
-        let via = peers.find(|peer| peer.condition == Condition::Serving && peer.cluster == Some(cluster));
-        let membership = MembershipArguments {
-            peer: via.and_then(|peer| peer.url.parse().ok()),
-            checked: true,
-            ..MembershipArguments::default()
-        };
-        join::run_replace(
-            global,
-            &ReplaceArguments {
-                name: own.name,
-                membership,
-                yes: true,
-            },
-            output,
-        )?;
+        rejoin(global, &own, cluster, output)?;
     } else {
         start_other_units(global, output)?;
     }
@@ -140,11 +129,31 @@ pub(crate) fn run(
         back_up(&rebuild, output);
         output.line(RESTART_CLIENTS);
     }
-    Ok(show_result(
-        &Situation::of_host(&spec, diagnosis::observe(&spec)),
-        rebuilt.as_ref(),
-        output,
-    ))
+
+    let situation = Situation::of_host(&spec, diagnosis::observe(&spec));
+    Ok(show_result(&situation, rebuilt.as_ref(), output))
+}
+
+/// Replaces this host's member with a new member of `cluster`.
+fn rejoin(global: &GlobalArguments, own: &Member, cluster: ClusterId, output: &Output) -> Result<Exit, CommandError> {
+    // Other peers may still serve a former cluster.
+    let via = own
+        .observation
+        .iter()
+        .flat_map(|observation| &observation.peers)
+        .find(|peer| peer.condition == Condition::Serving && peer.cluster == Some(cluster));
+
+    let membership = MembershipArguments {
+        peer: via.and_then(|peer| peer.url.parse().ok()),
+        checked: true,
+        ..MembershipArguments::default()
+    };
+    let arguments = ReplaceArguments {
+        name: own.name.clone(),
+        membership,
+        yes: true,
+    };
+    join::run_replace(global, &arguments, output)
 }
 
 /// A recovery of this host that is decided, and holds its locks.
@@ -169,23 +178,27 @@ pub(super) fn prepare_host(
     output: &Output,
 ) -> Result<Locks, CommandError> {
     let host_lock = rebuild.member.lock(global)?;
-    let is_new_host = rebuild.member.has_service() && !Path::new(paths::UNIT_DIR).join(paths::SERVER_UNIT).exists();
-    if is_plan && (!rebuild.state_dir().exists() || is_data_disk_unmounted(rebuild.spec)) {
-        let cause = "the comparison needs this host's directories and its data disk, which --plan does not set up";
-        return Err(CommandError::usage(cause).hint(Hint::text(
-            "without --plan, the command still asks before it replaces data",
-        )));
-    }
-    if is_new_host && !is_plan {
-        planning::apply(&mut prepare(global, WhenMissing::Refuse)?, Goal::Configured, output)?;
-    }
-    if !is_plan {
+
+    if is_plan {
+        let is_readable = rebuild.state_dir().exists() && !is_data_disk_unmounted(rebuild.spec);
+        if !is_readable {
+            let cause = "the comparison needs this host's directories and its data disk, which --plan does not set up";
+            return Err(CommandError::usage(cause).hint(Hint::text(
+                "without --plan, the command still asks before it replaces data",
+            )));
+        }
+    } else {
+        let server_unit = Path::new(paths::UNIT_DIR).join(paths::SERVER_UNIT);
+        let is_new_host = rebuild.member.has_service() && !server_unit.exists();
+        if is_new_host {
+            planning::apply(&mut prepare(global, WhenMissing::Refuse)?, Goal::Configured, output)?;
+        }
         rebuild.member.prepare_dirs()?;
     }
-    Ok((
-        host_lock,
-        wait_for_maintenance_lock(rebuild.state_dir(), WAIT.as_duration(), output)?,
-    ))
+
+    // This lock is in the state directory, which may not have existed until now.
+    let maintenance_lock = wait_for_maintenance_lock(rebuild.state_dir(), WAIT.as_duration(), output)?;
+    Ok((host_lock, maintenance_lock))
 }
 
 impl<'a> HostRecovery<'a> {
@@ -198,6 +211,7 @@ impl<'a> HostRecovery<'a> {
     ) -> Result<HostRecovery<'a>, CommandError> {
         let locks = prepare_host(global, rebuild, arguments.plan, output)?;
         let situation = Situation::of_host(rebuild.spec, diagnosis::observe_in(rebuild.spec, rebuild.member.dirs()));
+
         let found = match required_reading(&situation)? {
             Reading::Members => rebuild.read_member()?,
             Reading::Everything => rebuild.read_all(arguments.from_cluster)?,
@@ -206,6 +220,7 @@ impl<'a> HostRecovery<'a> {
             wanted: arguments.from_cluster,
             ..Comparison::of_host(&situation.members[0].name, found.survey.clone())
         };
+
         Ok(HostRecovery {
             rebuild,
             arguments,
@@ -231,10 +246,13 @@ impl<'a> HostRecovery<'a> {
             output,
             ..
         } = self;
+
         decision.show(output);
-        if decision.way == Way::Rebuild && self.situation.members.len() > 1 {
+        let has_other_members = self.situation.members.len() > 1;
+        if decision.way == Way::Rebuild && has_other_members {
             let text = format!(
-                "the data on the other hosts was not read. Make sure that their members stay down. To compare all hosts: {}",
+                "the data on the other hosts was not read. Make sure that their members stay down. To compare all \
+                 hosts: {}",
                 shell_command!["provision", "recover", "--cluster", "FILE"]
             );
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
@@ -253,11 +271,14 @@ impl<'a> HostRecovery<'a> {
     pub(super) fn rebuild(&mut self) -> Result<Rebuilt, CommandError> {
         // The other hosts may have returned while the operator was reading.
         self.rebuild.refuse_if_cluster_is_running(None)?;
+
+        // Afterwards, the host is the only member.
         let had_others = self.rebuild.had_other_members();
         let agreed = self.decision.newest.source.position.revision;
         let rebuilt = self
             .rebuild
             .continue_with_newest(self.found.take(), self.arguments.from_cluster, agreed)?;
+
         if had_others {
             self.output
                 .log(StepStatus::Warning, PHASE, OTHER_HOSTS_ADVICE, json!({}));
@@ -288,6 +309,7 @@ fn start_other_units(global: &GlobalArguments, output: &Output) -> Result<(), Co
     if bootstrap::run(global, &arguments, output)? == Exit::Done {
         return Ok(());
     }
+
     let cause = "the member serves, but its timers were not started because of the conflicts above";
     Err(CommandError::new(ErrorKind::PartlyDone, cause).hint(Hint::run(
         "resolve them, and run",
@@ -301,6 +323,7 @@ fn back_up(rebuild: &Rebuild<'_>, output: &Output) {
     if !backup.enabled {
         return;
     }
+
     let unit = Subprocess::new("systemctl").args(["start", "holdfast-backup.service"]);
     let (status, text) = match unit.timeout(backup.timeout.as_duration()).run() {
         Ok(_) => (StepStatus::Changed, "made the first backup"),
@@ -315,7 +338,10 @@ fn back_up(rebuild: &Rebuild<'_>, output: &Output) {
 fn show_result(situation: &Situation, rebuilt: Option<&Rebuilt>, output: &Output) -> Exit {
     let diagnosis = situation.diagnose();
     output.line(&diagnosis.headline());
-    output.result(json!({ "diagnosis": diagnosis.json(), "revision": rebuilt.map(|rebuilt| rebuilt.data.revision) }));
+    let revision = rebuilt.map(|rebuilt| rebuilt.data.revision);
+    output.result(json!({ "diagnosis": diagnosis.json(), "revision": revision }));
+
+    // The recovery is complete only when the other hosts have rejoined.
     let lacks_members = diagnosis
         .findings
         .iter()

@@ -42,6 +42,7 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let rebuild = Rebuild::new(&spec, &arguments.recover.locations, output)?;
+
     if let Some(description) = rebuild.member.describe_if_has_leader() {
         let cause = format!("the cluster has a leader ({description}), so a majority of its members is running");
         return Err(CommandError::refused(cause).hint(Hint::run(
@@ -58,6 +59,7 @@ pub(crate) fn run(
         return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
 
+    // The copy is consistent only if the member has stopped.
     rebuild.member.stop()?;
     let copy = rebuild.copy_data()?;
     let text = format!("the member's previous data is in {}", copy.display());
@@ -65,7 +67,12 @@ pub(crate) fn run(
     let rebuilt = recovery.rebuild()?;
 
     output.progress("Next: provision backup create");
-    output.result(json!({ "member": rebuilt.member, "cluster": rebuilt.cluster, "revision": rebuilt.data.revision, "copy": copy }));
+    output.result(json!({
+        "member": rebuilt.member,
+        "cluster": rebuilt.cluster,
+        "revision": rebuilt.data.revision,
+        "copy": copy,
+    }));
     Ok(Exit::Done)
 }
 
@@ -76,6 +83,7 @@ fn look(rebuild: &Rebuild<'_>, output: &Output) -> Result<Exit, CommandError> {
         .newest()?
         .source
         .position;
+
     let state = SurvivorState {
         term: position.term,
         applied: position.index,
@@ -91,7 +99,10 @@ fn look(rebuild: &Rebuild<'_>, output: &Output) -> Result<Exit, CommandError> {
         state.term, state.applied, state.revision
     );
     output.log(StepStatus::Ok, PHASE, &text, json!(state));
-    output.progress("Run this on every host that still has its data. Recover on the one with the highest term, or if those are equal, the highest applied index.");
+    output.progress(
+        "Run this on every host that still has its data. Recover on the one with the highest term, or if those \
+         are equal, the highest applied index.",
+    );
     output.result(json!(state));
     Ok(Exit::Done)
 }

@@ -46,6 +46,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &StepArguments, output: &
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let rebuild = Rebuild::new(&spec, &arguments.locations, output)?;
     let prepare = || prepare_host(global, &rebuild, arguments.read_only, output);
+
     match arguments.step {
         RecoveryStep::ReadMember => {
             let _locks = prepare()?;
