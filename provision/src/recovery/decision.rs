@@ -1,7 +1,7 @@
 //! Chooses the way back to one healthy cluster. Does no I/O.
 
 use crate::backup::newest::{Comparison, Found, Position, Source, SourceKind, Survey, UnreadKind};
-use crate::command::guard::Loss;
+use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix};
 use crate::diagnosis::{Condition, Member, Situation, State};
@@ -143,13 +143,16 @@ pub(crate) fn decide(
     let mut losses = discarded.unread_losses(&newest.source);
     losses.extend(discarded.diverged_losses(&newest.source));
 
-    Ok(Decision {
+    let decision = Decision {
         way,
         newest,
         given_up,
         losses,
         comparison,
-    })
+    };
+    assert_source_is_newest(&decision);
+    assert_way_is_safe(&decision, situation);
+    Ok(decision)
 }
 
 fn find_newest(situation: &Situation, comparison: &Comparison) -> Result<Found, CommandError> {
@@ -250,4 +253,80 @@ fn refuse_if_out_of_reach(situation: &Situation, way: Way, newest: &Found) -> Re
         }
     }
     Ok(())
+}
+
+// The invariants of a decision. They hold for any report of the hosts, so a failure is a bug.
+
+fn assert_source_is_newest(decision: &Decision) {
+    let (comparison, chosen) = (&decision.comparison, &decision.newest.source);
+    assert!(chosen.is_verified, "the chosen source was never read");
+
+    // The operator may name an older cluster on purpose. Then only the sources of the chosen log compete.
+    let is_eligible = |source: &Source| comparison.wanted.is_none() || source.origin == chosen.origin;
+    let sources: Vec<&Source> = comparison
+        .sources()
+        .map(|(_, source)| source)
+        .filter(|source| source.is_verified)
+        .collect();
+    let has_newer = sources
+        .iter()
+        .any(|source| is_eligible(source) && source.is_ahead_of(chosen));
+    assert!(
+        !has_newer || !are_ordered(&sources),
+        "the chosen source is not the newest"
+    );
+}
+
+/// Whether "ahead" is transitive among `sources`. Some pairs are compared by term and others by revision, so hosts can
+/// report sources of which none is the newest.
+fn are_ordered(sources: &[&Source]) -> bool {
+    sources.iter().all(|middle| {
+        let is_ahead_of_older = |newer: &&Source| {
+            sources
+                .iter()
+                .filter(|older| middle.is_ahead_of(older))
+                .all(|older| newer.is_ahead_of(older))
+        };
+        sources
+            .iter()
+            .filter(|newer| newer.is_ahead_of(middle))
+            .all(is_ahead_of_older)
+    })
+}
+
+fn assert_way_is_safe(decision: &Decision, situation: &Situation) {
+    let Decision { newest, given_up, .. } = decision;
+    let is_serving = situation.serving_clusters().contains_key(&newest.source.origin.cluster);
+    assert_eq!(
+        decision.way == Way::Keep,
+        is_serving,
+        "a cluster is kept if and only if it serves"
+    );
+
+    let observed = situation.select(|member| member.observation.is_some());
+    for name in given_up {
+        let is_observed = observed.iter().any(|member| member.name == *name);
+        assert!(is_observed, "{name} is given up, but no command can run there");
+    }
+    if decision.way != Way::Rebuild {
+        return;
+    }
+
+    // Only the source continues, or two clusters would serve.
+    assert!(!given_up.contains(&newest.host), "the source of a rebuild is given up");
+    for Member { name, .. } in situation.select(Member::is_serving) {
+        let is_stopped = *name == newest.host || given_up.contains(name);
+        assert!(is_stopped, "{name} serves beside the rebuilt cluster");
+    }
+
+    // Another attempt might read such a member, and find later writes.
+    for (host, unread) in decision.comparison.unread() {
+        let may_be_ahead = unread.kind == UnreadKind::Member && unread.lead_over(&newest.source).is_some();
+        let consent = Consent::Discard(host.to_owned());
+        let needs_consent = decision.losses.iter().any(|loss| loss.consent == consent);
+        assert!(
+            needs_consent || !may_be_ahead,
+            "the unread member of {host} is discarded without consent"
+        );
+    }
 }

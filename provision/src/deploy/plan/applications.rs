@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::invariants;
 use crate::client::access::{AccessChange, AccessState};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{Hint, shell_command};
@@ -68,13 +69,15 @@ pub(crate) fn plan<'a>(
 
     let mut losses = revocations(hosts, &state, &wanted.users);
     losses.extend(readmissions(file, hosts, &state));
-    Ok(AccessPlan {
+    let plan = AccessPlan {
         host: signer.unwrap_or(&hosts[0]),
         changes,
         wanted,
         losses,
         listing_error,
-    })
+    };
+    invariants::assert_access(&plan, &user_changes);
+    Ok(plan)
 }
 
 /// A member forgets its clients at a restart, so a client that none has seen may still be in use, and counts too.

@@ -7,6 +7,7 @@
 pub(crate) mod applications;
 mod certificates;
 mod identity;
+mod invariants;
 mod membership;
 #[cfg(test)]
 mod model_tests;
@@ -128,7 +129,10 @@ pub(crate) fn deployment<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<
     let intent = &intent.continuing_recovery(hosts);
     let mut plan = checked(hosts, intent);
     membership::converge(&mut plan, hosts, intent);
-    plan.finish()
+
+    let plan = plan.finish()?;
+    invariants::assert_deployment(&plan, hosts, intent);
+    Ok(plan)
 }
 
 /// The steps after which every host can restore a backup. None of them starts or stops a server.
@@ -138,7 +142,10 @@ pub(crate) fn before_restore<'a>(hosts: &'a [Host], intent: &Intent) -> Result<P
     membership::refuse_etcd(&mut plan, hosts);
     membership::prepare_restore(&mut plan, hosts, intent);
     certificates::guard_restore(&mut plan, hosts, intent);
-    plan.finish()
+
+    let plan = plan.finish()?;
+    invariants::assert_preparation(&plan, hosts, intent);
+    Ok(plan)
 }
 
 /// The steps after which every survivor can start. Usually there are none, but a wrong address must not cost another
@@ -152,7 +159,10 @@ pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<
         host.has_usable_data() && certificates::has_lost_certificates(host)
     });
     certificates::provide(&mut plan, hosts, &lacking, intent, LostCa::Replace);
-    plan.finish()
+
+    let plan = plan.finish()?;
+    invariants::assert_preparation(&plan, hosts, intent);
+    Ok(plan)
 }
 
 /// Has no steps. It fails if a host belongs to another cluster, or cannot take its settings.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::certificates::{self, LostCa};
-use super::{Action, Intent, Plan, Step, identity, leader_last, membership, running_cluster, select};
+use super::{Action, Intent, Plan, Step, identity, invariants, leader_last, membership, running_cluster, select};
 use crate::command::Hint;
 use crate::command::guard::{Consent, Loss};
 use crate::config::{LeafRole, TlsMode};
@@ -53,6 +53,12 @@ pub(crate) fn members(hosts: &[Host]) -> Vec<&Host> {
 /// `has_installed_key` says whether this run has taken the step [`Next::InstallKey`], which the state does not show.
 pub(crate) fn next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bool) -> Result<Next<'a>, DeployError> {
     let intent = &intent.continuing_recovery(hosts);
+    let next = choose_next(hosts, intent, has_installed_key)?;
+    invariants::assert_rotation(&next, hosts, intent);
+    Ok(next)
+}
+
+fn choose_next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bool) -> Result<Next<'a>, DeployError> {
     let serving = leader_last(members(hosts));
 
     let removals = remove_lost_members(hosts, &serving, intent)?;

@@ -658,3 +658,28 @@ fn only_the_ca_that_the_members_trust_signs() {
     hosts.remove(1);
     assert_eq!(signing_host(&hosts).map(Host::name), None);
 }
+
+/// Asserts the invariants on a plan with one step for all of `hosts`.
+fn assert_planted_step(action: Action<'_>, hosts: &[Host]) {
+    let mut plan = Plan::default();
+    plan.together(action, &Vec::from_iter(hosts));
+    invariants::assert_deployment(&plan, hosts, &Intent::default());
+}
+
+#[test]
+#[should_panic(expected = "discards data without consent")]
+fn invariants_find_a_replacement_without_consent() {
+    assert_planted_step(Action::Replace, &cluster(&file("abc"), "abc", ""));
+}
+
+#[test]
+#[should_panic(expected = "changes several members at once")]
+fn invariants_find_a_parallel_upgrade() {
+    assert_planted_step(Action::Upgrade, &cluster(&file("abc"), "abc", ""));
+}
+
+#[test]
+#[should_panic(expected = "a cluster is created over a member")]
+fn invariants_find_a_cluster_created_over_a_survivor() {
+    assert_planted_step(Action::Bootstrap, &cluster(&file("abc"), "aBC", "bc"));
+}
