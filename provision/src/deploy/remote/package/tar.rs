@@ -9,6 +9,9 @@ use std::io::{self, Read};
 const BLOCK_BYTES: usize = 512;
 /// Each entry is held in memory. The largest one, a binary of a debug build, has less than a tenth of this size.
 const ENTRY_BYTES_MAX: usize = 1 << 30;
+const MAGIC_OFFSET: usize = 257;
+/// The part of the magic that the formats of GNU and POSIX share.
+const COMMON_MAGIC: &[u8] = b"ustar";
 const GNU_MAGIC: &[u8] = b"ustar  \0";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +49,7 @@ pub(super) fn next_entry(archive: &mut impl Read) -> io::Result<Option<Entry>> {
         content.truncate(size);
 
         let kind = match header[156] {
-            _ if !header[257..].starts_with(GNU_MAGIC) => EntryKind::Other,
+            _ if !header[MAGIC_OFFSET..].starts_with(GNU_MAGIC) => EntryKind::Other,
             b'0' => EntryKind::File,
             b'5' => EntryKind::Directory,
             // The content is the name of the next entry.
@@ -59,6 +62,16 @@ pub(super) fn next_entry(archive: &mut impl Read) -> io::Result<Option<Entry>> {
         let path = long_name.unwrap_or_else(|| text(&header[..100]));
         return Ok(Some(Entry { path, kind, content }));
     }
+}
+
+/// Whether `stream` begins like a tar archive. Reads it to its end, so that a decompressor reports any damage.
+pub(super) fn is_archive(mut stream: impl Read) -> io::Result<bool> {
+    let mut header = Vec::new();
+    stream.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut header)?;
+    io::copy(&mut stream, &mut io::sink())?;
+
+    let magic = header.get(MAGIC_OFFSET..).unwrap_or_default();
+    Ok(magic.starts_with(COMMON_MAGIC))
 }
 
 fn text(field: &[u8]) -> String {

@@ -15,7 +15,14 @@ use crate::host::state::Sha256Hex;
 
 pub(super) fn read(path: &Path, content: &[u8]) -> Result<Package, PackageError> {
     let mut archive = GzDecoder::new(content);
-    let mut next = tar::next_entry(&mut archive)?;
+    let first = tar::next_entry(&mut archive);
+
+    // If the compressed stream is intact, another download would not help.
+    if first.is_err() && !tar::is_archive(GzDecoder::new(content))? {
+        return Err(Unsuitable("this gzip file does not contain a tar archive".to_owned()));
+    }
+
+    let mut next = first?;
     let top_dir = next.as_ref().and_then(|entry| entry.path.split('/').next());
     let top_dir = top_dir.unwrap_or_default().to_owned();
     let (version, architecture) = parse_top_dir(&top_dir)?;

@@ -81,6 +81,18 @@ fn damaged_tarball_is_refused() {
 }
 
 #[test]
+fn gzip_file_without_a_tar_archive_is_not_called_damaged() {
+    for content in [":", "echo '<html>'", "seq 1000", "tar -cz $top"] {
+        check(
+            &format!("{content} | gzip >package"),
+            Err("does not contain a tar archive"),
+        );
+    }
+    check("seq 1000 | gzip >package; truncate -s -1 package", Err("truncated"));
+    check("tar -c $top | head -c 300 | gzip >package", Err("truncated"));
+}
+
+#[test]
 fn wrong_tarball_is_refused() {
     check("echo '<html>' >package", Err("neither"));
     check("mv $top etcd-v3.7.4-linux-arm64; tarball etcd-*", Err("etcd's layout"));
