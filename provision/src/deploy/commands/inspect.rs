@@ -9,7 +9,7 @@ use crate::client::access::AccessState;
 use crate::client::contact::contact_any;
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
 use crate::command::CommandError;
-use crate::config::{self, MemberId, Spec};
+use crate::config::{self, Spec};
 use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, OtherEtcd, SeenClient};
 use crate::deploy::remote::PROTOCOL;
 use crate::exit_code::Exit;
@@ -103,7 +103,7 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
 
     let view = contact_any(spec, state.record.as_ref(), None).ok()?.view;
     let member = |member: &MemberView| ClusterMember {
-        id: MemberId(member.listed.id),
+        id: member.listed.id,
         name: member.listed.name.clone(),
         peer_urls: member.listed.peer_urls.clone(),
         client_urls: member.listed.client_urls.clone(),
@@ -112,7 +112,7 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
         is_out_of_space: member.health() == MemberHealth::OutOfSpace,
     };
     state.members = view.members.iter().map(member).collect();
-    view.serving().contains(&id.0).then_some(())
+    view.serving().contains(&id).then_some(())
 }
 
 fn query_access(spec: &Spec, state: &mut HostState) -> Result<AccessState, MemberError> {
