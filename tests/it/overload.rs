@@ -16,6 +16,7 @@ use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::ports::free_port;
 use holdfast_tests::random::{self, Choices};
+use holdfast_tests::raw_grpc::{HEADERS, RawGrpc};
 use holdfast_tests::requests;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use prerequisites::require;
@@ -125,6 +126,23 @@ async fn rejected_messages_release_flow_control_window() {
     };
     let ended = tokio::time::timeout(Duration::from_secs(60), all).await;
     ended.expect("the connection still takes requests");
+}
+
+/// The fast path buffers the message, and passes it on because it is longer than announced. Only then are all headers
+/// parsed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_with_an_invalid_header_release_flow_control_window() {
+    let (member, _) = start(&[]).await;
+    let mut connection = RawGrpc::connect(&member.endpoint(), 1 << 16);
+    let message = vec![0_u8; 16_000];
+
+    // The messages add up to more than the window. The server closes a connection that exceeds it.
+    for _ in 0..1_200 {
+        let stream = connection.open("KV/Put", &[("note", "a\x7fb")]);
+        connection.announce(stream, 1);
+        connection.send(stream, &message);
+        assert!(connection.wait_for(HEADERS, stream).is_last);
+    }
 }
 
 /// [X2]

@@ -196,6 +196,8 @@ where
         };
         let Some(mut request) = head::to_request(Arc::unwrap_or_clone(head)) else {
             self.connection.send_headers(stream, 400, std::iter::empty(), true);
+            // The fast path has buffered these bytes, and they still count against the connection's window.
+            self.connection.release(stream, bytes.len());
             return;
         };
         let length = request.headers().get(http::header::CONTENT_LENGTH);
