@@ -268,30 +268,13 @@ fn assert_source_is_newest(decision: &Decision) {
         .map(|(_, source)| source)
         .filter(|source| source.is_verified)
         .collect();
-    let has_newer = sources
-        .iter()
-        .any(|source| is_eligible(source) && source.is_ahead_of(chosen));
-    assert!(
-        !has_newer || !are_ordered(&sources),
-        "the chosen source is not the newest"
-    );
-}
 
-/// Whether "ahead" is transitive among `sources`. Some pairs are compared by term and others by revision, so hosts can
-/// report sources of which none is the newest.
-fn are_ordered(sources: &[&Source]) -> bool {
-    sources.iter().all(|middle| {
-        let is_ahead_of_older = |newer: &&Source| {
-            sources
-                .iter()
-                .filter(|older| middle.is_ahead_of(older))
-                .all(|older| newer.is_ahead_of(older))
-        };
-        sources
-            .iter()
-            .filter(|newer| newer.is_ahead_of(middle))
-            .all(is_ahead_of_older)
-    })
+    // The higher revision of a deposed leader does not count.
+    let is_superseded = |source: &Source| sources.iter().any(|other| other.supersedes(source));
+    let is_newer =
+        |source: &Source| source.supersedes(chosen) || (source.is_ahead_of(chosen) && !is_superseded(source));
+    let has_newer = sources.iter().any(|source| is_eligible(source) && is_newer(source));
+    assert!(!has_newer, "the chosen source is not the newest");
 }
 
 fn assert_way_is_safe(decision: &Decision, situation: &Situation) {

@@ -1,5 +1,7 @@
 //! Compares the surveys of all hosts: which source is the newest, and what is lost with it. Does no I/O.
 
+use std::cmp::Reverse;
+
 use provision_base::text::align_columns;
 use serde_json::json;
 
@@ -75,10 +77,14 @@ impl Comparison {
             return Err(CommandError::refused(why).with_hints(hints));
         }
 
+        // A deposed leader drops out first. Its revision counts entries that were never committed, so it could otherwise
+        // win against a source of which only the revision is known. Of equal revisions, `min_by_key` takes the first.
+        let is_superseded = |source: &Source| candidates.iter().any(|(_, other)| other.supersedes(source));
         let newest = candidates
             .iter()
             .copied()
-            .reduce(|best, next| if next.1.is_ahead_of(best.1) { next } else { best });
+            .filter(|(_, source)| !is_superseded(source))
+            .min_by_key(|(_, source)| Reverse(source.position.revision));
         let Some((host, source)) = newest else {
             return Err(self.nothing_found());
         };
@@ -231,4 +237,44 @@ impl Comparison {
 
 fn describe_unread(host: &str, unread: &Unread) -> String {
     format!("{host}: {} cannot be read: {}", unread.description, unread.why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::newest::Position;
+    use crate::config::ClusterId;
+
+    fn member(host: &str, position: Position) -> (String, Survey) {
+        let origin = StoragePrefix {
+            cluster: ClusterId(1),
+            incarnation: None,
+        };
+        let survey = Survey {
+            sources: vec![Source::member(origin, position)],
+            ..Survey::default()
+        };
+        (host.to_owned(), survey)
+    }
+
+    #[test]
+    fn deposed_leader_is_not_chosen_in_any_order_of_the_hosts() {
+        let with_uncommitted_entries = Position {
+            committed_revision: 90,
+            ..Position::committed(4, 110, 110)
+        };
+        let members = [
+            member("deposed", with_uncommitted_entries),
+            member("lagging", Position::committed(5, 100, 100)),
+            member("without-term", Position::committed(0, 0, 105)),
+        ];
+
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let comparison = Comparison {
+                surveys: order.map(|index| members[index].clone()).to_vec(),
+                wanted: None,
+            };
+            assert_eq!(comparison.newest().expect("a source").host, "without-term", "{order:?}");
+        }
+    }
 }

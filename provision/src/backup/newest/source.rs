@@ -2,6 +2,8 @@
 //!
 //! Hosts send these types to the operator's machine, which may run another release. So a new key needs a default.
 
+use std::cmp::Ordering;
+
 use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 
@@ -146,12 +148,21 @@ impl Source {
     /// Within one log, this is the rule of Raft's elections: a deposed leader may have more entries, but not more
     /// acknowledged ones. Across logs the revision decides, because every restore and recovery raises it.
     pub(crate) fn is_ahead_of(&self, other: &Source) -> bool {
+        self.log_order(other)
+            .unwrap_or_else(|| self.position.revision.cmp(&other.position.revision))
+            .is_gt()
+    }
+
+    /// Whether the terms and indexes prove that this source is later in the log of `other`.
+    pub(crate) fn supersedes(&self, other: &Source) -> bool {
+        self.log_order(other) == Some(Ordering::Greater)
+    }
+
+    /// `None` for different logs, and for a source of which only the revision is known.
+    fn log_order(&self, other: &Source) -> Option<Ordering> {
         let (own, its) = (self.position, other.position);
-        if is_same_log(self.origin, other.origin) && own.term > 0 && its.term > 0 {
-            (own.term, own.index) > (its.term, its.index)
-        } else {
-            own.revision > its.revision
-        }
+        let is_comparable = is_same_log(self.origin, other.origin) && own.term > 0 && its.term > 0;
+        is_comparable.then(|| (own.term, own.index).cmp(&(its.term, its.index)))
     }
 
     /// What this source has beyond `other`, such as "12 writes"; `None` if it has nothing more.
