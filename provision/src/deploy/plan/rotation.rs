@@ -137,7 +137,12 @@ fn remove_lost_members<'a>(
         plan.refuse_cluster("this needs tls.mode = \"cluster-ca\"");
     }
 
-    let members = running_cluster(hosts).unwrap_or_default();
+    // A host may have listed the members just before it lost its leader.
+    let members = if serving.is_empty() {
+        &[]
+    } else {
+        running_cluster(hosts).unwrap_or_default()
+    };
     if members.is_empty() {
         plan.refuse_cluster("the cluster has no quorum");
         plan.advise(Hint::run("first run", intent.deploy_command()));

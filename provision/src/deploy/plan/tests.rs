@@ -278,6 +278,20 @@ fn damaged_member_is_not_started() {
 }
 
 #[test]
+fn rotation_is_refused_if_the_leader_was_lost_during_the_inspection() {
+    let mut hosts = cluster(&file("a"), "a", "");
+    let state = &mut hosts[0].state;
+    state.member = None;
+    state.has_data = false;
+    state.members[0].is_serving = false;
+
+    let Err(error) = rotation::next(&hosts, &Intent::default(), false) else {
+        panic!("not refused");
+    };
+    assert!(error.to_string().contains("no quorum"), "{error}");
+}
+
+#[test]
 fn rotation_waits_for_clients_of_the_old_ca() {
     // Each client is its name, the last byte of its address, its CA, and whether it is connected.
     let check = |clients: &[(&str, u8, &str, bool)], expected: &[&str]| {
