@@ -47,7 +47,10 @@ pub(crate) fn text(
     }
     let packages = packages(&arguments.package)?;
     if packages.is_empty() {
-        output.progress("No package was found; unless the hosts have Holdfast already, set deploy.packages");
+        output.progress(
+            "No package was found. Unless the hosts have Holdfast already, get it, for example with \
+             `apt download holdfast`, and set deploy.packages",
+        );
     }
     let unique = getrandom::u32().map_err(|_| crate::pki::PkiError::RandomUnavailable)?;
     let token = format!("holdfast-{unique:08x}");

@@ -85,7 +85,8 @@ impl Package {
                 (shell_command!["make", "dist"], package.args(["--format", "tar"]))
             };
             error
-                .hint(Hint::run("to build it", make))
+                .hint(Hint::text("download it from the release's directory"))
+                .hint(Hint::run("or, to build it", make))
                 .hint(Hint::run("or, from the installed binaries", package))
         })?;
 
