@@ -56,7 +56,9 @@ shared_and_linked_directories_are_refused() {
         --initial-cluster=n4=http://127.0.0.1:24380
     expect 8 "is inside its directory" -- provision adopt --yes
     expect 8 "/srv/n4 is a symbolic link" -- provision adopt --yes --data-dir /srv/n4
-    inside sh -c 'systemctl stop nested && rm -r /srv/dcs/data/nested /srv/n4'
+    inside systemctl stop nested
+    expect 8 "has the data of another etcd" -- provision adopt --yes
+    inside rm -r /srv/dcs/data/nested /srv/n4
 }
 
 other_etcds_are_left_alone() {
