@@ -1,4 +1,4 @@
-//! `provision seeds`, as an operator runs it. `cluster-in-containers` boots hosts from its output.
+//! `provision seeds`, as an operator runs it. `clusters/chains` boots hosts from its output.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;

@@ -7,6 +7,7 @@ mask_output() {
     sed -E -e 's/ +\([0-9][0-9a-z. ]*\)$//' \
         -e 's/\+[0-9]{14}\.g[0-9a-f]{8}//g' \
         -e 's/[0-9-]{8,10}T[0-9:]{6,8}Z(-r[0-9]+)?/TIME/g' \
+        -e 's/^[A-Z][a-z]{2} [0-9]{2} [0-9:]{8} [^ ]+ ([a-z]+)\[[0-9]+\]:/JOURNAL \1:/' \
         -e 's/\<[0-9a-f]{8,16}\>/N/g' \
         -e 's/(^|[ (])[0-9]+(\.[0-9]+)?( ?[KMGT]?i?B| [mu]?s)?\>([^.]|\. |\.?$)/\1N\4/g' \
         -e 's/ +/ /g; s/ [0-9]+\>([ ,]|$)/ N\1/g' \
@@ -16,19 +17,30 @@ mask_output() {
         -e 's/^Healthy, with warnings/Healthy/'
 }
 
-# matches_example GUIDE NAME: the lines of the block after `<!-- example: NAME -->` are in $OUTPUT, in the same order.
-# The output may have further lines, such as progress, and warnings about the machine that runs the test.
-matches_example() {
-    local page example line rest
-    page=$TOP/docs/guides/$1
-    example=$(sed -n "/^<!-- example: $2 -->\$/,/^\`\`\`\$/p" "$page" | sed '1,/^```text$/d;/^```$/d;/^…$/d;/^$/d' | mask_output)
-    [ -n "$example" ] || fail "$1 has no example $2"
+# has_lines SOURCE LINES: these lines of the manual are in $OUTPUT, in the same order. The output may have further lines,
+# such as progress, and warnings about the machine that runs the test.
+has_lines() {
+    local line rest
     rest=$'\n'$(mask_output <<<"$OUTPUT")$'\n'
     while IFS= read -r line; do
-        [[ "$rest" == *$'\n'"$line"$'\n'* ]] || fail "the example $2 in $1 is outdated at '$line':"$'\n'"$OUTPUT"
+        [[ "$rest" == *$'\n'"$line"$'\n'* ]] || fail "$1 is outdated at '$line':"$'\n'"$OUTPUT"
         rest=$'\n'${rest#*$'\n'"$line"$'\n'}
-    done <<<"$example"
-    ok "the example $2 in $1 is current"
+    done < <(sed '/^…$/d;/^$/d' <<<"$2" | mask_output)
+    ok "$1 is current"
+}
+
+# matches_example GUIDE NAME: $OUTPUT has the lines of the block after `<!-- example: NAME -->`.
+matches_example() {
+    local example
+    example=$(sed -n "/^<!-- example: $2 -->\$/,/^\`\`\`\$/p" "$TOP/docs/guides/$1" | sed '1,/^```text$/d;/^```$/d')
+    [ -n "$example" ] || fail "$1 has no example $2"
+    has_lines "the example $2 in $1" "$example"
+}
+
+# matches_readme COMMAND: $OUTPUT has the lines that follow this command in the README.
+matches_readme() {
+    has_lines "the output of '$1' in the README" \
+        "$(awk -v command="\$ $1" '/^(\$|```)/ { is_output = $0 == command; next } is_output' "$TOP/README.md")"
 }
 
 examples_of_a_host_are_current() {

@@ -18,8 +18,7 @@ readme_bootstraps_and_manages_a_host() {
             install -D -t "$WORK/db-4/root/target/deb" "$HOME_DIR"/holdfast_*.deb
         else
             OUTPUT=$(on db-4 bash -c "cd /root && $line" 2>&1) || fail "$line failed:"$'\n'"$OUTPUT"
-            # The README shows some of these lines.
-            printf '$ %s\n%s\n' "$line" "$OUTPUT"
+            matches_readme "$line"
         fi
     done 3<<<"$bootstrap"$'\n'"$manage"
 
