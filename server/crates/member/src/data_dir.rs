@@ -195,7 +195,14 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErro
     let existed = disk.exists(dir).map_err(StorageError::io("look for", dir))?;
     if !existed {
         create_dir_durably(disk, parent)?;
-        disk.create_dir(dir).map_err(StorageError::io("create", dir))?;
+        if let Err(error) = disk.create_dir(dir) {
+            // Another member on this machine may just have created a parent that both share. A dangling link gives the
+            // same error, but does not exist.
+            let was_created = error.kind() == io::ErrorKind::AlreadyExists && disk.exists(dir).unwrap_or(false);
+            if !was_created {
+                return Err(StorageError::io("create", dir)(error));
+            }
+        }
     }
 
     let parent = parent_dir(dir);
@@ -537,6 +544,7 @@ fn check_entries_decode(
 #[cfg(test)]
 mod tests {
     use storage::disk::real::RealDisk;
+    use storage::disk::simulated::SimulatedDisk;
 
     use super::*;
 
@@ -547,5 +555,24 @@ mod tests {
         assert!(IGNORED_SYNC_ERRORS.contains(&kind), "{kind:?}");
         create_dir_durably(&RealDisk, &above.join("self")).unwrap();
         assert!(create_dir_durably(&RealDisk, &above.join("new")).is_err());
+    }
+
+    #[test]
+    fn members_create_their_common_parents_at_the_same_time() {
+        let common: PathBuf = std::iter::once("/").chain(["level"; 20]).collect();
+        for _ in 0..50 {
+            let disk = SimulatedDisk::new();
+            let start = std::sync::Barrier::new(3);
+            std::thread::scope(|scope| {
+                for name in ["m1", "m2", "m3"] {
+                    let (disk, start, dir) = (&disk, &start, common.join(name));
+                    scope.spawn(move || {
+                        start.wait();
+                        create_dir_durably(disk, &dir).unwrap();
+                        assert!(disk.exists(&dir).unwrap());
+                    });
+                }
+            });
+        }
     }
 }
