@@ -12,6 +12,13 @@ use crate::host::{HostError, file_error};
 pub(super) const DATABASE: &str = "member/snap/db";
 /// The state `TCP_LISTEN` in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
+/// The units in which `provision` runs a server: the member, that of a drill, and that for the last backup of a
+/// teardown.
+const OWN_UNITS: [&str; 3] = [
+    "holdfast.service",
+    "holdfast-backup-drill.service",
+    "holdfast-fenced.service",
+];
 
 /// A process that has a member's database, its log and a socket open.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,12 +126,15 @@ impl std::fmt::Display for EtcdServer {
     }
 }
 
-/// Whether the process is this host's member, or the temporary member of a drill.
 fn is_in_own_unit(pid: u32) -> bool {
     let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    let is_own =
-        |group: &str| group.ends_with("/holdfast.service") || group.ends_with("/holdfast-backup-drill.service");
-    groups.lines().any(is_own)
+    groups.lines().any(is_own_cgroup)
+}
+
+fn is_own_cgroup(group: &str) -> bool {
+    group
+        .rsplit_once('/')
+        .is_some_and(|(_, unit)| OWN_UNITS.contains(&unit))
 }
 
 fn inode(path: &Path) -> Option<(u64, u64)> {
@@ -176,5 +186,16 @@ mod tests {
         assert!(server.has_port_of(&spec));
         spec.listen.client[0] = spec.listen.client[0].with_port(1);
         assert!(!server.has_port_of(&spec));
+    }
+
+    #[test]
+    fn fenced_member_of_a_teardown_is_not_taken_for_etcd() {
+        let script = include_str!("../../deploy/remote/scripts/fenced-member.sh");
+        let unit = script
+            .lines()
+            .find_map(|line| line.strip_prefix("unit="))
+            .expect("a unit");
+        assert!(is_own_cgroup(&format!("0::/system.slice/{unit}")));
+        assert!(!is_own_cgroup("0::/system.slice/etcd.service"));
     }
 }
