@@ -122,8 +122,9 @@ pub(crate) fn power_off(vms: &[LocalVm], key: &SshKey, step: Step) {
     }
 }
 
-/// Returns the overlay disk for this image, creating it if needed. Each overlay is backed by its own hard link to the
-/// image, so that rebuilding the image never invalidates an older disk.
+/// Returns the overlay disk for this image, creating it if needed. Each overlay is backed by its own copy of the
+/// image, so that a newer image never invalidates an older disk. A hard link would not do, because `curl` and `cp`
+/// overwrite a file in place.
 pub(crate) fn ensure_disk(image: &Path, dir: &Path) -> Result<PathBuf, ImageError> {
     let disk = disk_path(image, dir)?;
     if disk.exists() {
@@ -136,10 +137,9 @@ pub(crate) fn ensure_disk(image: &Path, dir: &Path) -> Result<PathBuf, ImageErro
     let backing_file = dir.join(format!("image-{}.qcow2", short_digest(image)?));
     // Remove the backing file that an interrupted run may have left.
     let _ = fs::remove_file(&backing_file);
-    if fs::hard_link(image, &backing_file).is_err() {
-        // Hard links fail across file systems, so copy instead.
-        fs::copy(image, &backing_file).map_err(file_error("copy", image))?;
-    }
+    fs::copy(image, &backing_file)
+        .and_then(|_| fs::File::open(&backing_file)?.sync_all())
+        .map_err(file_error("copy", image))?;
     make_overlay(&backing_file, &disk)?;
     Ok(disk)
 }
@@ -232,5 +232,24 @@ mod tests {
         let own = i32::try_from(std::process::id()).expect("it is small");
         assert!(!is_our_qemu(own, dir.path()));
         assert!(LocalVm::running(dir.path()).is_none());
+    }
+
+    #[test]
+    fn disk_survives_a_download_over_its_image() {
+        prerequisites::require!("qemu-img");
+        let qemu_img = |arguments: &[&str], file: &Path| {
+            let output = std::process::Command::new("qemu-img")
+                .args(arguments)
+                .arg(file)
+                .output();
+            assert!(output.expect("it runs").status.success(), "qemu-img {arguments:?}");
+        };
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let image = dir.path().join("downloaded.qcow2");
+        qemu_img(&["create", "-f", "qcow2", "-o", "size=1M"], &image);
+        let disk = ensure_disk(&image, dir.path()).expect("a disk");
+
+        fs::write(&image, "another release").expect("written in place");
+        qemu_img(&["check"], &disk);
     }
 }
