@@ -110,6 +110,7 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     "podman",
     "printf",
     "rm",
+    "sed",
     "sha256sum",
     "ssh",
     "ssh-keygen",

@@ -8,7 +8,7 @@ readme_block() {
 readme_bootstraps_and_manages_a_host() {
     local bootstrap manage line
     bootstrap=$(readme_block 'make deb')
-    manage=$(readme_block 'echo')
+    manage=$(readme_block 'sed')
     reinstall db-4
     install -D -m 0644 <(echo "preflight.skip = $(skipped_checks)") "$WORK/db-4/etc/holdfast/provision.d/container.toml"
 
