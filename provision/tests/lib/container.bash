@@ -74,6 +74,7 @@ ok() {
 # Each entry of the script's array SCENARIOS is a name, followed by the scenarios whose state it needs.
 select_scenarios() {
     local name names=${SCENARIO:-}
+    check_scenario_calls
     if [ "$names" = list ]; then
         printf '%s\n' "${SCENARIOS[@]%% *}"
         exit 0
@@ -82,6 +83,15 @@ select_scenarios() {
         select_scenario "$name"
     done
     [ -z "$names" ] || [ -n "$SELECTED" ] || fail "SCENARIO names no scenario"
+}
+
+# A script either loops over SCENARIOS, or calls them by name. In that case, a forgotten call would pass unnoticed.
+check_scenario_calls() {
+    local name
+    grep -qE '^ *scenario [a-z]' "$0" || return 0
+    for name in "${SCENARIOS[@]%% *}"; do
+        grep -qw "scenario $name" "$0" || fail "$0 lists the scenario $name, but never calls it"
+    done
 }
 
 # select_scenario NAME: selects the scenario and, recursively, its prerequisites.
