@@ -175,7 +175,8 @@ fn assert_no_cluster_is_created_over_data(plan: &Plan<'_>, hosts: &[Host], inten
 
     // Only an interrupted creation explains data on a host.
     if hosts.iter().any(|host| host.state.has_data) {
-        let is_resumed = hosts.iter().any(|host| host.state.stage() == Some(Stage::Founding));
+        let mut with_data = hosts.iter().filter(|host| host.state.has_data);
+        let is_resumed = with_data.all(|host| host.state.stage() == Some(Stage::Founding));
         assert!(is_resumed, "a cluster is created over data");
     } else if !matches!(intent.backups, Backups::None) {
         let needs_consent = asks_for(&plan.losses, &Consent::Recreate(hosts[0].spec().token.to_string()));

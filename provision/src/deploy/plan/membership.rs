@@ -94,9 +94,11 @@ pub(super) fn surplus<'m>(hosts: &[Host], members: &'m [ClusterMember], intent: 
 
 /// Whether no host has been a member so far. The creation of the cluster may have been interrupted.
 fn is_new_cluster(hosts: &[Host]) -> bool {
-    let stages: Vec<Stage> = hosts.iter().filter_map(|host| host.state.stage()).collect();
-    let has_unrecorded_data = stages.is_empty() && hosts.iter().any(|host| host.state.has_data);
-    stages.iter().all(|stage| *stage == Stage::Founding) && !has_unrecorded_data
+    hosts.iter().all(|host| match host.state.stage() {
+        Some(stage) => stage == Stage::Founding,
+        // A founding host writes its record before it starts, so data without a record is not from this creation.
+        None => !host.state.has_data,
+    })
 }
 
 fn needs_upgrade(host: &Host) -> bool {

@@ -475,6 +475,18 @@ fn interrupted_creation_and_join_resume() {
 }
 
 #[test]
+fn interrupted_creation_does_not_resume_beside_other_data() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "ABC", "");
+    hosts[0].state.record.as_mut().expect("a record").stage = Stage::Founding;
+    hosts[0].state.has_data = false;
+    hosts[1].state.record = None;
+    (hosts[2].state.has_data, hosts[2].state.record) = (false, None);
+
+    check_refused(&hosts, &Intent::default(), "hosts with data: b");
+}
+
+#[test]
 fn hosts_that_do_not_fit_their_entry_are_refused() {
     let at = |address: &str| {
         let text = format!("[[hosts]]\nname = \"c\"\naddress = \"{address}\"\n");
