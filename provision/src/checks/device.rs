@@ -357,10 +357,7 @@ fn classify(disk: &Path, name: &str) -> (LeafKind, String) {
         }
     }
     if name.starts_with("nvme") {
-        return classify_nvme(
-            read("device/transport").as_deref(),
-            &read("device/model").unwrap_or_default(),
-        );
+        return classify_nvme(disk, &read("device/model").unwrap_or_default());
     }
     let model = format!(
         "{} {}",
@@ -413,8 +410,21 @@ const NVME_MODELS: [(&str, LeafKind); 9] = [
     ("QEMU", LeafKind::Unknown),
 ];
 
-fn classify_nvme(transport: Option<&str>, model: &str) -> (LeafKind, String) {
-    if let Some(transport @ ("tcp" | "rdma" | "fc")) = transport {
+/// The transport of an NVMe disk, if one of its controllers is reached over a network.
+fn nvme_network_transport(disk: &Path) -> Option<String> {
+    // `device` is the controller. With native multipath, which network targets usually have, it is the subsystem, and
+    // links to each controller.
+    let device = disk.join("device");
+    let children = std::fs::read_dir(&device).into_iter().flatten().flatten();
+    std::iter::once(device)
+        .chain(children.map(|entry| entry.path()))
+        .filter_map(|controller| std::fs::read_to_string(controller.join("transport")).ok())
+        .map(|transport| transport.trim().to_owned())
+        .find(|transport| matches!(transport.as_str(), "tcp" | "rdma" | "fc"))
+}
+
+fn classify_nvme(disk: &Path, model: &str) -> (LeafKind, String) {
+    if let Some(transport) = nvme_network_transport(disk) {
         return (LeafKind::Remote, format!("NVMe over {transport}"));
     }
     let known = NVME_MODELS.iter().find(|(mark, _)| model.starts_with(mark));
@@ -491,6 +501,18 @@ mod tests {
             files.push(("device/vendor", vendor));
             check("pci0/host0", "sda", &files, kind);
             check("pci0/virtio0/host0", "sda", &files, kind);
+        }
+    }
+
+    #[test]
+    fn multipath_nvme_disk_is_remote_if_any_controller_is() {
+        let subsystem = "virtual/nvme-subsystem/nvme-subsys0";
+        let local = ("device/nvme3/transport", "pcie");
+        check(subsystem, "nvme0n1", &[local], LeafKind::LocalSsd);
+
+        for transport in ["tcp", "rdma", "fc"] {
+            let remote = ("device/nvme7/transport", transport);
+            check(subsystem, "nvme0n1", &[local, remote], LeafKind::Remote);
         }
     }
 
