@@ -85,7 +85,7 @@ select_scenarios() {
     [ -z "$names" ] || [ -n "$SELECTED" ] || fail "SCENARIO names no scenario"
 }
 
-# A script either loops over SCENARIOS, or calls them by name. In that case, a forgotten call would pass unnoticed.
+# A script either loops over SCENARIOS, or calls each by name. The second kind would pass although it lacks a call.
 check_scenario_calls() {
     local name
     grep -qE '^ *scenario [a-z]' "$0" || return 0
