@@ -484,6 +484,10 @@ fn interrupted_creation_does_not_resume_beside_other_data() {
     (hosts[2].state.has_data, hosts[2].state.record) = (false, None);
 
     check_refused(&hosts, &Intent::default(), "hosts with data: b");
+
+    // The two hosts with data could be a quorum of one cluster, so they start. The empty host stays stopped.
+    hosts[0].state.has_data = true;
+    check(&hosts, "Bootstrap(ab)");
 }
 
 #[test]
