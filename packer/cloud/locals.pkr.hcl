@@ -6,6 +6,10 @@ locals {
   holdfast_binary  = fileexists(abspath(var.holdfast_binary)) ? var.holdfast_binary : "${path.root}/../../${var.holdfast_binary}"
   provision_binary = fileexists(abspath(var.provision_binary)) ? var.provision_binary : "${path.root}/../../${var.provision_binary}"
 
+  # Inputs from before `provision image export` still name the built-in descriptions. This fails with the text in its message.
+  is_superseded = fileexists(lookup(local.prepared, "superseded_by", "/nonexistent"))
+  images_check  = local.is_superseded ? file("/ -- The inputs ignore your new directory images: run `provision image inputs` again") : ""
+
   images     = lookup(local.prepared, "images", "${path.root}/../../images")
   image_dir  = contains(["single", "cluster"], var.image) ? "${local.images}/${var.image}" : var.image
   image_toml = fileexists(abspath("${local.image_dir}/image.toml")) ? file(abspath("${local.image_dir}/image.toml")) : "name = 'none'"

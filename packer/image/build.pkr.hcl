@@ -124,6 +124,10 @@ locals {
   has_inputs = distinct([for name in lookup(local.prepared, "files", ["/nonexistent"]) : fileexists(name)]) == distinct([true])
   assertion  = local.has_inputs ? "" : file("/ -- The inputs are missing: run `provision image inputs`, or `make image-inputs` in a checkout")
 
+  # Inputs from before `provision image export` still name the built-in descriptions.
+  is_superseded = fileexists(lookup(local.prepared, "superseded_by", "/nonexistent"))
+  images_check  = local.is_superseded ? file("/ -- The inputs ignore your new directory images: run `provision image inputs` again") : ""
+
   base_image       = var.base_image != "" ? var.base_image : lookup(local.prepared, "base_image", "none")
   base_checksum    = var.base_checksum != "" ? var.base_checksum : var.base_image != "" ? "none" : lookup(local.prepared, "base_checksum", "none")
   holdfast_binary  = var.holdfast_binary != "" ? var.holdfast_binary : "${local.inputs}/holdfast"

@@ -21,7 +21,7 @@ use crate::bake::packer::{self, FinishOptions, PreparedInputs};
 use crate::bake::quick_boot;
 use crate::bake::template;
 use crate::base::{self, BaseFiles, tools};
-use crate::description::ImageDescription;
+use crate::description::{ImageDescription, lookup};
 use crate::support::accelerator::Accelerator;
 use crate::support::activity;
 use crate::support::architecture::Architecture;
@@ -152,6 +152,7 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
         dir: dir.clone(),
         builder,
         images,
+        superseded_by: lookup::missing_own_copy()?,
         out,
         system: plan.description.system.name.clone(),
         base_image: base.disk.clone(),

@@ -28,6 +28,10 @@ pub(crate) struct PreparedInputs {
     pub(crate) builder: PathBuf,
     /// The directory with the descriptions `single` and `cluster`.
     pub(crate) images: PathBuf,
+    /// If those are the built-in ones: the file that marks the user's own copy. The templates refuse to start once it
+    /// exists, because they would ignore that copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) superseded_by: Option<PathBuf>,
     pub(crate) out: PathBuf,
     /// The name of the system in `base_image`.
     pub(crate) system: String,

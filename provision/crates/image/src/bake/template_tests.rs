@@ -58,6 +58,7 @@ impl DummyInputs {
         let prepared = PreparedInputs {
             files: vec![base.clone()],
             images: repository().join("images"),
+            superseded_by: Some(dir.path().join("exported")),
             dir: dir.path().to_owned(),
             base_image: base,
             base_checksum: format!("sha256:{}", "0".repeat(64)),
@@ -140,6 +141,20 @@ fn missing_input_gives_one_message_that_names_the_command() {
         assert!(!outcome.status.success());
         assert_eq!(printed.matches("Error: ").count(), 1, "{printed}");
         assert!(printed.contains("`make image-inputs`"), "{printed}");
+    }
+}
+
+#[test]
+fn templates_refuse_inputs_from_before_an_export() {
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
+    let inputs = DummyInputs::new();
+    fs::write(inputs.path("exported"), "").expect("it can be written");
+
+    for template in ["packer/image", "packer/cloud"] {
+        let outcome = inputs.validate(template, "cluster", &[]);
+        let printed = outcome.text();
+        assert!(!outcome.status.success(), "{template}");
+        assert!(printed.contains("`provision image inputs` again"), "{printed}");
     }
 }
 
