@@ -21,9 +21,14 @@ pub(crate) fn check_configuration(
         let source = description.system.file(&target.to_string_lossy());
         (Path::new("/").join(target), source)
     });
-    let mut files: Vec<(PathBuf, PathBuf)> = of_system.chain(description.customization.files()).collect();
-    files.retain(|(target, _)| target.starts_with(IMAGE_LAYERS) || target.starts_with(CONFIG_LAYERS));
+
+    // In the order in which the guest installs them, so an added file can replace `config`.
+    let mut files: Vec<(PathBuf, PathBuf)> = of_system.collect();
     files.push((CONFIG_FILE.into(), config.to_owned()));
+    files.extend(description.customization.files());
+    let places = [IMAGE_LAYERS, CONFIG_FILE, CONFIG_LAYERS];
+    files.retain(|(target, _)| places.iter().any(|place| target.starts_with(place)));
+
     in_scratch_dir(|dir| {
         let copy_of = |target: &Path| dir.join("root").join(target.strip_prefix("/").unwrap_or(target));
         for (target, source) in &files {
