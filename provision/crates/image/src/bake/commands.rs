@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use provision_base::hint::Hint;
+use provision_base::hint::{Hint, ShellCommand};
 use provision_base::progress::note;
+use provision_base::shell_command;
 use serde_json::json;
 
 use provision_base::builder::{BuildArguments, DEFAULT_IMAGE};
@@ -41,25 +42,32 @@ pub(crate) fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), 
         note("inputs", format!("Wrote the Packer template to {}", template.display()));
     }
     let dir = build::prepare_inputs(&bake_plan(arguments)?)?;
-    let template = template.display();
-    let mut variables = Vec::new();
-    if relative(&dir) != Path::new("target/images/bake") {
-        variables.push(format!("-var inputs={} ", relative(&dir).display()));
-    }
-    if arguments.image == Path::new("images/cluster") {
-        variables.push("-var image=cluster ".to_owned());
-    } else if arguments.image != Path::new(DEFAULT_IMAGE) && arguments.image != Path::new("single") {
-        variables.push(format!("-var image={} ", arguments.image.display()));
-    }
     output.line(&dir.display().to_string());
     output.result(json!({ "folder": dir }));
-    print_stderr("The inputs are ready. Next:");
-    print_stderr(&format!("  packer init {template}"));
-    print_stderr(&format!("  packer build {}{template}", variables.concat()));
+
+    let init = shell_command!["packer", "init", template.display()];
+    let build = packer_build(relative(&dir), &arguments.image, template);
+    let main_file = template.join(MAIN_FILE);
+    print_stderr(&format!("The inputs are ready. Next:\n  {init}\n  {build}"));
     print_stderr(&format!(
-        "Packer 1.6 needs no init, and takes the file {template}/{MAIN_FILE}."
+        "Packer 1.6 needs no init, and takes the file {}.",
+        main_file.display()
     ));
     Ok(())
+}
+
+/// The command that bakes `image`, with only the variables that differ from the template's defaults.
+fn packer_build(inputs: &Path, image: &Path, template: &Path) -> ShellCommand {
+    let mut command = shell_command!["packer", "build"];
+    if inputs != Path::new("target/images/bake") {
+        command = command.args(["-var", &format!("inputs={}", inputs.display())]);
+    }
+    if image == Path::new("images/cluster") {
+        command = command.args(["-var", "image=cluster"]);
+    } else if image != Path::new(DEFAULT_IMAGE) && image != Path::new("single") {
+        command = command.args(["-var", &format!("image={}", image.display())]);
+    }
+    command.args([template.display()])
 }
 
 fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
@@ -91,4 +99,21 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
             signing_key: arguments.sign.as_deref().map(absolute).transpose()?,
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggested_command_names_only_other_values_and_quotes_them() {
+        for (inputs, image, variables) in [
+            ("target/images/bake", DEFAULT_IMAGE, ""),
+            ("target/images/bake", "images/cluster", "-var image=cluster "),
+            ("my out/bake", "my co", "-var 'inputs=my out/bake' -var 'image=my co' "),
+        ] {
+            let command = packer_build(Path::new(inputs), Path::new(image), Path::new("packer/image"));
+            assert_eq!(command.to_string(), format!("packer build {variables}packer/image"));
+        }
+    }
 }
