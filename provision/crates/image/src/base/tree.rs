@@ -46,7 +46,9 @@ pub(super) fn packages(system: &BaseSystem, sources: &AptSources, cache: &Path) 
         .run_step_with(Step::start("base", what), activity::of_mmdebstrap);
     chown_to_caller(&log)?;
     installed.map_err(|error| {
-        let hint = format!("if {mirror} is unreachable or lacks {suite}, set the key mirror in image.toml");
+        let hint = format!(
+            "if {mirror} is unreachable or lacks {suite}, name another mirror in image.toml, with the key mirror"
+        );
         ImageError::from(error).hint(Hint::text(hint))
     })?;
     fs::rename(&part, &tar).map_err(file_error("rename", &part))?;

@@ -398,6 +398,11 @@ pub(crate) fn resolve(named: &Path, dir: &Path, images: &Path) -> PathBuf {
 }
 
 fn read(dir: &Path, name: &str) -> Result<(PathBuf, String), ImageError> {
+    if dir.is_file() {
+        let hint = Hint::text(format!("name the directory that contains {name}"));
+        return Err(ImageError::invalid(dir, "is not a directory").hint(hint));
+    }
+
     let path = dir.join(name);
     let text = config_file::read(&path)
         .and_then(|bytes| std::io::read_to_string(bytes.as_slice()))
@@ -486,6 +491,16 @@ mod tests {
         check(
             "name = 'a'\nsuite = 'c'\npackages = ['--x']\nsize = '8GiB'",
             Err("package"),
+        );
+    }
+
+    #[test]
+    fn file_in_place_of_a_directory_is_rejected_with_a_hint() {
+        let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
+        let error = ImageDescription::read(&images.join("single/image.toml"), &images).expect_err("it is a file");
+        assert_eq!(
+            error.hints(),
+            [Hint::text("name the directory that contains image.toml")]
         );
     }
 
