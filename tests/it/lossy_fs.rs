@@ -65,12 +65,17 @@ fn unsynced_sectors_are_lost_independently() {
         return;
     };
     let path = disk.path().join("file");
+
+    // The buffer must be resident. A constant is in the executable, whose pages are mapped on first use, and recent
+    // kernels split a write at a page fault, even within a sector. Only the second part would then be torn.
+    let new_content = vec![2; PAGE];
+
     let mut seen = BTreeSet::new();
     for seed in 0..20 {
         write(&path, &[1; PAGE]).sync_all().expect("a sync");
         sync(disk.path());
         let file = File::options().write(true).open(&path).expect("a file");
-        file.write_all_at(&[2; PAGE], 0).expect("a write");
+        file.write_all_at(&new_content, 0).expect("a write");
         drop(file);
         disk.crash_and_remount(PowerLoss::LastWriteTorn(seed));
         let found = fs::read(&path).expect("a read");
