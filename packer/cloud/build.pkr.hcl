@@ -5,6 +5,15 @@ build {
     "source.googlecompute.debian",
   ]
 
+  # Copied inputs still name the descriptions in the original directory. Only the shell can tell a copy from a link.
+  provisioner "shell-local" {
+    environment_vars = ["FOUND=${local.top}${var.inputs}", "INPUTS=${lookup(local.prepared, "dir", "")}"]
+    inline = [
+      "test -n \"$INPUTS\" || exit 0",
+      "test \"$FOUND\" -ef \"$INPUTS\" || { echo \"The inputs are a copy of $INPUTS: run 'provision image inputs' again\"; exit 1; }",
+    ]
+  }
+
   # Collects the configuration, packages, files and scripts of the image's description in one archive.
   provisioner "shell-local" {
     environment_vars = [

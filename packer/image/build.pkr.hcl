@@ -61,6 +61,12 @@ source "qemu" "debian" {
 build {
   sources = ["source.qemu.debian"]
 
+  # Copied inputs still name the original directory, whose image the bake would replace. Only the shell can tell a copy from a link.
+  provisioner "shell-local" {
+    environment_vars = ["FOUND=${local.found_in}", "INPUTS=${local.inputs}"]
+    inline           = ["test \"$FOUND\" -ef \"$INPUTS\" || { echo \"The inputs are a copy of $INPUTS: run 'provision image inputs' again\"; exit 1; }"]
+  }
+
   # Checks the image's description, and collects its configuration, packages, files and scripts in one archive.
   provisioner "shell-local" {
     environment_vars = local.environment
@@ -119,6 +125,7 @@ build {
 locals {
   prepared = try(jsondecode(try(file(abspath("${var.inputs}/inputs.json")), file("../../${var.inputs}/inputs.json"))), {})
   inputs   = lookup(local.prepared, "dir", var.inputs)
+  found_in = fileexists(abspath("${var.inputs}/inputs.json")) ? var.inputs : abspath("${path.root}/../../${var.inputs}")
 
   # A validation block cannot find files relative to the template. This fails instead, with the text in its message.
   has_inputs = distinct([for name in lookup(local.prepared, "files", ["/nonexistent"]) : fileexists(name)]) == distinct([true])
