@@ -98,8 +98,8 @@ fn describe_restart(cause: &RestartCause, applied: &Configuration, wanted: &Conf
             vec!["node", "listen", "resources", "tls", "cluster"],
             format!("the unit {SERVER_UNIT}"),
         ),
-        RestartCause::OldServer => {
-            return "the running server is too old to reload its settings, so they need a restart".to_owned();
+        RestartCause::UnknownSettings => {
+            return "the server is not ready, or too old to reload its settings, so they need a restart".to_owned();
         }
     };
     let is_cause = |key: &&str| {

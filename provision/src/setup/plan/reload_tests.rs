@@ -31,7 +31,7 @@ fn server_restarts_only_if_a_reload_is_not_enough() {
         Some(RestartCause::Settings(vec!["timing.election"])),
     );
     check(&host, "resources.nice = 3", Some(RestartCause::Unit));
-    check(&serving(""), "", Some(RestartCause::OldServer));
+    check(&serving(""), "", Some(RestartCause::UnknownSettings));
 }
 
 #[test]

@@ -22,7 +22,8 @@ pub(crate) enum RestartCause {
     /// These keys of the configuration set flags that the server reads only at its start.
     Settings(Vec<&'static str>),
     Unit,
-    OldServer,
+    /// The server has not reported its settings. It is still starting, or its release cannot reload.
+    UnknownSettings,
 }
 
 /// The hashes of the files from which the server gets its settings.
@@ -67,7 +68,7 @@ pub(super) fn server_change(desired: &DesiredState, facts: &Facts, overwrite_dri
             .as_ref()
             .is_some_and(|all| *all != wanted.all);
         return if is_stale || is_written(FileRole::ServerInput) || is_written(SERVER_UNIT_ROLE) {
-            ServerChange::Restart(RestartCause::OldServer)
+            ServerChange::Restart(RestartCause::UnknownSettings)
         } else {
             ServerChange::Nothing
         };
