@@ -13,6 +13,9 @@ const RUNNING_MARKER: &str = "/run/systemd/system";
 /// The program that applies kernel settings. It is not in any PATH, so the full path is needed.
 const SYSCTL_PROGRAM: &str = "/usr/lib/systemd/systemd-sysctl";
 
+/// systemd writes this file when `holdfast-pending.service` changes the description of the server's unit.
+const DESCRIPTION_DROP_IN: &str = "/run/systemd/system.control/holdfast.service.d/50-Description.conf";
+
 /// Longer than `TimeoutStopSec` of the server's unit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -126,11 +129,25 @@ pub(crate) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -
     if is_server && action == UnitAction::Stop {
         dependents::record_before_stop()?;
     }
+    if is_server && matches!(action, UnitAction::Start | UnitAction::Restart) {
+        load_unreported_drop_ins();
+    }
     child.arg(action.verb()).arg(name).run()?;
     if is_server && action == UnitAction::Start {
         dependents::start_recorded()?;
     }
     Ok(())
+}
+
+/// Makes the server's next start use the drop-ins on disk, which are the ones that the plan has checked.
+///
+/// When the unit's description changes, systemd takes all its drop-ins for loaded. `NeedDaemonReload` then misses one
+/// that the operator has edited before.
+fn load_unreported_drop_ins() {
+    if Path::new(DESCRIPTION_DROP_IN).exists() {
+        // The caller may have stopped the server already, so a failure must not prevent the start.
+        let _ = reload();
+    }
 }
 
 /// Stops a unit that is about to start again. A plain stop would also stop the units that require it, and the start would
