@@ -40,8 +40,8 @@ fn run_etcdctl(version: EtcdVersion, endpoint: &str, line: &str, input: &str) ->
 }
 
 /// Replaces the values that always differ between two servers' outputs: ids, addresses, sizes and times.
-fn normalize(text: &str, member: &Member) -> String {
-    let mut plain = text.replace(&member.endpoint(), "ENDPOINT");
+fn normalize(text: &str, endpoint: &str) -> String {
+    let mut plain = text.replace(endpoint, "ENDPOINT");
     for times in ["took = ", "took: ", "]. took "] {
         while let Some(at) = plain.find(times) {
             let end = plain[at + times.len()..].find(['\n', '"']).unwrap_or(0) + at + times.len();
@@ -57,10 +57,14 @@ fn normalize(text: &str, member: &Member) -> String {
     for word in plain.split_inclusive(|c: char| !c.is_ascii_alphanumeric()) {
         let letters = word.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
         let is_id = letters.len() > 8 && letters.chars().all(|c| c.is_ascii_hexdigit());
-        shown.push_str(if is_id { "ID " } else { word });
+        if is_id {
+            // etcdctl prints the leading zeros of an id as spaces.
+            shown.truncate(shown.trim_end_matches(' ').len());
+            shown.push_str(" ID ");
+        } else {
+            shown.push_str(word);
+        }
     }
-    // etcdctl prints the leading zeros of an id as spaces, so the extra space is removed.
-    let shown = shown.replace("  ID ", " ID ");
     let lines = shown.split_inclusive('\n');
     lines.map(sort_members).collect()
 }
@@ -73,6 +77,14 @@ fn sort_members(line: &str) -> String {
     let mut members: Vec<&str> = list.trim_end().trim_end_matches('"').split(',').collect();
     members.sort_unstable();
     format!("members {members:?}\n")
+}
+
+#[test]
+fn leading_zeros_of_ids_do_not_change_the_normalized_output() {
+    let added = |id: u64| normalize(&format!("Member {id:16x} added to cluster {id:16x}\n"), "127.0.0.1:1");
+    for zeros in 1..=4 {
+        assert_eq!(added(u64::MAX >> (4 * zeros)), added(u64::MAX), "{zeros} zeros");
+    }
 }
 
 /// Runs every command of etcdctl against etcd and against the server under test, and compares the output.
@@ -148,9 +160,11 @@ async fn etcdctl_output_matches_etcd() {
                 Some("user") => "newpw\n",
                 _ => "from standard input",
             };
-            let own = normalize(&run_etcdctl(version, &ours.endpoint(), line, input), &ours);
-            let other = normalize(&run_etcdctl(version, &theirs.endpoint(), line, input), &theirs);
-            assert_eq!(own, other, "etcdctl {version:?}: {line}");
+            let output = |member: &Member| {
+                let endpoint = member.endpoint();
+                normalize(&run_etcdctl(version, &endpoint, line, input), &endpoint)
+            };
+            assert_eq!(output(&ours), output(&theirs), "etcdctl {version:?}: {line}");
         }
     }
 }
