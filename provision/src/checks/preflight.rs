@@ -84,7 +84,8 @@ pub(crate) fn passes(spec: &Spec, output: &Output) -> Result<bool, CommandError>
         return Ok(true);
     }
     output.error(
-        "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip, or use --profile dev on a test machine",
+        "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip, \
+         or set profile = \"dev\" in the configuration of a test machine",
     );
     output.result(json!({ "failed": "check" }));
     Ok(false)
