@@ -52,6 +52,10 @@ mistakes_do_not_hurt_the_cluster() {
     operate 8 "--accept-cluster" "sed 's/^token = .*/token = \"staging\"/' cluster.toml >staging.toml && provision deploy staging.toml"
     operate 8 "this file is for staging" "provision teardown staging.toml --confirm staging"
     operate 8 "this file is for staging" "provision pki issue --cluster staging.toml --out staging --role client"
+    cp "$HOME_DIR/cluster.toml" "$WORK/before-rename.toml"
+    edit 's/^token = .*/token = "renamed"/'
+    operate 8 "the file renames the cluster" "provision deploy cluster.toml"
+    cp "$WORK/before-rename.toml" "$HOME_DIR/cluster.toml"
 
     on db-2 systemd-run --quiet --unit=other-run flock /run/provision/run.lock sleep infinity
     wait_for held db-2 sh -c 'flock -n /run/provision/run.lock true || echo held'

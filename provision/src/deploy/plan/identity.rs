@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 
 use super::{Intent, Plan};
-use crate::command::{Hint, rerun};
+use crate::command::{Hint, ShellCommand, rerun};
 use crate::config::{self, CheckId, ClusterId};
 use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
 use crate::exit_code::Exit;
+
+const IF_RENAMING: &str = "if you are renaming the cluster";
 
 pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     for host in hosts {
@@ -27,6 +29,7 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
             plan.advise(Hint::text("use that name in the file, or correct the host's address"));
         }
     }
+    check_rename(plan, hosts, intent);
 }
 
 /// For commands that make no plan.
@@ -35,6 +38,33 @@ pub(crate) fn refuse_foreign(hosts: &[Host], intent: &Intent) -> Result<(), Depl
     match hosts.iter().find_map(|host| describe_foreign(host, intent)) {
         Some((problem, advice)) => Err(DeployError::new(Exit::RefusedForSafety, problem).hint(advice)),
         None => Ok(()),
+    }
+}
+
+/// Refuses a new name for the cluster that this machine knows. Each run of `init-config` chooses one, so it may be a mistake.
+fn check_rename(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
+    let Some(id) = intent.known_cluster else {
+        return;
+    };
+    if intent.has_begun || intent.accepted_cluster == Some(id) {
+        return;
+    }
+
+    let is_member = |host: &&Host| intent.keeps_data(host) && !host.runs_etcd() && host.state.cluster_id() == Some(id);
+    let names: Vec<_> = hosts
+        .iter()
+        .filter(is_member)
+        .filter_map(|host| Some((&host.present.as_ref()?.token, &host.spec().token)))
+        .collect();
+
+    // If one member has the new name, an earlier run was confirmed, and was interrupted or skipped a host.
+    let is_confirmed = names.iter().any(|(name, wanted)| name == wanted);
+    if !is_confirmed && let Some((name, wanted)) = names.first() {
+        plan.refuse_cluster(&format!(
+            "the file renames the cluster {name} to {wanted}; a restore finds the backups by this name"
+        ));
+        plan.advise(Hint::text(format!("to keep the name, set cluster.token = \"{name}\"")));
+        plan.advise(Hint::run(IF_RENAMING, accepting_command(intent, id)));
     }
 }
 
@@ -137,18 +167,22 @@ fn describe_foreign(host: &Host, intent: &Intent) -> Option<(String, Hint)> {
     } else {
         (
             format!("the cluster {name}, but this file is for {wanted}"),
-            "if you are renaming the cluster",
+            IF_RENAMING,
         )
     };
 
+    Some((
+        format!("{}: it belongs to {problem}; check its address", host.name()),
+        Hint::run(condition, accepting_command(intent, id)),
+    ))
+}
+
+/// The command that confirms the cluster `id` as the file's.
+fn accepting_command(intent: &Intent, id: ClusterId) -> ShellCommand {
     let accept = ["--accept-cluster".to_owned(), id.to_string()];
-    let command = if intent.can_accept_cluster {
+    if intent.can_accept_cluster {
         rerun::with(accept)
     } else {
         intent.deploy_command().args(accept)
-    };
-    Some((
-        format!("{}: it belongs to {problem}; check its address", host.name()),
-        Hint::run(condition, command),
-    ))
+    }
 }

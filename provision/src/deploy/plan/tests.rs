@@ -634,6 +634,37 @@ fn another_cluster_needs_the_same_ca_or_a_flag() {
 }
 
 #[test]
+fn new_name_needs_a_flag_on_every_machine() {
+    let text = "cluster.token = 'old'\nhosts = [{ name = 'a', address = 'a.test' }]";
+    let old = ClusterFile::parse(Path::new("c.toml"), text).expect("valid");
+    let mut hosts = cluster(&file("abc"), "abc", "");
+    for host in &mut hosts {
+        host.present.as_mut().expect("a member").token = old.hosts[0].spec.token.clone();
+    }
+
+    for known_cluster in [None, Some(ClusterId(0xc1))] {
+        let mut intent = Intent {
+            known_cluster,
+            ..Intent::default()
+        };
+        check_refused(&hosts, &intent, "--accept-cluster c1");
+        assert!(before_restore(&hosts, &intent).is_err());
+        assert!(before_comparison(&hosts, &intent).is_err());
+
+        intent.accepted_cluster = Some(ClusterId(0xc1));
+        assert_eq!(outcome(&hosts, &intent), "");
+    }
+
+    // The machine that has begun to rename the cluster continues without the flag.
+    hosts[1].present = Some(hosts[1].spec().clone());
+    let intent = Intent {
+        known_cluster: Some(ClusterId(0xc1)),
+        ..Intent::default()
+    };
+    assert_eq!(outcome(&hosts, &intent), "");
+}
+
+#[test]
 fn skipped_host_keeps_its_member_and_its_ca() {
     let file = file("bc");
     let intent = Intent {
