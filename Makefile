@@ -55,10 +55,10 @@ STARTED := $(shell date --utc +%FT%TZ)
 # SIGN=KEY signs images with an OpenSSH key.
 # FORMATS=raw,vmdk,vhdx writes them in these formats too.
 BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
-# The size limit applies only to optimised binaries.
 PACKAGE = SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
-    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --provision $(PROGRAMS)/provision \
-    $(if $(filter release,$(BUILD)),--container-limit 15000000)
+    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --provision $(PROGRAMS)/provision $(SIZE_LIMIT)
+# The limit applies only to the container image that is published. Other builds of the server are larger.
+native-dist cross-dist: SIZE_LIMIT := $(if $(filter debug,$(BUILD))$(filter no,$(PGO)),,--container-limit 15000000)
 # $(call package,FORMAT,DIRECTORY) then removes the files of other commits, so that a pattern such as *.deb matches one.
 package = earlier=$$(mktemp); trap 'rm $$earlier' EXIT; $(PACKAGE) --format $(1) --out $(2); \
     find $(2) -maxdepth 1 -type f \( -name 'holdfast[-_]*' -o -name 'etcd-v*' \) -not -cnewer $$earlier -delete
