@@ -24,8 +24,10 @@ const CLOUD_INIT_KEYS: &str = "\
 pub(crate) struct UserData {
     /// The host name, without its domain.
     pub(crate) host_name: Option<String>,
-    /// The SSH keys of all users, merged because the images have only the root user.
+    /// The SSH keys of all accounts.
     pub(crate) ssh_keys: Vec<String>,
+    /// Those that are meant for root.
+    pub(super) root_keys: Vec<String>,
     /// The contents of `write_files`, by path; `None` unless it is plain text that replaces the file.
     pub(crate) files: BTreeMap<String, Option<String>>,
     /// The top-level keys, except those that are switched off.
@@ -44,10 +46,8 @@ impl UserData {
         let document = yaml(text)?;
         let name = ["hostname", "fqdn"].iter().find_map(|key| document[key].as_str());
         let host = name.and_then(|name| name.split('.').next());
-        let users = std::iter::once(&document).chain(items(&document["users"]));
-        let names = ["ssh_authorized_keys", "ssh-authorized-keys"];
-        let keys = users.flat_map(|user| names.map(|name| &user[name]));
-        let mut ssh_keys: Vec<String> = keys.flat_map(strings).filter(|key| is_single_line(key)).collect();
+        let accounts = std::iter::once(&document).chain(items(&document["users"]));
+        let mut ssh_keys: Vec<String> = accounts.flat_map(authorized_keys).collect();
         ssh_keys.dedup();
         let files = items(&document["write_files"]).filter_map(|file| {
             let is_plain = file["encoding"].as_str().is_none_or(|it| it == "text/plain");
@@ -66,8 +66,14 @@ impl UserData {
             files: files.collect(),
             host_name: host.filter(|host| !host.is_empty()).map(str::to_owned),
             ssh_keys,
+            root_keys: root_keys(&document),
             keys: keys.map(|(key, _)| key.clone()).collect(),
         }))
+    }
+
+    /// Whether a top-level key is present, and not switched off.
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.keys.iter().any(|present| present == key)
     }
 
     /// The top-level keys that have no effect. `ssh_pwauth` and `disable_root` are among them: our images accept only
@@ -84,6 +90,28 @@ impl UserData {
         unused.sort_unstable();
         unused
     }
+}
+
+fn authorized_keys(account: &Value) -> Vec<String> {
+    let lists = ["ssh_authorized_keys", "ssh-authorized-keys"].map(|name| &account[name]);
+    lists
+        .into_iter()
+        .flat_map(strings)
+        .filter(|key| is_single_line(key))
+        .collect()
+}
+
+fn root_keys(document: &Value) -> Vec<String> {
+    let is_root = |account: &Value| account == "root" || account["name"] == "root";
+    let own = items(&document["users"]).filter(|account| is_root(account));
+    let mut keys: Vec<String> = own.flat_map(authorized_keys).collect();
+
+    // Keys at the top level belong to the default account.
+    let names_no_account = document["user"].is_null() && document["users"].is_null();
+    if names_no_account || is_root(&document["user"]) || document["disable_root"] == false {
+        keys.extend(authorized_keys(document));
+    }
+    keys
 }
 
 pub(super) fn yaml(text: &str) -> Result<Value, String> {
@@ -126,6 +154,22 @@ mod tests {
         let empty = UserData::parse("#cloud-config\n").expect("an empty document");
         assert_eq!(empty, Some(UserData::default()));
         assert!(UserData::parse("#cloud-config\n[").is_err());
+    }
+
+    #[test]
+    fn keys_of_other_accounts_are_not_meant_for_root() {
+        for (accounts, expected) in [
+            ("", &["top"][..]),
+            ("user: root", &["top"]),
+            ("user: admin", &[]),
+            ("users: [default]\ndisable_root: false", &["top"]),
+            ("users: [{ name: monitoring, ssh_authorized_keys: [other] }]", &[]),
+            ("users: [default, { name: root, ssh_authorized_keys: [own] }]", &["own"]),
+        ] {
+            let text = format!("#cloud-config\nssh_authorized_keys: [top]\n{accounts}\n");
+            let document = UserData::parse(&text).expect("YAML").expect("the format");
+            assert_eq!(document.root_keys, expected, "{accounts}");
+        }
     }
 
     #[test]

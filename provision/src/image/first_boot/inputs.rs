@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::cloud_config::yaml;
+use super::cloud_config::{UserData, yaml};
 use super::cloud_init;
 use crate::host::{HostError, file_error};
 use crate::image::first_boot::google::read_google_seed;
@@ -39,6 +39,14 @@ pub(super) struct Seed {
     pub(super) has_network_config: bool,
     /// If so, cloud-init alone decides who may log in.
     pub(super) is_from_cloud_init: bool,
+}
+
+impl Seed {
+    /// Whether the user data or the vendor data turns on this key of cloud-init.
+    pub(super) fn has(&self, key: &str) -> bool {
+        let mut texts = self.user_data.iter().chain(&self.vendor_data);
+        texts.any(|text| matches!(UserData::parse(text), Ok(Some(document)) if document.has(key)))
+    }
 }
 
 pub(super) fn read_boot_inputs() -> Result<BootInputs, HostError> {

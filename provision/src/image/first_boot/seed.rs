@@ -25,6 +25,7 @@ pub(super) fn apply_seed(
         static_address::apply(network)?;
     }
     let has_cloud_init = cloud_init::has_run();
+    let is_our_base = cloud_init::has_our_settings();
     let mut problems = Vec::new();
     let seed = &inputs.seed;
     for (name, text) in [("vendor-data", &seed.vendor_data), ("user-data", &seed.user_data)] {
@@ -45,16 +46,31 @@ pub(super) fn apply_seed(
                 continue;
             }
         };
+
+        // The cloud-init of another base may have any modules, and reports its own problems.
         let mut unused = document.unused_keys(has_cloud_init);
-        if has_cloud_init && !cloud_init::has_our_settings() {
-            unused.retain(|key| !["ssh_pwauth", "disable_root"].contains(key));
+        if !is_our_base {
+            unused.retain(|key| !has_cloud_init && *key != "disable_root");
         }
         if !unused.is_empty() {
             report(format!("unknown or unsupported: {}", unused.join(", ")));
         }
-        if !seed.is_from_cloud_init {
+
+        // Root is the only account of our base. On another base, cloud-init alone decides who may log in, if it runs.
+        if is_our_base && !seed.is_from_cloud_init {
             authorize_root_keys(&document.ssh_keys)?;
+        } else if !has_cloud_init {
+            let root_keys = if seed.has("disable_root") {
+                &[]
+            } else {
+                document.root_keys.as_slice()
+            };
+            authorize_root_keys(root_keys)?;
+            if document.ssh_keys.iter().any(|key| !root_keys.contains(key)) {
+                report("SSH keys that are not for root need cloud-init".to_owned());
+            }
         }
+
         for (path, content) in document.files.iter().filter(|_| cluster_seed.is_none()) {
             let is_config = Path::new(path).parent() == Some(paths::CONFIG_LAYERS.as_ref());
             // With `defer`, cloud-init writes a file only after the server has started.
