@@ -25,11 +25,19 @@ pub(crate) enum NameOwner {
 
 /// Resolves the host names that members connect to: the peers' names, and the names that this host advertises.
 pub(crate) fn resolve_names(spec: &Spec, peers: &[HttpUrl]) -> Vec<ResolvedName> {
-    let advertised = [&spec.listen.advertise_client, &spec.listen.advertise_peer];
-    let own = advertised.into_iter().flatten().filter_map(|url| match url {
-        AdvertisedUrl::HostName { .. } => host_name(),
-        AdvertisedUrl::Fixed(url) => url.host_name().map(str::to_owned),
-    });
+    let by_address = spec.listen.advertises_address();
+    let to_clients = if by_address {
+        &[]
+    } else {
+        spec.listen.advertise_client.as_slice()
+    };
+    let own = to_clients
+        .iter()
+        .chain(&spec.listen.advertise_peer)
+        .filter_map(|url| match url {
+            AdvertisedUrl::HostName { .. } => host_name(),
+            AdvertisedUrl::Fixed(url) => url.host_name().map(str::to_owned),
+        });
     let others = peers.iter().filter_map(|url| url.host_name());
     let own = own.map(|name| (NameOwner::ThisHost, name));
     let others = others.map(|name| (NameOwner::Peer, name.to_owned()));

@@ -72,6 +72,14 @@ pub(crate) fn reach_member(spec: &Spec, member: &PeerMember, timeout: Duration) 
     })
 }
 
+/// The URLs that this host's member advertises to clients; `None` if it does not respond.
+pub(crate) fn advertised_client_urls(spec: &Spec) -> Option<String> {
+    let mut client = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT).ok()?;
+    let id = client.status().ok()?.member_id;
+    let own = client.members().ok()?.into_iter().find(|member| member.id == id)?;
+    Some(own.client_urls.join(", "))
+}
+
 /// The URLs at which a member may respond. Many etcd members advertise `0.0.0.0` or `localhost`, which mean nothing on
 /// another host, so the host of the peer URL is tried for them.
 pub(crate) fn client_urls(member: &PeerMember) -> Vec<HttpUrl> {

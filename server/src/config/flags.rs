@@ -59,6 +59,8 @@ flags! {
             "addresses that serve only HTTP; the client URLs then serve only gRPC";
         ADVERTISE_CLIENT_URLS: List = "advertise-client-urls" "URL,…" "http://localhost:2379",
             "URLs to advertise to clients; required with --listen-client-urls";
+        ADVERTISE_ADDRESS_FOR: Text = "advertise-address-for" "NAME" "",
+            "in advertised http client URLs, replace this host name by the host's current address";
         ENABLE_GRPC_GATEWAY: Boolean = "enable-grpc-gateway" "BOOL" "true",
             "serve the JSON gateway under /v3/";
         LISTEN_PEER_URLS: List = "listen-peer-urls" "URL,…" "http://localhost:2380",

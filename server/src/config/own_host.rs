@@ -39,6 +39,20 @@ impl Config {
         is_replaced
     }
 
+    /// The client URLs to publish while the host has this address. URLs with TLS keep their name, because the
+    /// certificate is for that name.
+    pub fn client_urls_at(&self, address: Option<IpAddr>) -> Vec<String> {
+        let prefix = format!("http://{}:", self.advertise_address_for);
+        let with_address = |url: &ClientUrl| {
+            let port = url.as_str().strip_prefix(&prefix)?.parse().ok()?;
+            Some(format!("http://{}", std::net::SocketAddr::new(address?, port)))
+        };
+        self.advertise_client_urls
+            .iter()
+            .map(|url| with_address(url).unwrap_or_else(|| url.to_string()))
+            .collect()
+    }
+
     /// Whether the initial cluster has only one member, or does not contain the default URL.
     fn can_replace_default_peer_url(&self) -> bool {
         let is_local = |member: &InitialMember| is_default(&member.peer_urls, DEFAULT_PEER_URL);

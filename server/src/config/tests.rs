@@ -93,6 +93,7 @@ fn defaults_match_etcd() {
         wal_dir: None,
         listen_client_urls: vec![client_url("http://localhost:2379")],
         advertise_client_urls: vec![client_url("http://localhost:2379")],
+        advertise_address_for: String::new(),
         listen_peer_urls: vec![peer_url("http://localhost:2380")],
         socket_reuse_port: false,
         peer_urls_are_set: false,
@@ -255,6 +256,7 @@ const ACCEPTED: &[Accepted] = &[
         c.watch_progress_notify_interval = Duration::from_secs(5);
     }),
     ("wal-dir", "/w", |c| c.wal_dir = Some("/w".into())),
+    ("advertise-address-for", "h", |c| c.advertise_address_for = "h".into()),
     ("advertise-client-urls", "http://h:1", |c| {
         c.advertise_client_urls = vec![client_url("http://h:1")];
     }),
@@ -692,6 +694,7 @@ fn invalid_value_error_names_setting_and_allowed_values() {
 #[test]
 fn every_flag_has_valid_and_invalid_test_values() {
     let accept_any_value = [
+        "advertise-address-for",
         "metrics",
         "discovery-dial-timeout",
         "discovery-request-timeout",

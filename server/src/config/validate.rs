@@ -114,6 +114,7 @@ impl Config {
             wal_dir: flags::WAL_DIR.path(settings),
             listen_client_urls: urls(settings, flags::LISTEN_CLIENT_URLS, ClientUrl::to_listen)?,
             advertise_client_urls: advertise_client_urls(settings)?,
+            advertise_address_for: flags::ADVERTISE_ADDRESS_FOR.text(settings).to_owned(),
             listen_peer_urls: urls(settings, flags::LISTEN_PEER_URLS, PeerUrl::to_listen)?,
             socket_reuse_port: flags::SOCKET_REUSE_PORT.read(settings)?,
             initial_cluster: for_bootstrap(

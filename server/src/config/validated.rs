@@ -39,6 +39,8 @@ pub struct Config {
     pub listen_client_urls: Vec<ClientUrl>,
     /// URLs advertised to clients, never empty.
     pub advertise_client_urls: Vec<ClientUrl>,
+    /// The host name in those URLs that stands for the host's current address; may be empty.
+    pub advertise_address_for: String,
     /// Addresses that accept connections from other members, never empty.
     pub listen_peer_urls: Vec<PeerUrl>,
     /// Whether TCP listeners have the option `SO_REUSEPORT`.

@@ -29,7 +29,7 @@ use crate::startup::start_error::StartError;
 use crate::sys::own_address::own_address;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{
-    alarm_disarm, auto_compaction, change_times, cluster_version, corruption, lease_expiry, quota_guard, scrub,
+    alarm_disarm, auto_compaction, change_times, cluster_version, corruption, lease_expiry, publish, quota_guard, scrub,
 };
 use crate::telemetry::logging::{self, format_size};
 use crate::telemetry::metrics::Metrics;
@@ -354,6 +354,7 @@ async fn run_background_tasks(
     tokio::select! {
         () = corruption => unreachable!("corruption checks never end"),
         () = scrub::run(config.corruption_checks, member.clone()) => unreachable!("it never ends"),
+        () = publish::follow_address(config, member) => unreachable!("it never ends"),
         () = quota_guard::run(member) => unreachable!("it never ends"),
         () = cluster_version::run(member.clone()) => unreachable!("it never ends"),
         () = change_times::run(member.clone()) => unreachable!("it never ends"),

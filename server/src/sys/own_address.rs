@@ -4,6 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 
 use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
 
 /// The address, if there is a default route. IPv4 is preferred, as in etcd.
 pub(crate) fn own_address() -> Option<IpAddr> {
@@ -14,6 +15,17 @@ pub(crate) fn own_address() -> Option<IpAddr> {
             let name = default_ipv6_interface(&read("/proc/net/ipv6_route"))?;
             address(&name, false)
         })
+}
+
+/// Like [`own_address`], but in a network without a router, the address of the first connected interface.
+pub(crate) fn reachable_address() -> Option<IpAddr> {
+    own_address().or_else(|| {
+        getifaddrs()
+            .ok()?
+            .filter(|found| found.flags.contains(InterfaceFlags::IFF_RUNNING))
+            .filter(|found| !found.flags.contains(InterfaceFlags::IFF_LOOPBACK))
+            .find_map(|found| address(&found.interface_name, true).or_else(|| address(&found.interface_name, false)))
+    })
 }
 
 fn address(interface: &str, is_ipv4: bool) -> Option<IpAddr> {

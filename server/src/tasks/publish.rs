@@ -7,16 +7,55 @@ use tonic::{Code, Status};
 
 use crate::config::Config;
 use crate::handle::local_member::LocalMember;
+use crate::sys::own_address::reachable_address;
 use crate::tasks::cluster_version;
 use crate::tasks::member_attributes::{ClusterUpdate, publish_update};
 
 /// Pause between attempts while there is no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// How long clients may be sent to an address that DHCP has taken away.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Publishes the member's attributes and, if needed, the cluster version. Returns once both are published, which
 /// requires a leader.
 pub(crate) async fn publish(config: &Config, member: &LocalMember) -> Result<(), Status> {
-    let urls: Vec<String> = config.advertise_client_urls.iter().map(ToString::to_string).collect();
+    let address = if config.advertise_address_for.is_empty() {
+        None
+    } else {
+        reachable_address()
+    };
+    publish_urls(config, member, config.client_urls_at(address)).await
+}
+
+/// With `--advertise-address-for`, publishes the client URLs again whenever the host's address changes. Never returns.
+pub(crate) async fn follow_address(config: &Config, member: &LocalMember) {
+    if config.advertise_address_for.is_empty() {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+
+        // A host that has lost its link will probably get the same address back.
+        let Some(address) = reachable_address() else {
+            continue;
+        };
+        let urls = config.client_urls_at(Some(address));
+        let members = member.state().members.clone();
+        if members
+            .get(member.identity().member)
+            .is_some_and(|own| own.client_urls != urls)
+        {
+            match publish_urls(config, member, urls).await {
+                Ok(()) => tracing::info!(%address, "advertising the host's new address to clients"),
+                Err(status) => {
+                    tracing::warn!(%address, error = status.message(), "cannot advertise the host's new address");
+                }
+            }
+        }
+    }
+}
+
+async fn publish_urls(config: &Config, member: &LocalMember, urls: Vec<String>) -> Result<(), Status> {
     let id = member.identity().member;
     loop {
         let members = member.state().members.clone();

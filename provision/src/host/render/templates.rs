@@ -45,6 +45,7 @@ struct ServerUnit<'a> {
     data_disk: bool,
     /// Whether the host renews the certificates automatically.
     renews_certificates: bool,
+    advertises_address: bool,
     start: ServerStart,
 }
 
@@ -229,6 +230,7 @@ fn render_server_unit(spec: &Spec, start: ServerStart) -> Result<String, RenderE
         state_directory: spec.data_dir.as_str() == crate::paths::DATA_DIR,
         data_disk: spec.data_disk.is_some(),
         renews_certificates: spec.tls.is_renewed(),
+        advertises_address: spec.listen.advertises_address(),
     };
     render_template("holdfast.service", &template)
 }
@@ -281,6 +283,9 @@ fn host_named(spec: &Spec) -> Vec<HostNamedVariable> {
             "ETCD_ADVERTISE_CLIENT_URLS",
             join_advertised_urls(&listen.advertise_client, |text| text),
         );
+    }
+    if listen.advertises_address() {
+        add("ETCD_ADVERTISE_ADDRESS_FOR", HostNamedText::default().host_name());
     }
     if fixed(&listen.advertise_peer).is_none() {
         add(

@@ -5,7 +5,6 @@ use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::bootstrap;
-use crate::client::MemberAddress;
 use crate::command::CommandError;
 use crate::config::TimeSpan;
 use crate::exit_code::Exit;
@@ -95,7 +94,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         if !planning::is_server_running_if_enabled(&ready.prepared) {
             planning::explain_stopped_server(&ready.prepared, output);
         } else if plan.restarts_server() {
-            output.line(&bootstrap::client_usage_hint(&MemberAddress::local(spec)));
+            output.line(&bootstrap::client_usage_hint(spec));
         }
         if let Some(missing) = spec.alerts.missing_textfile_dir() {
             output.progress(&missing);

@@ -210,11 +210,14 @@ fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
 }
 
 /// An example of how clients connect to the member.
-pub(crate) fn client_usage_hint(url: &MemberAddress) -> String {
+pub(crate) fn client_usage_hint(spec: &config::Spec) -> String {
+    let url = MemberAddress::local(spec);
+    let advertised = client::advertised_client_urls(spec).unwrap_or_else(|| url.to_string());
+
     // Only root and the service can read the certificates.
     let sudo = if url.tls.is_some() { "sudo " } else { "" };
     format!(
-        "Clients connect to {url}. Try it: {sudo}holdfast put hello world (for etcdctl, source {})",
+        "Clients connect to {advertised}\nTry it: {sudo}holdfast put hello world (for etcdctl: . {})",
         paths::CLIENT_FILE
     )
 }
@@ -284,5 +287,5 @@ fn show_result(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, 
         paths::CONFIG_FILE
     ));
     output.line("Next: provision status");
-    output.line(&client_usage_hint(&url));
+    output.line(&client_usage_hint(spec));
 }

@@ -17,14 +17,18 @@ use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::host::arguments::GlobalArguments;
 use crate::host::os_update::kernel_fallback;
+use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::systemd::has_replaced_executable;
 use crate::output::{sanitize, wrap_text};
 use crate::setup::first_boot_state;
 use crate::setup::first_boot_state::write;
-use crate::{checks, paths, pki, version};
+use crate::{checks, client, paths, pki, version};
 
 /// The image has a link to it in `/etc/issue.d`.
 const ISSUE_FILE: &str = "/run/holdfast.issue";
+const ISSUE_LINK: &str = "/etc/issue.d/50-holdfast.issue";
+/// In agetty's notation. systemd runs it with `--noclear`, so it would print each new text below the previous one.
+const CLEAR_SCREEN: &str = r"\e[H\e[J";
 const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
 /// The messages of the first boot and of cloud-init, which a login shows too.
 const MESSAGE_DIR: &str = "/run/motd.d";
@@ -42,7 +46,7 @@ pub(crate) fn run(global: &GlobalArguments) -> Result<Exit, CommandError> {
         let text = issue_text(&[identity(), state(global, is_first_boot)].concat());
         // Each reload prints the text again on a serial console, so it has nothing that changes with every write.
         if text != shown {
-            write(ISSUE_FILE, &text, 0o644)?;
+            write(ISSUE_FILE, &format!("{CLEAR_SCREEN}{}{text}", earlier_banners()), 0o644)?;
             Subprocess::new("agetty")
                 .arg("--reload")
                 .run()
@@ -52,6 +56,16 @@ pub(crate) fn run(global: &GlobalArguments) -> Result<Exit, CommandError> {
         std::thread::sleep(if is_first_boot { FIRST_BOOT_INTERVAL } else { INTERVAL });
     }
     Ok(Exit::Done)
+}
+
+/// The texts that agetty prints before ours, such as a legal notice. Clearing the screen erases them.
+fn earlier_banners() -> String {
+    let entries = fs::read_dir("/etc/issue.d").into_iter().flatten().flatten();
+    let mut files: Vec<_> = entries.map(|entry| entry.path()).collect();
+    files.retain(|path| path.extension() == Some("issue".as_ref()) && path.as_path() < Path::new(ISSUE_LINK));
+    files.sort();
+    files.insert(0, "/etc/issue".into());
+    files.iter().flat_map(fs::read_to_string).collect()
 }
 
 fn identity() -> Vec<String> {
@@ -80,6 +94,9 @@ fn identity() -> Vec<String> {
 fn state(global: &GlobalArguments, is_first_boot: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if !is_first_boot {
+        let configuration = configuration(global, WhenMissing::Refuse).ok();
+        let urls = configuration.and_then(|configuration| client::advertised_client_urls(&configuration.spec));
+        lines.extend(urls.map(|urls| format!("{:<10} {urls}", "Clients")));
         lines.extend(greet::summary(global));
     } else if !Path::new(paths::MOTD_FILE).exists() {
         lines.push("This host is being set up.".to_owned());
