@@ -9,7 +9,7 @@ variable "package" { type = string }
 variable "configuration" { default = "cluster" } # or single, or the path of an uploaded provision.toml
 variable "accelerator" { default = "kvm" }       # tcg emulates the CPU
 
-# Only this block depends on the platform. Any source will do whose user may run sudo.
+# Only this block depends on the platform. Any source will do whose user may run sudo without a password.
 source "qemu" "base" {
   iso_url      = var.base
   iso_checksum = "none" # for a download: "file:https://.../SHA512SUMS"
@@ -43,6 +43,7 @@ build {
   # Step 2: install it. Your own provisioners go before this one, which removes the guest's identity and SSH keys.
   provisioner "shell" {
     inline = [
+      "sudo cloud-init status --wait || true", # it may still be using apt
       "sudo apt-get install --yes -o DPkg::Lock::Timeout=600 /tmp/holdfast.deb",
       "sudo provision image install ${var.configuration} --yes",
     ]

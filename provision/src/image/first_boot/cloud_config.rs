@@ -8,16 +8,17 @@ use serde_json::Value;
 /// First line of user data in this format.
 const HEADER: &str = "#cloud-config";
 /// The keys that [`UserData`] has a field for.
-const OWN_KEYS: &str = "hostname fqdn users ssh_authorized_keys ssh-authorized-keys write_files";
+const OWN_KEYS: &str = "hostname fqdn preserve_hostname users ssh_authorized_keys ssh-authorized-keys write_files";
 /// The further keys of the modules that Debian's cloud-init runs. It ignores all others without a message.
 const CLOUD_INIT_KEYS: &str = "\
-    allow_public_ssh_keys apt apt_pipelining apt_reboot_if_required apt_update apt_upgrade authkey_hash bootcmd ca-certs \
+    allow_public_ssh_keys ansible apt apt_pipelining apt_reboot_if_required apt_update apt_upgrade authkey_hash bootcmd ca-certs \
     ca_certs chef chpasswd cloud_config_modules cloud_final_modules cloud_init_modules device_aliases disable_ec2_metadata \
     disable_root_opts disk_setup final_message fs_setup groups growpart keyboard locale locale_configfile manage_etc_hosts \
     mcollective merge_how merge_type mount_default_fields mounts no_ssh_fingerprints ntp output package_reboot_if_required \
-    package_update package_upgrade packages password phone_home power_state prefer_fqdn_over_hostname preserve_hostname \
+    package_update package_upgrade packages password phone_home power_state prefer_fqdn_over_hostname \
     puppet random_seed reporting resize_rootfs rsyslog runcmd salt_minion ssh ssh_deletekeys ssh_genkeytypes ssh_import_id \
-    ssh_keys ssh_publish_hostkeys ssh_quiet_keygen swap system_info timezone updates user vendor_data";
+    ssh_keys ssh_publish_hostkeys ssh_quiet_keygen swap system_info timezone updates user vendor_data \
+    create_hostname_file snap";
 
 /// The supported fields of cloud-init user data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

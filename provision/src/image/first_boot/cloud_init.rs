@@ -7,10 +7,14 @@ use std::time::Duration;
 use provision_base::subprocess::Subprocess;
 use serde_json::Value;
 
+use super::inputs::Seed;
 use crate::clock;
+use crate::output::Output;
 
 /// Exists if cloud-init has found a seed in this boot.
 const STATUS: &str = "/run/cloud-init/status.json";
+/// Exists once its last stage has ended.
+const RESULT: &str = "/run/cloud-init/result.json";
 const INSTANCE_DATA: &str = "/run/cloud-init/instance-data.json";
 /// Has `user-data.txt` and `vendor-data.txt`, whatever the data source.
 const INSTANCE_DIR: &str = "/var/lib/cloud/instance";
@@ -19,6 +23,8 @@ const LOG: &str = "/var/log/cloud-init.log";
 const RENDERED_NETWORKS: &str = "/run/systemd/network";
 /// How long a configured interface may take to appear.
 const INTERFACE_TIMEOUT: Duration = Duration::from_secs(20);
+/// A mirror that does not respond must not keep the server from starting.
+const PACKAGES_TIMEOUT: Duration = Duration::from_secs(600);
 /// The console shows no more than this much of a warning.
 const WARNING_CHARS_MAX: usize = 300;
 
@@ -43,6 +49,30 @@ pub(super) fn host_name() -> Option<String> {
     let name = data["ds"]["meta_data"]["local-hostname"].as_str()?;
     let name = name.split('.').next().filter(|name| !name.is_empty())?;
     (data["v1"]["platform"] != "ec2").then(|| name.to_owned())
+}
+
+/// Waits while cloud-init installs packages, as Proxmox asks it to by default. That would distort the checks of the disk.
+/// This does not wait for the later modules, because `runcmd` may itself wait for the server.
+pub(super) fn wait_for_packages(seed: &Seed, output: &Output) {
+    let installs_packages = ["package_upgrade", "apt_upgrade", "packages"]
+        .iter()
+        .any(|key| seed.has(key));
+    let has_finished = || {
+        let log = std::fs::read(LOG).unwrap_or_default();
+        Path::new(RESULT).exists()
+            || latest_boot(&String::from_utf8_lossy(&log)).contains("finish: modules-final/config-package")
+    };
+    if has_run() && installs_packages && !has_finished() {
+        output.progress("Waiting for cloud-init to install the seed's packages");
+        let deadline = clock::now() + PACKAGES_TIMEOUT;
+        while !has_finished() && clock::now() < deadline {
+            std::thread::sleep(Duration::from_secs(2));
+        }
+    }
+}
+
+fn latest_boot(log: &str) -> &str {
+    log.rsplit("running 'init-local'").next().unwrap_or_default()
 }
 
 /// Everything that cloud-init could not apply so far.
@@ -72,9 +102,7 @@ pub(super) fn problems() -> Vec<String> {
 
 /// The warnings of the latest boot.
 fn warnings(log: &str) -> Vec<String> {
-    let latest = log.rsplit("running 'init-local'").next();
-    let messages = latest
-        .unwrap_or_default()
+    let messages = latest_boot(log)
         .lines()
         .filter_map(|line| Some(line.split_once("[WARNING]: ")?.1));
     // cloud-init does not know our format, and applies deprecated keys.

@@ -4,8 +4,9 @@ use crate::config::is_certificate_name;
 use crate::host::{HostError, Ownership, file_error, replace_file};
 
 const FILE: &str = "/etc/hostname";
+const HOSTS_FILE: &str = "/etc/hosts";
 /// The host name in our images, before a host gets its own.
-const IMAGE_HOST_NAME: &str = "holdfast";
+pub(super) const IMAGE_HOST_NAME: &str = "holdfast";
 
 /// Sets the host name to `name`, if the host still has the image's default name and `name` is a valid host name. A name
 /// that the operator has set is kept.
@@ -23,6 +24,18 @@ pub(crate) fn set_host_name(name: &str) -> Result<(), HostError> {
 
 /// Gives a guest that becomes an image the default name, from its next boot on.
 pub(crate) fn reset_host_name() -> Result<(), HostError> {
+    // A base without a fixed name gets one from DHCP or from the agent of its cloud.
+    let name = std::fs::read_to_string(FILE).unwrap_or_default();
+    if ["", "localhost", IMAGE_HOST_NAME].contains(&name.trim()) {
+        return Ok(());
+    }
+
+    // Debian resolves a host's own name with this entry. The former name stays, for `sudo` during the shutdown.
+    let hosts = std::fs::read_to_string(HOSTS_FILE).unwrap_or_default();
+    if hosts.lines().any(|line| line.starts_with("127.0.1.1")) {
+        let text = format!("{}\n127.0.1.1 {IMAGE_HOST_NAME}\n", hosts.trim_end());
+        replace_file(HOSTS_FILE.as_ref(), text.as_bytes(), Ownership::current_user(0o644))?;
+    }
     write_host_name(IMAGE_HOST_NAME)
 }
 

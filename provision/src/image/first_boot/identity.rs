@@ -1,6 +1,7 @@
 //! Derives the host's configuration files from the boot inputs.
 
 use super::cloud_config::UserData;
+use super::hostname::IMAGE_HOST_NAME;
 use super::inputs::BootInputs;
 use crate::command::CommandError;
 use crate::config::MemberName;
@@ -44,21 +45,24 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, CommandError> {
     }
     // The configuration in a cluster's seed has the name, and stays the host's only file.
     let seed = Some(&inputs.seed).filter(|_| !inputs.has_cluster_seed);
-    if let Some(name) = seed.and_then(|seed| seed.host_name.as_deref()) {
-        let text = name_layer(name, "local-hostname of the seed's meta-data")?;
-        layers.push(("45-meta-data.toml", text));
-        source = "the seed's meta-data";
-    }
-    // Parse errors are ignored here, because they were reported earlier.
     let user_data = seed.and_then(|seed| seed.user_data.as_deref());
+
+    // As in cloud-init, the user data's name comes first. Parse errors were reported earlier. Without metadata, VMware's
+    // data source reports the name that the guest already has.
     if let Some(Ok(Some(parsed))) = user_data.map(UserData::parse)
         && let Some(name) = parsed.host_name
-        && !layers.iter().any(|(file, _)| *file == "45-meta-data.toml")
     {
         let text = name_layer(&name, "hostname of the seed's user-data")?;
         layers.push(("45-meta-data.toml", text));
         source = "the seed's user-data";
+    } else if let Some(name) = seed.and_then(|seed| seed.host_name.as_deref())
+        && (name != IMAGE_HOST_NAME || on_command_line.is_none())
+    {
+        let text = name_layer(name, "local-hostname of the seed's meta-data")?;
+        layers.push(("45-meta-data.toml", text));
+        source = "the seed's meta-data";
     }
+
     // Proxmox replaces its own user data, with the name and the keys, by a custom one; vendor data is added to it.
     let vendor_data = inputs.seed.vendor_data.as_deref();
     if let Some(text) = vendor_data.filter(|text| is_provision_data(text)) {
@@ -147,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn node_name_from_seed_prefers_provision_config_then_meta_data_then_cloud_config() {
+    fn node_name_from_seed_prefers_provision_config_then_cloud_config_then_meta_data() {
         let seeded = |user_data: &str, host_name: Option<&str>| {
             let seed = Seed {
                 user_data: Some(user_data.to_owned()),
@@ -166,14 +170,17 @@ mod tests {
             named("from-seed", "the seed's user-data")
         );
         assert_eq!(
-            seeded("#cloud-config\nhostname: x\n", meta_data),
+            seeded("#cloud-config\n", meta_data),
             named("from-meta", "the seed's meta-data")
         );
         assert_eq!(
-            seeded("#cloud-config\nhostname: from-cloud\n", None),
+            seeded("#cloud-config\nhostname: from-cloud\n", meta_data),
             named("from-cloud", "the seed's user-data")
         );
-        assert_eq!(seeded("", None), named("from-kernel", "the kernel's command line"));
+        assert_eq!(
+            seeded("", Some(IMAGE_HOST_NAME)),
+            named("from-kernel", "the kernel's command line")
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //!    configuration, and `provision.name`;
 //! 2. files in `/etc/holdfast/provision.d` from `write_files`, or a seed's user data or vendor data, if its first line
 //!    is `#provision`;
-//! 3. `local-hostname` in the seed's metadata, or the host name in its user data;
+//! 3. the host name in the seed's user data, or `local-hostname` in its metadata;
 //! 4. `provision.name=` on the kernel command line, which every user of the host can read.
 //!
 //! cloud-init has applied the rest of the seed before: the network, users and files. The host gets its certificates
@@ -105,6 +105,8 @@ pub(crate) fn run(
         return unconfigured("cluster.mode is not set", output);
     }
     output.progress(&format!("This host is configured by {}", identity.source));
+    cloud_init::wait_for_packages(&inputs.seed, output);
+
     // This image contains the complete configuration of one host. Everything is installed; it only remains to tune and
     // check the host, and start the server.
     let result = if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
@@ -189,7 +191,9 @@ fn become_member(
     spec: &Spec,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if let Some(name) = spec.fixed_name() {
+    if let Some(name) = spec.fixed_name()
+        && !inputs.seed.has("preserve_hostname")
+    {
         set_host_name(name)?;
     }
     match cluster_seed {

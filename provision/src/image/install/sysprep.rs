@@ -23,13 +23,14 @@ const UNIT_DIR: &str = "/usr/lib/systemd/system";
 const CLOUD_INIT: &str = "/usr/bin/cloud-init";
 /// Exists if cloud-init has run.
 const CLOUD_INIT_INSTANCES: &str = "/var/lib/cloud/instances";
-/// Exists if cloud-init has named the guest.
-const CLOUD_INIT_HOST_NAME: &str = "/var/lib/cloud/data/set-hostname";
-/// Settings from the build's seed that `cloud-init clean` keeps: the guest's addresses, and logins with a password.
-const CLOUD_INIT_SETTINGS: [&str; 3] = [
-    "/etc/netplan/50-cloud-init.yaml",
-    "/etc/network/interfaces.d/50-cloud-init",
-    "/etc/ssh/sshd_config.d/50-cloud-init.conf",
+/// Settings from the build's seed that `cloud-init clean` keeps: the guest's addresses, and logins with a password. Each
+/// is a directory, and the start of the names in it.
+const CLOUD_INIT_SETTINGS: [(&str, &str); 5] = [
+    ("/etc/netplan", "50-cloud-init.yaml"),
+    ("/etc/network/interfaces.d", "50-cloud-init"),
+    ("/etc/systemd/network", "10-cloud-init-"),
+    ("/etc/NetworkManager/system-connections", "cloud-init-"),
+    ("/etc/ssh/sshd_config.d", "50-cloud-init.conf"),
 ];
 
 /// Removed from each home directory.
@@ -72,6 +73,7 @@ pub(super) fn generalize_guest(output: &Output) -> Result<(), HostError> {
         .args(stopped.filter(|unit| Path::new(UNIT_DIR).join(unit).exists()))
         .run()?;
     reset_cloud_init()?;
+    reset_host_name()?;
 
     // The host's identity must be set before its server starts.
     Subprocess::new("systemctl")
@@ -135,14 +137,15 @@ fn reset_cloud_init() -> Result<(), HostError> {
     if !Path::new(CLOUD_INIT_INSTANCES).exists() {
         return Ok(());
     }
-    if Path::new(CLOUD_INIT_HOST_NAME).exists() {
-        reset_host_name()?;
-    }
 
     // If cloud-init was removed or disabled since, nothing would configure the network again.
     if has_cloud_init(Path::new("/")) {
-        for path in CLOUD_INIT_SETTINGS {
-            remove(Path::new(path))?;
+        for (dir, prefix) in CLOUD_INIT_SETTINGS {
+            for path in list_dir(Path::new(dir))? {
+                if name_starts_with(&path, prefix) {
+                    remove(&path)?;
+                }
+            }
         }
     }
     if Path::new(CLOUD_INIT).exists() {

@@ -45,6 +45,8 @@ pub(crate) enum InputError {
     NotRegular { path: PathBuf },
     #[error("destination {text:?} must be an absolute path without '..'")]
     Destination { text: String },
+    #[error("{path} cannot be baked, because the build removes all SSH keys; pass keys in a seed")]
+    SshKey { path: String },
     #[error("mode {text:?} is not an octal mode such as \"0640\"")]
     Mode { text: String },
     #[error("{0}: {1}")]
@@ -185,6 +187,11 @@ impl Customization {
         let path = (destination.to_str()).ok_or_else(|| InputError::NotUtf8 {
             path: source.to_owned(),
         })?;
+        let is_in_home = |dir: &Path| dir == Path::new("/root") || dir.parent() == Some(Path::new("/home"));
+        let is_key_dir = |dir: &Path| dir.ends_with(".ssh") && dir.parent().is_some_and(is_in_home);
+        if destination.ancestors().any(is_key_dir) || path.starts_with("/etc/ssh/ssh_host_") {
+            return Err(InputError::SshKey { path: path.to_owned() });
+        }
         match self.files.insert(path.to_owned(), file) {
             None => Ok(()),
             Some(other) => Err(InputError::SameDestination {
