@@ -74,6 +74,7 @@ pub(crate) enum LeafKind {
     /// The hardware is unknown, for example because a guest cannot see what backs its virtual disk.
     Unknown,
     LocalRotational,
+    MemoryCard,
     Remote,
     Memory,
 }
@@ -99,6 +100,7 @@ impl LeafKind {
             LeafKind::LocalEphemeral => "local SSD of a cloud instance",
             LeafKind::Unknown => "virtual or unknown",
             LeafKind::LocalRotational => "rotating disk",
+            LeafKind::MemoryCard => "SD card or eMMC",
             LeafKind::Remote => "remote block device",
             LeafKind::Memory => "memory",
         }
@@ -261,8 +263,13 @@ fn descend(sys: &Path, dir: &Path, stack: &DeviceStack, found: &mut Vec<LeafDevi
     };
     let layer = layer(disk);
     // A multipath device is a single disk in a storage network that is reached over several paths, so it counts as a
-    // leaf.
-    if stack.depth_left == 0 || layer == Some(MULTIPATH) {
+    // leaf. So does DRBD, which lists its local disk, but also waits for the other host.
+    let is_drbd = disk
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .starts_with("drbd");
+    if stack.depth_left == 0 || is_drbd || layer == Some(MULTIPATH) {
         found.push(leaf(disk, layer, stack));
         return;
     }
@@ -347,6 +354,9 @@ fn classify(disk: &Path, name: &str) -> (LeafKind, String) {
     if starts(&["zram", "ram"]) {
         return (LeafKind::Memory, format!("a {name} device"));
     }
+    if starts(&["mmcblk"]) {
+        return (LeafKind::MemoryCard, "on an MMC bus".to_owned());
+    }
     if let Some(file) = read("loop/backing_file") {
         return (LeafKind::Unknown, format!("a loop device over {file}"));
     }
@@ -377,6 +387,12 @@ fn classify(disk: &Path, name: &str) -> (LeafKind, String) {
             "a virtual disk; a guest cannot see what is behind it".to_owned(),
         );
     }
+
+    // Only a disk on a SATA or SAS port describes itself. RAID controllers and USB bridges report a default.
+    let is_direct = path.contains("/ata") || path.contains("/end_device-") || model.starts_with("ATA ");
+    if !is_direct {
+        return (LeafKind::Unknown, format!("not on a SATA or SAS port, model {model:?}"));
+    }
     match read("queue/rotational").as_deref() {
         Some("0") => (LeafKind::LocalSsd, format!("not rotational, model {model:?}")),
         Some("1") => (LeafKind::LocalRotational, format!("rotational, model {model:?}")),
@@ -385,7 +401,10 @@ fn classify(disk: &Path, name: &str) -> (LeafKind, String) {
 }
 
 /// SCSI models of clouds and hypervisors.
-const SCSI_MODELS: [(&str, LeafKind); 9] = [
+const SCSI_MODELS: [(&str, LeafKind); 12] = [
+    ("VBOX", LeafKind::Unknown),
+    ("BHYVE", LeafKind::Unknown),
+    ("Virtual HD", LeafKind::Unknown),
     ("HC Volume", LeafKind::Remote),
     ("DO Volume", LeafKind::Remote),
     ("ORACLE BlockVolume", LeafKind::Remote),
@@ -398,7 +417,9 @@ const SCSI_MODELS: [(&str, LeafKind); 9] = [
 ];
 
 /// NVMe models of clouds and hypervisors. Matched by prefix, so longer names come first.
-const NVME_MODELS: [(&str, LeafKind); 9] = [
+const NVME_MODELS: [(&str, LeafKind); 11] = [
+    ("ORCL-VBOX", LeafKind::Unknown),
+    ("bhyve", LeafKind::Unknown),
     ("Alibaba Cloud Elastic Block Storage", LeafKind::Remote),
     ("VMware", LeafKind::Unknown),
     ("Amazon Elastic Block Store", LeafKind::Remote),
@@ -502,6 +523,28 @@ mod tests {
             check("pci0/host0", "sda", &files, kind);
             check("pci0/virtio0/host0", "sda", &files, kind);
         }
+    }
+
+    #[test]
+    fn rotational_flag_counts_only_for_a_directly_attached_disk() {
+        for (flag, direct) in [("0", LeafKind::LocalSsd), ("1", LeafKind::LocalRotational)] {
+            let model = |model| [("device/model", model), ("queue/rotational", flag)];
+            check("pci0/host0/port-0:0/end_device-0:0", "sda", &model("SAS disk"), direct);
+            check("pci0/host0", "sda", &model("PERC H730P"), LeafKind::Unknown);
+            check("pci0/usb1/host0", "sda", &model("Card Reader"), LeafKind::Unknown);
+            check("pci0/ata1", "sda", &model("VBOX HARDDISK"), LeafKind::Unknown);
+            check("platform/mmc0", "mmcblk0", &model(""), LeafKind::MemoryCard);
+        }
+    }
+
+    #[test]
+    fn drbd_is_remote_although_it_has_a_local_disk() {
+        check(
+            "virtual",
+            "drbd0",
+            &[("slaves/nvme0n1/device/transport", "pcie")],
+            LeafKind::Remote,
+        );
     }
 
     #[test]

@@ -55,7 +55,7 @@ checks! {
         question: "What kind of device holds the data?",
         why: "Every write waits until it is on disk. Network storage adds the network's latency, and its failures become failures of the database.",
         measured: "From the data directory to its file system, its device, and through partitions, LVM, dm-crypt, RAID and loop devices to the physical disks. Each is identified by its bus, its NVMe transport and the disk models that clouds use. The worst disk decides.",
-        threshold: "ok: a local SSD. Warns: a rotating disk. Not determined, never fails: a virtual disk, because a guest cannot see what is behind it. Fails: iSCSI, Fibre Channel, multipath, NVMe over a network, rbd, nbd, drbd, cloud volumes, memory.",
+        threshold: "ok: a local SSD. Warns: a rotating disk, an SD card or eMMC. Not determined, never fails: a virtual disk, or one behind a RAID controller or USB, because the host cannot see what it is. Fails: iSCSI, Fibre Channel, multipath, NVMe over a network, rbd, nbd, drbd, cloud volumes, memory.",
         fix: "Put the data on a local SSD. If only cloud volumes are available, check disk.fsync_p99 and override this check with a reason.",
         source: ETCD_HARDWARE,
     }
@@ -322,11 +322,11 @@ checks! {
     }
     Quota {
         name: "quota",
-        question: "Does the quota fit memory and disk?",
-        why: "A database larger than memory is slow, one larger than half the disk cannot be copied, and one above 16 GiB is not tested, and slow to back up and to send to new members.",
-        measured: "storage.quota against the memory and the size of the data directory's file system.",
-        threshold: "ok: up to 16 GiB. Warns above. Fails above the size of the memory or half the disk.",
-        fix: "Lower storage.quota, or add memory or disk space.",
+        question: "Does the quota fit the disk?",
+        why: "A database larger than half the disk cannot be copied, and one above 16 GiB is not tested, and slow to back up and to send to new members.",
+        measured: "storage.quota against the size of the data directory's file system.",
+        threshold: "ok: up to 16 GiB. Warns above. Fails above half the disk.",
+        fix: "Lower storage.quota, or add disk space.",
         source: ETCD_HARDWARE,
     }
     DataState {

@@ -61,13 +61,14 @@ pub(super) fn device(spec: &Spec, storage: &StorageResult) -> Finding {
         // An ephemeral disk passes this check, because disk.ephemeral separately checks whether the data survives a
         // stop of the instance.
         LeafKind::LocalSsd | LeafKind::LocalEphemeral => (Verdict::Ok, ""),
-        LeafKind::Unknown => (
-            Verdict::Unknown,
-            "rely on disk.fsync_p99; if this is a local SSD, override the check in preflight.skip",
-        ),
+        LeafKind::Unknown => (Verdict::Unknown, "disk.fsync_p99 shows how fast it is"),
         LeafKind::LocalRotational => (
             Verdict::Warn,
             "put the data on an SSD: every write waits for the rotating disk",
+        ),
+        LeafKind::MemoryCard => (
+            Verdict::Warn,
+            "put the data on an SSD: constant writes wear a memory card out",
         ),
         LeafKind::Remote if spec.accepts_network_storage => (
             Verdict::Skip,

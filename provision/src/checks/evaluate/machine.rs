@@ -189,15 +189,10 @@ pub(super) fn ports(measured: &Measurements) -> Finding {
 
 pub(super) fn quota(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::Quota;
-    let threshold = "at most 16 GiB, the size of memory, and half the disk";
+    let threshold = "at most 16 GiB, and half the disk";
     let quota = spec.quota;
     let disk = measured.space.as_ref().ok().map(|space| space.total);
-    let (verdict, advice) = if measured.machine.memory.is_some_and(|memory| quota > memory) {
-        (
-            Verdict::Fail,
-            "lower storage.quota below the size of memory: otherwise reads wait for the disk",
-        )
-    } else if disk.is_some_and(|disk| quota.bytes() > disk.bytes() / 2) {
+    let (verdict, advice) = if disk.is_some_and(|disk| quota.bytes() > disk.bytes() / 2) {
         (
             Verdict::Fail,
             "lower storage.quota below half the disk: a copy of the database must fit on it",

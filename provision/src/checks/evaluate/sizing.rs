@@ -92,7 +92,13 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
         (None, None) => "; the load is unknown".to_owned(),
     };
     let is_small = wanted.is_some() && supported < wanted;
-    let verdict = if is_small { Verdict::Warn } else { Verdict::Ok };
+    let verdict = if is_small {
+        Verdict::Warn
+    } else if supported.is_none() {
+        Verdict::Unknown
+    } else {
+        Verdict::Ok
+    };
     let advice = wanted
         .filter(|_| is_small)
         .and_then(|wanted| CLASSES.iter().find(|class| class.class == wanted))
@@ -174,7 +180,7 @@ mod tests {
     #[test]
     fn undersized_machine_warns() {
         let id = CheckId::SystemSizing;
-        check(id, Verdict::Ok, machine(1, 1, 100, None));
+        check(id, Verdict::Unknown, machine(1, 1, 100, None));
         check(id, Verdict::Ok, machine(2, 8, 151, load(10, 10.0, 10)));
         check(id, Verdict::Warn, machine(1, 8, 151, load(10, 10.0, 10)));
         check(id, Verdict::Warn, machine(2, 8, 151, load(101, 10.0, 10)));

@@ -347,7 +347,7 @@ fn space_and_memory_thresholds_scale_with_quota() {
 }
 
 #[test]
-fn quota_warns_above_8_gib_and_fails_if_too_large_for_memory_or_disk() {
+fn quota_warns_above_16_gib_and_fails_if_too_large_for_the_disk() {
     let id = CheckId::Quota;
     let quota = |text: &str| format!("[storage]\nquota = \"{text}\"\n");
     let with = |gib: u64| {
@@ -357,10 +357,20 @@ fn quota_warns_above_8_gib_and_fails_if_too_large_for_memory_or_disk() {
     };
     check_with(&quota("16GiB"), id, Verdict::Ok, with(64));
     check_with(&quota("17GiB"), id, Verdict::Warn, with(64));
-    check_with(&quota("9GiB"), id, Verdict::Fail, with(8));
     check_with(&quota("51GiB"), id, Verdict::Fail, with(64));
     check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Warn, with(17));
     check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Ok, with(18));
+}
+
+#[test]
+fn defaults_pass_on_a_machine_with_2_gib() {
+    let mut measured = healthy_host();
+    measured.machine.memory = Some(ByteSize::from_mib(1_930));
+    let findings = evaluate(&Spec::defaults(Profile::Prod), &measured);
+    assert!(
+        findings.iter().all(|finding| finding.verdict != Verdict::Fail),
+        "{findings:?}"
+    );
 }
 
 #[test]
