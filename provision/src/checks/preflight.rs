@@ -79,7 +79,9 @@ fn are_disk_probes_overridden(spec: &Spec) -> bool {
 
 /// Runs the checks before a server's first start, and prints the error if one fails.
 pub(crate) fn passes(spec: &Spec, output: &Output) -> Result<bool, CommandError> {
-    output.progress("Checking this host (the disk probe takes up to ten seconds)");
+    if !output.is_brief() {
+        output.progress("Checking this host (the disk probe takes up to ten seconds)");
+    }
     if !has_failed(&findings(spec, output)?) {
         return Ok(true);
     }
@@ -109,7 +111,7 @@ pub(crate) fn findings_and_fixes(
         findings = checks::evaluate(spec, &measured);
     }
     checks::print(&findings, spec.profile, output);
-    if options.fix == FixMode::No && !fixes.is_empty() {
+    if options.fix == FixMode::No && !fixes.is_empty() && !output.is_brief() {
         output.line(&format!(
             "{} of these can be fixed automatically, and undone. Next: provision check --fix --plan",
             fixes.len()
@@ -122,6 +124,7 @@ pub(crate) fn findings_and_fixes(
             BaselineChoice::Keep
         };
         match checks::save_report(&findings, spec.profile, keep_baseline) {
+            Ok(_) if output.is_brief() => {}
             Ok(path) => output.line(&format!("Report saved as {}", path.display())),
             // A failure to save the report is not fatal. The findings were printed, and they already report a full or
             // read-only disk.

@@ -8,17 +8,25 @@ use serde_json::{Value, json};
 use super::finding::{Finding, Verdict};
 use crate::config::Profile;
 use crate::host::{HostError, Ownership, file_error, replace_file};
-use crate::output::Output;
+use crate::output::{BRIEF_DETAIL_WIDTH, Output, StepStatus, wrap_text};
 use crate::{clock, paths};
 
 /// Number of reports that are kept; they show how the disk behaved some months ago.
 const REPORTS_MAX: usize = 20;
 /// The first report, which is never deleted.
 const BASELINE: &str = "baseline.json";
+/// The lines of a terminal that a brief `bootstrap` has left for the warnings of the checks.
+const BRIEF_WARNING_LINES: usize = 12;
 
 /// Prints the findings in the order of the checks.
 pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
-    for finding in findings {
+    let has_failed = super::preflight::has_failed(findings);
+    if output.is_brief() && !has_failed {
+        return print_brief(findings, output);
+    }
+
+    let is_shown = |finding: &&Finding| !output.is_brief() || finding.verdict == Verdict::Fail;
+    for finding in findings.iter().filter(is_shown) {
         output.event(finding.to_json());
         let (word, colour) = match finding.verdict {
             Verdict::Ok => ("ok", "32"),
@@ -46,6 +54,30 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
         count(Verdict::Skip),
         count(Verdict::Unknown),
     ));
+}
+
+/// Prints the totals and the warnings of a host that has passed.
+fn print_brief(findings: &[Finding], output: &Output) {
+    let with = |verdict| findings.iter().filter(move |finding| finding.verdict == verdict);
+    let [ok, warn, skip, unknown] =
+        [Verdict::Ok, Verdict::Warn, Verdict::Skip, Verdict::Unknown].map(|verdict| with(verdict).count());
+    let totals = format!("{ok} ok, {warn} warn, {skip} skipped, {unknown} not determined");
+    output.log(StepStatus::Ok, "check", &totals, Value::Null);
+
+    // Each warning gets the most detailed form that fits its share of the screen.
+    for finding in with(Verdict::Warn) {
+        let value = finding.value.split(" (").next().unwrap_or_default();
+        let shortest = format!("{}: {value}", finding.id.name());
+        let remedy = [", or run: ", "; ", " (", ", so "]
+            .iter()
+            .fold(finding.advice.as_str(), |text, end| {
+                text.split(end).next().unwrap_or(text)
+            });
+        let fits = |text: &String| wrap_text(text, BRIEF_DETAIL_WIDTH).len() <= BRIEF_WARNING_LINES / warn;
+        let longer = [&finding.advice, remedy].map(|advice| format!("{shortest}; {advice}"));
+        let text = longer.into_iter().find(fits).unwrap_or(shortest);
+        output.log(StepStatus::Warning, "check", &text, Value::Null);
+    }
 }
 
 /// Selects the baseline, which is the report that later reports are compared with.

@@ -16,6 +16,7 @@ use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
+use crate::setup::phase_summary::PhaseSummary;
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
 use crate::setup::{
     drop_ins, final_steps, hidden_files, lowered_quota, retention, sandbox, schedules, store, unit_overrides,
@@ -279,7 +280,11 @@ pub(crate) fn execute_plan(prepared: &mut PreparedTarget, plan: &Plan, output: &
         .map(|member| peer_address(spec, member.peer.clone()))
         .collect();
     prepared.host.enable_progress(output, others);
+    let mut summary = PhaseSummary::new(&plan.steps);
     let mut report = |executed: &ExecutedStep<'_>| {
+        if output.is_brief() && summary.record(executed, output) {
+            return;
+        }
         output.step(&StepLine {
             status: if executed.failed {
                 StepStatus::Failed

@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use clap::error::ErrorKind as Usage;
@@ -22,6 +22,9 @@ const JSON_VERSION: u32 = 1;
 
 /// If this variable is set, progress is printed to stderr even with `--json`. `provision deploy` relays it.
 pub const PROGRESS_VARIABLE: &str = "PROVISION_PROGRESS";
+
+/// The columns that a step's text has on a terminal of 80 columns.
+pub const BRIEF_DETAIL_WIDTH: usize = 58;
 
 /// How a step ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +100,8 @@ pub struct Output {
     /// The first error while writing to stdout.
     write_error: Arc<OnceLock<io::Error>>,
     has_pending_steps: Arc<AtomicBool>,
+    /// In brief output: the lines of the warnings, which are printed last so that they stay on the screen.
+    deferred_warnings: Option<Arc<Mutex<Vec<String>>>>,
 }
 
 impl Output {
@@ -121,6 +126,28 @@ impl Output {
             stderr_is_journal: is_journal(&io::stderr()),
             write_error: Arc::default(),
             has_pending_steps: Arc::default(),
+            deferred_warnings: None,
+        }
+    }
+
+    /// The same output in brief form. The caller must end it with [`Output::print_deferred_warnings`].
+    pub fn brief(&self) -> Output {
+        Output {
+            deferred_warnings: Some(Arc::default()),
+            ..self.clone()
+        }
+    }
+
+    /// Whether a command should print a line for each phase, instead of one for each step.
+    pub fn is_brief(&self) -> bool {
+        self.deferred_warnings.is_some()
+    }
+
+    pub fn print_deferred_warnings(&self) {
+        if let Some(deferred) = &self.deferred_warnings {
+            for line in deferred.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+                self.stdout(&line);
+            }
         }
     }
 
@@ -175,6 +202,15 @@ impl Output {
             }
             merge(&mut event, &line.facts);
             self.event(event);
+            return;
+        }
+        if let Some(deferred) = &self.deferred_warnings
+            && line.status == StepStatus::Warning
+        {
+            let line_break = format!("\n{}", " ".repeat(80 - BRIEF_DETAIL_WIDTH));
+            let detail = wrap_text(line.detail, BRIEF_DETAIL_WIDTH).join(&line_break);
+            let text = self.format_step(Some(line.status), line.phase, &detail, None);
+            deferred.lock().unwrap_or_else(PoisonError::into_inner).push(text);
             return;
         }
         let text = self.format_step(Some(line.status), line.phase, line.detail, line.elapsed);

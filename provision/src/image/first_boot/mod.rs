@@ -223,6 +223,7 @@ fn become_member(
         }
         _ => {
             let arguments = BootstrapArguments {
+                verbose: true,
                 plan: false,
                 overwrite_drift: false,
                 wait: BOOTSTRAP_TIMEOUT,

@@ -298,6 +298,7 @@ pub(crate) fn describe_rebuild(decision: &Decision) -> String {
 /// Starts the timers and the archiver, and records the membership. No failing check may hold up a recovery.
 fn start_other_units(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
     let arguments = BootstrapArguments {
+        verbose: true,
         plan: false,
         overwrite_drift: false,
         wait: WAIT,

@@ -19,7 +19,7 @@ use crate::pki::commands::token;
 use crate::pki::{self, CertDir};
 use crate::setup::execute::record_cluster;
 use crate::setup::plan::{FinalStep, Goal, Plan};
-use crate::setup::rolling_apply::{self, PlanRequest, RestartPolicy};
+use crate::setup::rolling_apply::{self, PlanRequest, ReadyPlan, RestartPolicy};
 use crate::setup::{final_steps, planning, store, wait_for_members};
 
 #[derive(Debug, Args)]
@@ -36,6 +36,9 @@ pub(crate) struct BootstrapArguments {
     /// Start with an empty store, although this host has had data; NAME is the cluster's name (cluster.token)
     #[arg(long, value_name = "NAME")]
     pub(crate) recreate: Option<String>,
+    /// On a terminal, print every check and step, as in a log
+    #[arg(long)]
+    pub(crate) verbose: bool,
     /// Skip the checks of this host, which provision deploy has just run
     #[arg(long, hide = true)]
     pub(crate) checked: bool,
@@ -45,6 +48,13 @@ pub(crate) struct BootstrapArguments {
     /// A recovery prints its own result.
     #[arg(skip)]
     pub(crate) is_recovery: bool,
+}
+
+impl BootstrapArguments {
+    /// `deploy` asks the bucket itself.
+    fn asks_bucket(&self) -> bool {
+        self.recreate.is_none() && !self.checked
+    }
 }
 
 /// On a host from an image, this also takes the place of a first boot that has not made the host a member.
@@ -62,14 +72,12 @@ pub(crate) fn run(
     let next = request
         .command(global)
         .args(recreate.map(|name| format!("--recreate={name}")));
-    // `deploy` asks the bucket itself.
-    let asks_bucket = recreate.is_none() && !arguments.checked;
     if arguments.plan {
         let (prepared, plan) = request.plan(global)?;
         show_notes(&prepared, output);
         if plan.conflicts.is_empty() {
             store::check_start(&prepared, recreate)?;
-            if asks_bucket && !is_data_disk_unmounted(&prepared.configuration.spec) {
+            if arguments.asks_bucket() && !is_data_disk_unmounted(&prepared.configuration.spec) {
                 store::check_bucket(&prepared, output)?;
             }
         }
@@ -80,17 +88,40 @@ pub(crate) fn run(
     let policy = RestartPolicy::InTurn(arguments.wait.as_duration());
     let mut ready = rolling_apply::prepare_plan(global, policy, request, output)?;
     require_binary(&ready.prepared)?;
-    show_notes(&ready.prepared, output);
     if !ready.plan.conflicts.is_empty() {
+        show_notes(&ready.prepared, output);
         return Ok(planning::show(&ready.plan, output, &next));
     }
-    rolling_apply::refuse_taken_port(&ready)?;
+
+    let is_brief = output.is_interactive() && !arguments.verbose;
+    let output = &if is_brief { output.brief() } else { output.clone() };
+    show_notes(&ready.prepared, output);
+    let result = check_and_execute(&mut ready, arguments, output);
+    output.print_deferred_warnings();
+
+    let Some(status) = result? else {
+        return Ok(Exit::CheckFailed);
+    };
+    if !arguments.is_recovery {
+        show_result(&ready.prepared.configuration.spec, &ready.plan, &status, output);
+    }
+    Ok(Exit::Done)
+}
+
+/// Returns the status of the serving member, or `None` if the host has failed a check.
+fn check_and_execute(
+    ready: &mut ReadyPlan,
+    arguments: &BootstrapArguments,
+    output: &Output,
+) -> Result<Option<client::MemberStatus>, CommandError> {
+    let recreate = arguments.recreate.as_deref();
+    rolling_apply::refuse_taken_port(ready)?;
 
     // The checks measure the data disk, so it is mounted first. Only then is it known whether that disk has the store.
     store::check_start(&ready.prepared, recreate)?;
     ready.mount_disk(output)?;
     store::check_start(&ready.prepared, recreate)?;
-    if asks_bucket {
+    if arguments.asks_bucket() {
         store::check_bucket(&ready.prepared, output)?;
     }
 
@@ -100,7 +131,7 @@ pub(crate) fn run(
             && needs_check(&ready.prepared, &ready.plan)
             && !preflight::passes(&ready.prepared.configuration.spec, output)?
         {
-            return Ok(Exit::CheckFailed);
+            return Ok(None);
         }
         if must_bootstrap {
             let prepared = &mut ready.prepared;
@@ -125,11 +156,7 @@ pub(crate) fn run(
             .final_steps
             .retain(|step| *step != FinalStep::FinishFirstBoot);
     }
-    let status = verify_serving(&mut ready.prepared, &ready.plan, output)?;
-    if !arguments.is_recovery {
-        show_result(&ready.prepared.configuration.spec, &ready.plan, &status, output);
-    }
-    Ok(Exit::Done)
+    verify_serving(&mut ready.prepared, &ready.plan, output).map(Some)
 }
 
 /// A change of settings on a serving host is the same as `apply`, and probes no disk.
@@ -277,15 +304,22 @@ fn show_result(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, 
             pluralize(plan.step_count(), "step")
         ));
     }
-    output.line(&format!(
-        "  member {} of cluster {}, etcd {} at {url}, revision {}",
-        status.member_id, status.cluster_id, status.version, status.revision
-    ));
+    if !output.is_brief() {
+        output.line(&format!(
+            "  member {} of cluster {}, etcd {} at {url}, revision {}",
+            status.member_id, status.cluster_id, status.version, status.revision
+        ));
+    }
     output.line(&format!(
         "  data in {}, configuration in {}",
         spec.data_dir,
         paths::CONFIG_FILE
     ));
-    output.line("Next: provision status");
+    let details = if output.is_brief() {
+        "; for the details of the checks: provision check"
+    } else {
+        ""
+    };
+    output.line(&format!("Next: provision status{details}"));
     output.line(&client_usage_hint(spec));
 }
