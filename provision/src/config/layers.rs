@@ -23,6 +23,8 @@ pub(crate) struct Origin {
     pub(crate) layer: String,
     /// The value in TOML notation.
     pub(crate) value: String,
+    /// The earlier files that set the same key, each with its value.
+    pub(crate) overridden: Vec<(String, String)>,
 }
 
 /// Parses and merges `layers`. `profile` overrides the profile that the files specify.
@@ -56,6 +58,19 @@ pub(crate) fn parse_layers(
             .collect(),
     })?;
     Ok((spec, origins))
+}
+
+/// The values that one file sets, by their whole keys; none if it is not TOML.
+pub(crate) fn values_of(text: &str) -> BTreeMap<String, String> {
+    let mut origins = BTreeMap::new();
+    merge(
+        &mut Table::new(),
+        text.parse().unwrap_or_default(),
+        "",
+        "",
+        &mut origins,
+    );
+    origins.into_iter().map(|(key, origin)| (key, origin.value)).collect()
 }
 
 /// The merged settings of `layers`, which [`parse_layers`] has accepted. Each is a line with its whole key, so that a line
@@ -101,9 +116,15 @@ fn merge(into: &mut Table, from: Table, above: &str, layer: &str, origins: &mut 
                 into.insert(key, Value::Table(fresh));
             }
             (_, value) => {
+                let mut overridden = Vec::new();
+                if let Some(earlier) = origins.remove(&path) {
+                    overridden = earlier.overridden;
+                    overridden.push((earlier.layer, earlier.value));
+                }
                 let origin = Origin {
                     layer: layer.to_owned(),
                     value: value.to_string(),
+                    overridden,
                 };
                 origins.insert(path, origin);
                 into.insert(key, value);

@@ -50,7 +50,7 @@ pub(crate) use day::Day;
 pub(crate) use defrag::Defrag;
 pub(crate) use etcd_types::{ClusterId, MemberId};
 pub(crate) use ids::{IncarnationId, StoragePrefix};
-pub(crate) use layers::{Layer, Origin, flatten_layers, parse_layers};
+pub(crate) use layers::{Layer, Origin, flatten_layers, parse_layers, values_of};
 pub(crate) use limits::REQUEST_MAX;
 pub(crate) use listen::AdvertisedUrl;
 pub(crate) use load::{

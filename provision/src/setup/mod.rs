@@ -14,6 +14,7 @@ pub(crate) mod first_boot_state;
 mod hidden_files;
 mod lowered_quota;
 pub(crate) mod membership;
+mod overridden_edits;
 mod phase_summary;
 pub(crate) mod plan;
 pub(crate) mod planning;

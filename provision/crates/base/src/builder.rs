@@ -283,6 +283,10 @@ pub enum AcceleratorChoice {
     Tcg,
 }
 
+/// The warning about an image whose server listens only on loopback.
+pub const CLOSED_CLIENT_PORT: &str = "other machines cannot reach the hosts of this image, because listen.client is on loopback. \
+    An image's provision.toml replaces its parent's, so repeat the parent's [listen] in it";
+
 /// The minimum memory of a guest. A guest with less memory does not boot.
 const MEMORY_MIB_MIN: i64 = 256;
 

@@ -116,3 +116,5 @@ pub const ADOPTED_FILE: &str = "/var/lib/provision/adopted.json";
 
 /// The service user and its group.
 pub const SERVICE_ACCOUNT: &str = "holdfast";
+/// The main configuration file as an image had it, by which later edits are recognised.
+pub const BAKED_CONFIG: &str = "/usr/lib/holdfast/baked.toml";

@@ -4,6 +4,7 @@
 //! this module reads and writes files itself. No unit is needed before the next boot.
 
 mod base_warnings;
+mod commented_config;
 mod image_files;
 mod refusal;
 mod sysprep;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use nix::sys::stat::{Mode, umask};
+use provision_base::builder::CLOSED_CLIENT_PORT;
 use provision_base::config_file;
 use provision_base::subprocess::Subprocess;
 use serde_json::json;
@@ -118,11 +120,23 @@ pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit,
     let name = arguments.image_name();
     image_files::install(output)?;
     image_files::write_release(&name)?;
-    write(paths::CONFIG_FILE, &candidate.configuration.text, 0o640)?;
+    let commented = commented_config::with_settings(&candidate.configuration.text)?;
+    write(paths::CONFIG_FILE, &commented, 0o640)?;
+    write(paths::BAKED_CONFIG, &candidate.configuration.text, 0o600)?;
     let mut prepared = prepare(&tree, WhenMissing::Refuse)?;
     planning::show_warnings(&prepared, output);
     planning::apply(&mut prepared, Goal::Configured, output)?;
 
+    if prepared
+        .configuration
+        .spec
+        .listen
+        .client
+        .iter()
+        .all(config::HttpUrl::is_loopback)
+    {
+        output.log(StepStatus::Warning, PHASE, CLOSED_CLIENT_PORT, json!({}));
+    }
     for warning in base_warnings::find(Path::new("/")) {
         output.log(StepStatus::Warning, "base", &warning, json!({}));
     }

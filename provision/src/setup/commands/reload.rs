@@ -23,7 +23,7 @@ use crate::output::Output;
 use crate::paths::RELOAD_MARKER;
 use crate::setup::execute::ApplyError;
 use crate::setup::plan::{Goal, Plan};
-use crate::setup::{planning, reload};
+use crate::setup::{overridden_edits, planning, reload};
 
 /// How long the completion waits for another command, such as an upgrade with its trial.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -100,7 +100,13 @@ fn execute(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Resul
         output.progress(&missing);
     }
     output.result(json!({ "changed": plan.step_count() }));
-    output.line(&format!("Reloaded: {} done.", pluralize(plan.step_count(), "step")));
+
+    // `systemctl status` shows only the last lines of the journal.
+    let mut text = format!("Reloaded: {} done.", pluralize(plan.step_count(), "step"));
+    for edit in overridden_edits::find(prepared) {
+        text += &format!(" Another file overrides {}; see: provision plan.", edit.key);
+    }
+    output.line(&text);
     Ok(Exit::Done)
 }
 

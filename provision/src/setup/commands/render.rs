@@ -34,7 +34,7 @@ pub(crate) fn run(
         output.progress(&format!("warning: {note}"));
     }
     if arguments.show_origin {
-        for (key, Origin { layer, value }) in &configuration.origins {
+        for (key, Origin { layer, value, .. }) in &configuration.origins {
             output.step(&StepLine {
                 status: StepStatus::Ok,
                 phase: "config",

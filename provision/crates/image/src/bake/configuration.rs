@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use provision_base::paths::{CONFIG_FILE, CONFIG_LAYERS, IMAGE_LAYERS};
+use provision_base::builder::CLOSED_CLIENT_PORT;
+use provision_base::paths::{CONFIG_FILE, CONFIG_LAYERS, ENVIRONMENT_FILE, IMAGE_LAYERS};
+use provision_base::progress::warn;
 use provision_base::subprocess::Subprocess;
 
 use crate::description::ImageDescription;
@@ -41,6 +43,10 @@ pub(crate) fn check_configuration(
             .arg(dir.join("root"));
         let rendered = render.arg("--out").arg(dir.join("out")).run_unchecked()?;
         if rendered.status.success() {
+            let environment = dir.join("out").join(ENVIRONMENT_FILE.trim_start_matches('/'));
+            if listens_only_on_loopback(&fs::read_to_string(&environment).map_err(file_error("read", &environment))?) {
+                warn("bake", format!("{}: {CLOSED_CLIENT_PORT}", config.display()));
+            }
             return Ok(());
         }
         let mut message = rendered.message();
@@ -50,6 +56,19 @@ pub(crate) fn check_configuration(
         let message = message.strip_prefix("error: ").unwrap_or(&message);
         Err(ImageError::description("invalid configuration", message))
     })
+}
+
+/// `environment` is the server's rendered environment file.
+fn listens_only_on_loopback(environment: &str) -> bool {
+    let is_loopback = |url: &str| {
+        ["//127.", "//[::1]:", "//localhost:"]
+            .iter()
+            .any(|host| url.contains(host))
+    };
+    let urls = environment
+        .lines()
+        .find_map(|line| line.strip_prefix("ETCD_LISTEN_CLIENT_URLS="));
+    urls.is_some_and(|urls| urls.split(',').all(is_loopback))
 }
 
 fn in_scratch_dir(work: impl FnOnce(&Path) -> Result<(), ImageError>) -> Result<(), ImageError> {
