@@ -1,8 +1,8 @@
 # provision image inputs     # in a checkout: make image-inputs
-# packer init packer/image
+# packer init packer/image   # not with Packer 1.6
 # packer build packer/image  # or: packer build -var image=cluster packer/image
 #
-# The template is one file, so that Packer 1.6 can run it without plugins.pkr.hcl.
+# Packer 1.6 rejects `required_plugins`, so the first command writes that block into a second file for later versions.
 
 source "qemu" "debian" {
   iso_url          = local.base_image

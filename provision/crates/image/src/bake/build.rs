@@ -117,6 +117,7 @@ pub(crate) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
 
 fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     template::migrate(&plan.template)?;
+    template::fit_to_packer(&plan.template, packer::version().ok())?;
     let out = absolute(&plan.out)?;
     let dir = out.join("bake");
     create_dir_for_caller(&dir)?;
@@ -208,14 +209,13 @@ fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
 fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
     let name = &plan.description.name;
     let image = absolute(&plan.description.dir)?;
-    let source = template::source_for(&plan.template, packer::version()?)?;
     let mut packer = packer::command().args(["build", "-color=false"]);
     let run = |packer: Subprocess, variables: &[(&str, &Path)]| {
         let variables = variables.iter();
         packer
             .args(variables.map(|(variable, value)| format!("-var={variable}={}", value.display())))
             .arg(format!("-var=image_name={name}"))
-            .arg(&source)
+            .arg(&plan.template)
             .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
             .log(&inputs.dir.join("packer.log"))
             .timeout(PACKER_TIMEOUT)

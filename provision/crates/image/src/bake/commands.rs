@@ -13,8 +13,8 @@ use provision_base::output::{Output, print_stderr};
 
 use crate::artifacts::manifest::ImageFormat;
 use crate::bake::build::{self, BakePlan};
-use crate::bake::packer::FinishOptions;
-use crate::bake::template::MAIN_FILE;
+use crate::bake::packer::{self, FinishOptions};
+use crate::bake::template::has_init;
 use crate::description::built_in;
 use crate::description::lookup::{built_in_store, read_description, released_images};
 use crate::support::error::{ImageError, file_error};
@@ -45,13 +45,13 @@ pub(crate) fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), 
     output.line(&dir.display().to_string());
     output.result(json!({ "folder": dir }));
 
-    let init = shell_command!["packer", "init", template.display()];
-    let build = packer_build(relative(&dir), &arguments.image, template);
-    let main_file = template.join(MAIN_FILE);
-    print_stderr(&format!("The inputs are ready. Next:\n  {init}\n  {build}"));
+    print_stderr("The inputs are ready. Next:");
+    if has_init(packer::version().ok()) {
+        print_stderr(&format!("  {}", shell_command!["packer", "init", template.display()]));
+    }
     print_stderr(&format!(
-        "Packer 1.6 needs no init, and takes the file {}.",
-        main_file.display()
+        "  {}",
+        packer_build(relative(&dir), &arguments.image, template)
     ));
     Ok(())
 }

@@ -4,21 +4,32 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use provision_base::hint::Hint;
-use provision_base::progress::note;
+use provision_base::progress::{note, warn};
 use provision_base::shell_command;
 
-use crate::description::built_in;
+use crate::description::built_in::{self, GENERATED_FILE};
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 
-pub(super) const MAIN_FILE: &str = "build.pkr.hcl";
-const PLUGINS_FILE: &str = "plugins.pkr.hcl";
-/// The first Packer that accepts [`PLUGINS_FILE`].
+/// The first Packer that accepts [`PLUGIN_BLOCK`]. Earlier ones have the QEMU builder built in.
 const FIRST_WITH_PLUGINS: (u32, u32) = (1, 7);
+const PLUGIN_BLOCK: &str = r#"# Written by `provision image inputs`, for `packer init`.
+packer {
+  required_plugins { # With Packer 1.6, prepare the inputs again, which removes this file.
+    qemu = {
+      source  = "github.com/hashicorp/qemu"
+      version = ">= 1.0.9"
+    }
+  }
+}
+"#;
 
-/// Release 0.2.0 generated this file. Packer refuses a second declaration of a plugin.
-const GENERATED_FILE: &str = "plugins.generated.pkr.hcl";
+/// The name and the SHA-256 of the file in which release 0.3.0 exported that block.
+const PLUGINS_OF_0_3_0: (&str, &str) = (
+    "plugins.pkr.hcl",
+    "8c2df98b3728274f005869fb80748b93992358d73b9bbbb9c22f5be248709516",
+);
 /// The template of release 0.2.0 passes this argument to a wrapper around QEMU, which no longer exists.
 const WRAPPER_ARGUMENT: &str = "-holdfast-bake";
 /// The SHA-256 of that template's [`text`].
@@ -42,24 +53,37 @@ pub(super) fn text(template: &Path) -> Result<String, ImageError> {
     Ok(text)
 }
 
-/// What this version of Packer takes as its template: the directory, or for Packer 1.6 the main file.
-pub(super) fn source_for(template: &Path, packer: (u32, u32)) -> Result<PathBuf, ImageError> {
-    if packer >= FIRST_WITH_PLUGINS || !template.join(PLUGINS_FILE).exists() {
-        return Ok(template.to_owned());
+/// Whether this version of Packer has `packer init`. One that is not installed yet counts as a current one.
+pub(super) fn has_init(packer: Option<(u32, u32)>) -> bool {
+    packer.is_none_or(|version| version >= FIRST_WITH_PLUGINS)
+}
+
+/// Declares the QEMU plugin in the template if this version of Packer accepts that, and removes the declaration otherwise.
+pub(super) fn fit_to_packer(template: &Path, packer: Option<(u32, u32)>) -> Result<(), ImageError> {
+    let exported = template.join(PLUGINS_OF_0_3_0.0);
+    if !has_init(packer) && digest::of_file(&exported).is_ok_and(|found| found == PLUGINS_OF_0_3_0.1) {
+        remove(&exported)?;
     }
 
-    // The image would silently lack what a further file adds.
-    let is_ignored = |path: &PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        name.contains(".pkr") && ![MAIN_FILE, PLUGINS_FILE].contains(&&*name)
-    };
-    match files(template)?.into_iter().find(is_ignored) {
-        Some(path) => Err(
-            ImageError::invalid(&path, format!("Packer 1.6 can read only {MAIN_FILE} here"))
-                .hint(Hint::text(format!("use a current Packer, or remove {PLUGINS_FILE}"))),
-        ),
-        None => Ok(template.join(MAIN_FILE)),
+    // Packer refuses a second declaration of a plugin.
+    let generated = template.join(GENERATED_FILE);
+    if !has_init(packer) || text(template)?.contains("/qemu\"") {
+        return if generated.exists() { remove(&generated) } else { Ok(()) };
     }
+
+    // A template in a read-only directory still works once the plugin is installed.
+    if !generated.exists()
+        && let Err(error) = fs::write(&generated, PLUGIN_BLOCK)
+    {
+        warn(
+            "inputs",
+            format!(
+                "`packer init` needs {}, which cannot be written: {error}",
+                generated.display()
+            ),
+        );
+    }
+    Ok(())
 }
 
 /// Replaces an unchanged template of release 0.2.0, which `provision image inputs` has left in the current directory.
@@ -86,24 +110,30 @@ pub(super) fn migrate(template: &Path) -> Result<(), ImageError> {
             ),
         );
     }
-
-    let generated = template.join(GENERATED_FILE);
-    if generated.exists() { remove(&generated) } else { Ok(()) }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const MAIN_FILE: &str = "build.pkr.hcl";
+
     #[test]
-    fn packer_1_6_gets_the_main_file_unless_it_would_miss_another() {
+    fn plugin_is_declared_once_unless_packer_is_too_old() {
         let dir = tempfile::tempdir().unwrap();
         built_in::write_template(dir.path()).unwrap();
-        assert_eq!(source_for(dir.path(), (1, 6)).unwrap(), dir.path().join(MAIN_FILE));
+        let is_generated = |packer| {
+            fit_to_packer(dir.path(), packer).unwrap();
+            dir.path().join(GENERATED_FILE).exists()
+        };
+        assert_eq!(
+            [None, Some((1, 6)), Some((1, 15))].map(is_generated),
+            [true, false, true]
+        );
 
-        fs::write(dir.path().join("site.auto.pkrvars.hcl"), "").unwrap();
-        assert!(source_for(dir.path(), (1, 6)).is_err());
-        assert_eq!(source_for(dir.path(), (1, 15)).unwrap(), dir.path());
+        fs::write(dir.path().join("own.pkr.hcl"), PLUGIN_BLOCK).unwrap();
+        assert!(!is_generated(Some((1, 15))));
     }
 
     #[test]

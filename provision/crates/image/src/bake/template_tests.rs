@@ -169,9 +169,7 @@ fn image_template_finds_its_inputs_from_any_directory() {
     fs::create_dir_all(top.path().join("target/images")).expect("it can be made");
     std::os::unix::fs::symlink(inputs.dir.path(), top.path().join("target/images/bake")).expect("it can be made");
 
-    let validate = packer::command()
-        .arg("validate")
-        .arg(top.path().join("packer/image/build.pkr.hcl"));
+    let validate = packer::command().arg("validate").arg(top.path().join("packer/image"));
     validate.run().expect("the template is valid");
 }
 

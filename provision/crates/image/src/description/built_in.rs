@@ -12,6 +12,9 @@ use crate::support::remove::remove;
 static IMAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../images");
 static PACKER: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../packer");
 
+/// The declaration of Packer's plugin. It depends on the installed Packer, so the copy in a checkout is never exported.
+pub(crate) const GENERATED_FILE: &str = "plugins.generated.pkr.hcl";
+
 /// Returns `named` if it exists. Otherwise extracts the built-in directory of that name below `store` and returns its
 /// path.
 pub(crate) fn resolve_dir(named: &Path, store: &Path) -> Result<PathBuf, ImageError> {
@@ -73,7 +76,9 @@ fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
             .into_iter()
             .map(move |(path, content)| (Path::new(name).join(path), content))
     };
-    of("images", &IMAGES).chain(of("packer", &PACKER))
+    of("images", &IMAGES)
+        .chain(of("packer", &PACKER))
+        .filter(|(path, _)| !path.ends_with(GENERATED_FILE))
 }
 
 fn files_below(dir: &'static Dir<'static>) -> Vec<(&'static Path, &'static [u8])> {
