@@ -51,7 +51,7 @@ comma := ,
 ARTIFACTS := $(CARGO_TARGET_DIR)/test-artifacts.json
 RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(filter yes,$(LIST)),--list)
 # MINUTES counts from here, so that it includes the compiler.
-STARTED := $(shell date --utc +%FT%TZ)
+STARTED := $(shell date -u +%FT%TZ)
 # SIGN=KEY signs images with an OpenSSH key.
 # FORMATS=raw,vmdk,vhdx writes them in these formats too.
 BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
@@ -79,12 +79,12 @@ BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
 ##@ Main targets
 
 .PHONY: run
-run: ## Start a development member with etcd's defaults
+run: compiler ## Start a development member with etcd's defaults
 	$(if $(WITH_PGO),packaging/tools/build-server,$(CARGO_BUILD_$(QUICK_BUILD)) --bin holdfast)
 	$(CARGO_TARGET_DIR)/$(QUICK_BUILD)/holdfast
 
 .PHONY: release
-release: ## Build the release binaries: target/release
+release: compiler ## Build the release binaries: target/release
 	$(CARGO_BUILD_release) $(if $(WITH_PGO),--bin provision --bin provision-image)
 	$(if $(WITH_PGO),packaging/tools/build-server)
 
@@ -237,9 +237,9 @@ programs: $(BUILD)
 # root; the password is asked for first, because the compiler's output would hide the prompt.
 .PHONY: programs-and-base
 programs-and-base:
-	@packaging/tools/install-packages $(or $(PACKAGE_SET),bake)
+	@packaging/tools/check-machine $(if $(filter published,$(BUILD)),,build) $(or $(PACKAGE_SET),bake)
 	@$(MAKE) $(WITH_HEARTBEAT) builder
-	@[ "$$(id -u)" = 0 ] || compgen -G '$(IMAGES)/*-base.qcow2' >/dev/null || sudo --validate
+	@[ "$$(id -u)" = 0 ] || compgen -G '$(IMAGES)/*-base.qcow2' >/dev/null || sudo true
 	@$(MAKE) $(WITH_HEARTBEAT) --jobs=2 programs base-disk
 
 .PHONY: builder
@@ -329,8 +329,7 @@ ready: all-binaries ## Build and install all that `make test-all` needs
 
 .PHONY: compiler
 compiler:
-	@command -v "$${CC:-cc}" >/dev/null || packaging/tools/install-packages --no-prompt build || \
-	    { echo "the build needs a C compiler; install gcc or clang, then run this again" >&2; exit 1; }
+	@packaging/tools/check-machine build
 
 .PHONY: deps
 deps: ## Install the Debian packages that building, baking and testing need

@@ -9,16 +9,18 @@ use std::process::Command;
 const STAND_INS: &str = r#"
     program() { printf '#!/bin/sh\n%s\n' "$2" >"$1" && chmod +x "$1"; }
     mkdir -p bin target/programs/bin
-    program bin/cargo 'echo "cargo $* with $(packer version)"; exit 1'
+    program bin/cargo '[ $1 != --version ] || exit 0; echo "cargo $* with $(packer version)"; exit 1'
     program bin/apt-get 'echo "apt-get $*"; exit 1'
-    program bin/sudo 'exec "$@"'
+    # The default user of a cloud image, whom `sudo --validate` would ask for a password.
+    program bin/id 'echo 1000'
+    program bin/sudo '[ "$1" != --validate ] && exec "$@"'
     program bin/dpkg 'echo amd64'
     program bin/dpkg-query 'case " $MISSING " in *" $4 "*) ;; *) printf "ii " ;; esac'
     program bin/qemu-system-x86_64 true
     program bin/packer 'if [ "$1" = version ]; then echo Packer v1.15.1; else echo "$PLUGIN"; fi'
     program target/programs/bin/packer 'echo Packer v1.6.6'
     mkdir -p packaging/tools
-    cp "$CHECKOUT"/packaging/tools/install-packages packaging/tools
+    cp "$CHECKOUT"/packaging/tools/install-packages "$CHECKOUT"/packaging/tools/check-machine packaging/tools
     program packaging/tools/with-heartbeat 'shift; exec "$@"'
 "#;
 const QEMU_PLUGIN: &str = "packer-plugin-qemu";
@@ -50,6 +52,12 @@ fn missing_tools_are_named_before_anything_compiles() {
         assert!(printed.contains("missing: fdisk mtools"), "{target}: {printed}");
         assert!(!printed.contains("cargo build"), "{target}: {printed}");
     }
+}
+
+#[test]
+fn machine_that_cannot_bake_is_referred_to_make_run() {
+    let printed = make("appliance", "fdisk", QEMU_PLUGIN);
+    assert!(printed.contains("hint: `make run`"), "{printed}");
 }
 
 #[test]

@@ -123,7 +123,8 @@ fn assemble(system: &BaseSystem, tar: &Path, cache: &Path, files: &BaseFiles) ->
             chown_to_caller(copy)?;
         }
     }
-    let made = work.join("disk.qcow2");
+    // Beside its final name, because the cache may be on another file system.
+    let made = files.disk.with_extension("part");
     disk::assemble(&root, system.disk_bytes, &work, &made)?;
     fs::rename(&made, &files.disk).map_err(file_error("rename", &made))?;
     chown_to_caller(&files.disk)?;
@@ -140,7 +141,13 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
             mirror.security.as_str(),
         ]
     });
+
+    // sudo would drop these variables, without which the mirror may be unreachable.
+    let proxies = ["http_proxy", "https_proxy", "no_proxy"]
+        .into_iter()
+        .filter(|name| std::env::var_os(name).is_some());
     let status = std::process::Command::new("sudo")
+        .args(proxies.map(|name| format!("--preserve-env={name}")))
         .arg("--")
         .arg(&program)
         .args(["image", "base", "--system"])
