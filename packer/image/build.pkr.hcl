@@ -33,12 +33,12 @@ source "qemu" "debian" {
   communicator           = "ssh"
   ssh_username           = "root"
   ssh_private_key_file   = local.ssh_key
-  ssh_timeout            = "15m"
+  ssh_timeout            = "30m"
   ssh_handshake_attempts = 300
   host_port_min          = 21160
   host_port_max          = 21260
   shutdown_command       = "systemctl poweroff"
-  shutdown_timeout       = "5m"
+  shutdown_timeout       = "30m"
 
   # Packer's own -netdev listens on every address, and its -vnc ignores disable_vnc, so both are overridden.
   qemuargs = concat(local.firmware_arguments, local.quick_boot, [

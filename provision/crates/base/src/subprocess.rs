@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -26,6 +27,14 @@ const OUTPUT_BYTES_MAX: usize = 16 << 20;
 const KILL_GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// The default timeout, meant for programs that need a second or less on an idle host.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
+/// The default timeout during a bake, whose programs process whole disks or run under emulation, perhaps on a busy host.
+const TIMEOUT_IN_BAKE: Duration = Duration::from_secs(3600);
+static IS_BAKING: AtomicBool = AtomicBool::new(false);
+
+/// Gives all later subprocesses of this process [`TIMEOUT_IN_BAKE`] as their default timeout.
+pub fn use_bake_timeout() {
+    IS_BAKING.store(true, Ordering::Relaxed);
+}
 
 /// A builder for an external command.
 #[derive(Clone, Debug)]
@@ -140,7 +149,11 @@ impl Subprocess {
             dir: None,
             input: Vec::new(),
             log: None,
-            timeout: TIMEOUT_DEFAULT,
+            timeout: if IS_BAKING.load(Ordering::Relaxed) {
+                TIMEOUT_IN_BAKE
+            } else {
+                TIMEOUT_DEFAULT
+            },
         }
     }
 
@@ -212,11 +225,22 @@ impl Subprocess {
         step: Step,
         activity: impl Fn(&str) -> Option<String>,
     ) -> Result<CommandOutput, SubprocessError> {
-        let outcome = self.execute(|lines| {
+        self.run_step_until(step, activity, || false)
+    }
+
+    /// Like `run_step_with`, but interrupts the program once `must_stop` holds.
+    pub fn run_step_until(
+        self,
+        step: Step,
+        activity: impl Fn(&str) -> Option<String>,
+        must_stop: impl Fn() -> bool,
+    ) -> Result<CommandOutput, SubprocessError> {
+        let observe = |lines: &OutputLog| {
             if let Some(latest) = lines.last.iter().rev().find_map(|line| activity(line)) {
                 step.set_activity(&latest);
             }
-        });
+        };
+        let outcome = self.execute(observe, must_stop);
         let outcome = outcome.and_then(CommandOutput::success);
         step.finish(&outcome);
         outcome
@@ -224,11 +248,15 @@ impl Subprocess {
 
     /// Runs the command and accepts any exit code. Only a spawn failure or a timeout is an error.
     pub fn run_unchecked(self) -> Result<CommandOutput, SubprocessError> {
-        self.execute(|_| {})
+        self.execute(|_| {}, || false)
     }
 
     /// Runs the command, and periodically passes its latest output to `observe`.
-    fn execute(self, observe: impl Fn(&OutputLog)) -> Result<CommandOutput, SubprocessError> {
+    fn execute(
+        self,
+        observe: impl Fn(&OutputLog),
+        must_stop: impl Fn() -> bool,
+    ) -> Result<CommandOutput, SubprocessError> {
         let command = self.command_line();
         let lines = Arc::new(Mutex::new(OutputLog::open(self.log.as_deref())?));
         let mut child = self.spawn()?;
@@ -242,6 +270,9 @@ impl Subprocess {
 
         let exited = clock::wait_for(self.timeout, || {
             observe(&lock(&lines));
+            if must_stop() {
+                return terminate(&mut child).ok();
+            }
             child.try_wait().ok().flatten()
         });
         let Some(status) = exited else {

@@ -72,6 +72,7 @@ enum Invocation {
 #[must_use]
 pub fn run(build_version: &'static str) -> ExitCode {
     version::set_current(build_version);
+    provision_base::subprocess::use_bake_timeout();
     let exit = match CommandLine::try_parse() {
         Ok(line) => {
             let output = Output::from_process(line.json);

@@ -176,6 +176,7 @@ fn own_tree() -> GlobalArguments {
 
 /// Keeps other commands from making the guest a member in the meantime. Fails without root or systemd.
 fn lock_guest() -> Result<FileLock, CommandError> {
+    provision_base::subprocess::use_bake_timeout();
     RealHost::open(None)?;
     // A hardened base has a stricter mask, with which the service could not read the new directories.
     umask(Mode::S_IWGRP | Mode::S_IWOTH);

@@ -5,7 +5,6 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use ext4_view::Ext4;
 use provision_base::output::print_stderr;
@@ -19,8 +18,6 @@ use crate::support::remove::remove;
 use provision_base::checks::{Entry, FileSystemView};
 
 const OS_RELEASE: &str = "/usr/lib/os-release";
-/// Timeout for decompressing an image, long enough for a busy host.
-const UNPACK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// An image's root file system. The unpacked copy is deleted on drop.
 pub(crate) struct OfflineImage {
@@ -38,7 +35,6 @@ impl OfflineImage {
             .args(["convert", "-O", "raw"])
             .arg(image)
             .arg(&raw)
-            .timeout(UNPACK_TIMEOUT)
             .run()?;
         let table = Subprocess::new("sfdisk").arg("--json").arg(&raw).run()?.text();
         let root_offset_bytes = root_start(&table).ok_or_else(|| {

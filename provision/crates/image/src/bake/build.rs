@@ -32,9 +32,10 @@ use crate::support::paths::absolute;
 use crate::support::remove::remove;
 use crate::support::sudo::create_dir_for_caller;
 use crate::vm::guest::SshKey;
+use crate::vm::machine::kernel_panic;
 
-/// Timeout for Packer: ten times the duration of a build without KVM on an idle host.
-const PACKER_TIMEOUT: Duration = Duration::from_secs(1800);
+/// Timeout for Packer: sixty times the duration of a build without KVM on an idle host.
+const PACKER_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 /// Part of the build stamp: increase it when the build procedure changes.
 const RECIPE_VERSION: &str = "3";
 
@@ -209,6 +210,20 @@ fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
 fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
     let name = &plan.description.name;
     let image = absolute(&plan.description.dir)?;
+
+    // Packer does not read the console, and would wait for SSH until its timeout.
+    let console = inputs.dir.join(format!("{name}.serial.log"));
+    remove(&console)?;
+    let explain = |error| match kernel_panic(&console) {
+        Some(tail) => ImageError::Guest {
+            machine: name.clone(),
+            message: "its kernel panicked".to_owned(),
+            log: console.clone(),
+            tail,
+        },
+        None => ImageError::from(error),
+    };
+
     let mut packer = packer::command().args(["build", "-color=false"]);
     let run = |packer: Subprocess, variables: &[(&str, &Path)]| {
         let variables = variables.iter();
@@ -219,10 +234,12 @@ fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
             .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
             .log(&inputs.dir.join("packer.log"))
             .timeout(PACKER_TIMEOUT)
-            .run_step_with(
+            .run_step_until(
                 Step::start("bake", format!("Baking {name} with Packer")),
                 activity::of_packer,
+                || kernel_panic(&console).is_some(),
             )
+            .map_err(explain)
     };
     if template::text(&plan.template)?.contains("variable \"inputs\"") {
         run(packer, &[("inputs", &inputs.dir), ("image", &image)])?;

@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
 use provision_base::clock;
@@ -29,8 +28,6 @@ use crate::support::error::{ImageError, file_error};
 use crate::support::lock::DirLock;
 use crate::support::paths::absolute;
 use crate::support::remove::remove;
-
-const COMPRESS_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// What the template passes to its post-processor.
 #[derive(Debug, Args)]
@@ -146,7 +143,6 @@ fn compress(description: &ImageDescription, disk: &Path, image: &Path) -> Result
         .args(["convert", "-c", "-O", "qcow2", "-o", "compression_type=zstd"])
         .arg(disk)
         .arg(&part)
-        .timeout(COMPRESS_TIMEOUT)
         .run_step(Step::start("bake", "Compressing the image"))?;
     check_budget(description, image)?;
     Ok(part)
@@ -165,7 +161,6 @@ fn convert(artifacts: &ImageArtifacts, format: ImageFormat) -> Result<(), ImageE
         .args(options)
         .arg(artifacts.image(ImageFormat::Qcow2))
         .arg(artifacts.image(format))
-        .timeout(COMPRESS_TIMEOUT)
         .run_step(step)?;
     Ok(())
 }

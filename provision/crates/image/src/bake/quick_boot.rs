@@ -10,6 +10,9 @@ const BAKE_TARGET: &str = "holdfast-bake.target";
 /// QEMU translates a library again for each random address.
 const WITHOUT_HARDENING: &str =
     "norandmaps nokaslr no5lvl mitigations=off init_on_alloc=0 lsm=lockdown audit=0 cryptomgr.notests";
+/// A busy host delays the guest's interrupts, for which the kernel would panic, and its units, which systemd would give up.
+const FOR_BUSY_HOSTS: &str =
+    "no_timer_check systemd.default_timeout_start_sec=1800 systemd.default_device_timeout_sec=1800";
 /// Under emulation, each unit and each driver takes up to a second.
 const UNUSED_UNITS: [&str; 9] = [
     "dev-hugepages.mount",
@@ -34,7 +37,7 @@ pub(super) fn qemu_arguments(system: &BaseSystem, base: &BaseFiles) -> Vec<Strin
     let masks = UNUSED_UNITS.map(|unit| format!("systemd.mask={unit}")).join(" ");
     let command_line = format!(
         "root=LABEL=root rw fsck.mode=skip console=ttyAMA0 console=ttyS0 net.ifnames=0 quiet {WITHOUT_HARDENING} \
-         modprobe.blacklist={UNUSED_DRIVERS} {masks} systemd.unit={BAKE_TARGET}"
+         {FOR_BUSY_HOSTS} modprobe.blacklist={UNUSED_DRIVERS} {masks} systemd.unit={BAKE_TARGET}"
     );
 
     let [kernel, initrd] = [&base.kernel, &base.initrd].map(|path| path.display().to_string());

@@ -16,7 +16,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
 use provision_base::progress::Step;
@@ -33,7 +32,6 @@ use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 
 const INSTALL_SCRIPT: &str = include_str!("install.sh");
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// What the templates pass.
 #[derive(Debug, Args)]
@@ -99,7 +97,6 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
     Subprocess::new("tar")
         .args(["--create".as_ref(), "--file".as_ref(), arguments.archive.as_os_str()])
         .args(["--directory".as_ref(), tree.as_os_str(), ".".as_ref()])
-        .timeout(ARCHIVE_TIMEOUT)
         .run()?;
     remove(&work)
 }

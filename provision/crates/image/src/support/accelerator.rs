@@ -92,7 +92,7 @@ impl Accelerator {
     pub(crate) fn boot_timeout(self) -> Duration {
         match self {
             Self::Kvm => Duration::from_secs(120),
-            Self::Tcg => Duration::from_secs(600),
+            Self::Tcg => Duration::from_secs(1800),
         }
     }
 }

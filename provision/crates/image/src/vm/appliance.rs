@@ -15,7 +15,7 @@ use crate::support::lock::DirLock;
 use crate::vm::guest::{KvClient, SshKey};
 use crate::vm::health;
 use crate::vm::local_vm::{CLIENT_PORT, LocalVm, choose_accelerator, disk_path, ensure_disk, power_off};
-use crate::vm::machine::{Firmware, MachinePlan, free_port, skip_speed_checks};
+use crate::vm::machine::{Firmware, MachinePlan, free_port, kernel_panic, skip_speed_checks};
 use provision_base::builder::AcceleratorChoice;
 use provision_base::clock;
 
@@ -119,26 +119,32 @@ fn boot(plan: &AppliancePlan, dir: &Path, key: &SshKey) -> Result<LocalVm, Image
     };
     let step = Step::start("boot", format!("Starting {}", plan.image.display()));
     let vm = LocalVm::start(&machine, client_port, ssh_port)?;
-    let responded = clock::wait_for(accelerator.boot_timeout(), || {
+    let limit = accelerator.boot_timeout();
+    let result = clock::wait_for(limit, || {
         step.set_activity(&machine.boot_stage());
         if health::is_healthy(client_port) {
-            return Some(true);
+            return Some(Ok(()));
         }
-        (!vm.is_alive()).then_some(false)
+        boot_failure(&machine, &vm).map(|why| Err(why.to_owned()))
     });
-    match responded {
-        Some(true) => {
+
+    match result.unwrap_or_else(|| Err(format!("the server did not respond within {} s", limit.as_secs()))) {
+        Ok(()) => {
             step.done("the server is healthy");
             Ok(vm)
         }
-        Some(false) => Err(machine.error("QEMU exited before the server responded")),
-        None => Err(machine
-            .error(format!(
-                "the server did not respond within {} s",
-                accelerator.boot_timeout().as_secs()
-            ))
+        Err(why) => Err(machine
+            .error(why)
             .hint(Hint::run("to stop the guest", plan.stop_command.clone()))),
     }
+}
+
+/// Why the server of a booting guest will never respond, if that is certain.
+pub(super) fn boot_failure(machine: &MachinePlan, vm: &LocalVm) -> Option<&'static str> {
+    if !vm.is_alive() {
+        return Some("QEMU exited before the server responded");
+    }
+    kernel_panic(&machine.serial_log()).map(|_| "its kernel panicked")
 }
 
 /// Puts a key through `writer`, and gets it through each of `readers`.

@@ -240,11 +240,13 @@ fn wait_until_serving(
     let guest = vm.guest(key);
     let result = clock::wait_for(limit, || {
         step.set_activity(&machine.boot_stage());
+        if let Some(why) = super::appliance::boot_failure(machine, vm) {
+            return Some(Err(why.to_owned()));
+        }
         let poll_start = clock::now();
         match guest.try_text(&["sh", "-c", &script]).as_deref() {
             Some("serving") => Some(Ok(())),
             Some(_) => Some(Err("its first boot failed".to_owned())),
-            None if !vm.is_alive() => Some(Err("QEMU exited".to_owned())),
             None => {
                 let pause = poll_start.elapsed() * POLL_PAUSE_FACTOR;
                 std::thread::sleep(pause.clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX));

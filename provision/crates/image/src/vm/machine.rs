@@ -277,7 +277,7 @@ impl Machine {
             if let Some(status) = self.child.try_wait().ok().flatten() {
                 break format!("QEMU exited with {status} before {what}");
             }
-            if self.kernel_panicked() {
+            if kernel_panic(&self.plan.serial_log()).is_some() {
                 break format!("its kernel panicked before {what}");
             }
             if clock::now() >= deadline {
@@ -316,12 +316,15 @@ impl Machine {
             .and_then(|ticks| u32::try_from(ticks).ok());
         Duration::from_secs(ticks) / ticks_per_second.unwrap_or(CLOCK_TICKS_DEFAULT)
     }
+}
 
-    fn kernel_panicked(&self) -> bool {
-        let printed = fs::read(self.plan.serial_log()).unwrap_or_default();
-        let end = &printed[printed.len().saturating_sub(SERIAL_BYTES_MAX)..];
-        String::from_utf8_lossy(end).contains("Kernel panic")
-    }
+/// The kernel's message, if the end of a console's log shows a panic.
+pub(crate) fn kernel_panic(serial_log: &Path) -> Option<String> {
+    let printed = fs::read(serial_log).ok()?;
+    let end = String::from_utf8_lossy(&printed[printed.len().saturating_sub(SERIAL_BYTES_MAX)..]);
+    end.lines()
+        .find(|line| line.contains("Kernel panic"))
+        .map(str::to_owned)
 }
 
 impl Drop for Machine {
