@@ -71,6 +71,7 @@ mod setting_spellings;
 mod single_voter;
 mod slow_disks;
 mod space_reclaim;
+mod stale_members;
 mod startup;
 mod status_page;
 mod tls;

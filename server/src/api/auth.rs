@@ -83,7 +83,7 @@ impl AuthService {
     }
 
     fn header_of(&self, state: &AppliedState) -> Option<ResponseHeader> {
-        self.member.header(state.view.revision())
+        self.member.header_of(state)
     }
 
     /// Runs CPU-heavy work on a blocking thread, so that it does not delay other requests.

@@ -57,7 +57,7 @@ impl ChangeFinder {
             left_out = positions.len().saturating_sub(newest);
             from = positions.get(left_out).copied().unwrap_or(from).max(from);
         }
-        let header = self.member.header(state.view.revision());
+        let header = self.member.header_of(&state);
         let revision_log = self.member.revision_log.clone();
         let found = run_blocking(move || {
             let _permit = permit;

@@ -53,7 +53,7 @@ impl conditions_server::Conditions for ConditionsService {
                 is_connected,
             });
         Ok(Response::new(ConditionsResponse {
-            header: member.header(state.view.revision()),
+            header: member.header_of(&state),
             damage: member.scrub.damage.load().as_deref().cloned().unwrap_or_default(),
             scrubbed: member.metrics.scrub.last_success.get(),
             filling: filling_prefixes(member),
@@ -70,7 +70,7 @@ impl conditions_server::Conditions for ConditionsService {
         self.member.caller(&request)?.require_root(&state)?;
         self.member.scrub.request.notify_one();
         Ok(Response::new(ScrubResponse {
-            header: self.member.header(state.view.revision()),
+            header: self.member.header_of(&state),
         }))
     }
 }

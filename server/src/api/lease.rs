@@ -98,7 +98,7 @@ impl LeaseService {
         let LeaseRenewal::Renewed(ttl) = self.member.lessor.renew(LeaseId(id)) else {
             return None;
         };
-        let header = self.member.header(state.view.revision());
+        let header = self.member.header_of(&state);
         Some(LeaseKeepAliveResponse { header, id, ttl })
     }
 
@@ -111,7 +111,7 @@ impl LeaseService {
         let id = request
             .inspect_err(|status| network.count_receive_failure(StreamApi::LeaseKeepAlive, status))?
             .id;
-        let header = self.member.header(self.member.state().view.revision());
+        let header = self.member.header_of(&self.member.state());
         let caller = self.member.caller(head)?;
         let ttl = self.renew(&caller, LeaseId(id)).await?;
         Ok(LeaseKeepAliveResponse { header, id, ttl })
@@ -132,7 +132,7 @@ impl LeaseService {
             .into_iter()
             .map(|id| LeaseStatus { id: id.0 });
         Ok(LeaseLeasesResponse {
-            header: self.member.header(state.view.revision()),
+            header: self.member.header_of(&state),
             leases: leases.collect(),
         })
     }
@@ -343,7 +343,7 @@ impl lease_server::Lease for LeaseService {
         };
         let (ttl, granted_ttl) = found.unwrap_or((-1, 0));
         let mut response = Response::new(LeaseTimeToLiveResponse {
-            header: self.member.header(self.member.state().view.revision()),
+            header: self.member.header_of(&self.member.state()),
             id: request.id,
             ttl,
             granted_ttl,

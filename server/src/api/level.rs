@@ -19,7 +19,7 @@ impl LevelService {
         let state = self.member.state();
         let level = state.members.version_numbers();
         Response::new(LevelResponse {
-            header: self.member.header(state.view.revision()),
+            header: self.member.header_of(&state),
             level: level.map_or_else(String::new, |(major, minor)| format!("{major}.{minor}")),
             members: versions.into_iter().map(to_wire).collect(),
         })

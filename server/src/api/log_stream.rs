@@ -126,7 +126,7 @@ impl LogStream {
         self.has_ended = is_stopping && !self.is_behind;
         let is_complete = current.is_some() && last >= applied;
         let message = PastLogResponse {
-            header: member.header(state.view.revision()),
+            header: member.header_of(&state),
             moments: timestamps(&entries),
             last_checksum: entries.last().map_or(0, wal::Entry::checksum),
             entries: entries.into_iter().map(to_wire).collect(),

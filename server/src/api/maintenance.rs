@@ -141,14 +141,14 @@ impl maintenance_server::Maintenance for MaintenanceService {
         }
         let version = state.members.version().unwrap_or_default();
         Ok(Response::new(StatusResponse {
-            header: self.member.header(state.view.revision()),
+            header: self.member.header_of(&state),
             version: ETCD_VERSION.to_owned(),
             db_size: to_i64(state.size),
             leader,
             // The published commit index may briefly lag behind the applied index. Applied entries are always
             // committed, so report the higher index.
             raft_index: self.member.consensus.commit().max(state.applied.index),
-            raft_term: self.member.consensus.term(),
+            raft_term: state.applied.term,
             raft_applied_index: state.applied.index,
             errors,
             db_size_in_use: to_i64(state.size_in_use),
@@ -185,7 +185,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         })
         .await?
         .map_err(|error| self.member.handle_read_error(StateMachineError::from(error)))?;
-        let header = self.member.header(self.member.state().view.revision());
+        let header = self.member.header_of(&self.member.state());
         Ok(Response::new(HashResponse { header, hash }))
     }
 
@@ -270,7 +270,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         let state = self.member.state();
         let version = state.members.version_numbers();
         let response = DowngradeResponse {
-            header: self.member.header(state.view.revision()),
+            header: self.member.header_of(&state),
             version: version.map_or_else(String::new, |(major, minor)| format!("{major}.{minor}")),
         };
         cluster_version::start_downgrade(&self.member).await;

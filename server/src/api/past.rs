@@ -42,7 +42,7 @@ impl past_server::Past for PastService {
         self.member.caller(&request)?.require_user(&state)?;
         let incarnation = self.member.revision_log.incarnation.get();
         Ok(Response::new(PastPositionResponse {
-            header: self.member.header(state.view.revision()),
+            header: self.member.header_of(&state),
             incarnation: incarnation.unwrap_or_default(),
             applied_index: state.applied.index,
             now: self.member.transport.cluster_time().as_secs(),

@@ -446,13 +446,23 @@ impl LocalMember {
         self.lessor.is_primary()
     }
 
-    /// The header of a response that reflects `revision`.
-    pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+    /// The header of a response that was read from `state`. Its term is that of the state's last entry, and not the one that
+    /// consensus has reached: clients such as Patroni recognise a stale member by it.
+    pub(crate) fn header_of(&self, state: &AppliedState) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id: self.identity.cluster.0,
             member_id: self.identity.member.0,
+            revision: state.view.revision().0,
+            raft_term: state.applied.term,
+        })
+    }
+
+    /// The header of a response about `revision`, such as that to a write, with the term of the latest applied entry.
+    pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        let latest = self.header_of(&self.views.load());
+        latest.map(|latest| ResponseHeader {
             revision: revision.0,
-            raft_term: self.consensus.term(),
+            ..latest
         })
     }
 

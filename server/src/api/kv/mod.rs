@@ -150,7 +150,7 @@ impl KvService {
             charge_txn(budget, &state.view, &txn)?;
             let (result, reads) = read_txn(&state.view, &txn).map_err(|error| member.handle_read_error(error))?;
             result.pairs().ok_or_else(write::too_many_pairs)?;
-            let response = wire::txn(&result, member.header(state.view.revision()));
+            let response = wire::txn(&result, member.header_of(&state));
             let encoded = budget.encode(&response)?;
             trace::with_current(|trace| trace.record_result(result.succeeded.into()));
             member.metrics.mvcc.range.inc_by(reads);

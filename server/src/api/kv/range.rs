@@ -42,7 +42,7 @@ impl RangeRead {
         permitted.inspect_err(|_| self.record_failure(member))?;
         budget.charge_query(&state.view, &query)?;
         let started = clock::monotonic();
-        let header = member.header(state.view.revision());
+        let header = member.header_of(state);
         let (message, rest, permit) = if query.is_list() {
             let found = state.view.records(&query).map(|list| BorrowedRange { list, header });
             let (found, length, permit) = self.reserve(found, started, budget)?;

@@ -39,7 +39,7 @@ impl WatchSink for ResponseWriter<'_> {
             header: WatchHeader {
                 ids: self.ids,
                 revision: events.revision.0,
-                term: self.member.consensus.term(),
+                term: self.member.views.load().applied.term,
             },
             encoded: events.encoded,
             fragment_bytes_max: events.fragment.then_some(part_bytes_max),
