@@ -12,7 +12,7 @@ use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use proto::etcdserverpb::{LeaseTimeToLiveRequest, MoveLeaderRequest};
 
-use crate::faults::{EXIT_SECONDS_MAX, EXIT_STORAGE, NO_SPACE_MESSAGE, wait_for_next_segment};
+use crate::faults::{EXIT_SECONDS_MAX, NO_SPACE_MESSAGE, exit_code_for, wait_for_next_segment};
 
 const THREE: [Product; 3] = [Product::Holdfast; 3];
 /// The member with the fault.
@@ -63,7 +63,7 @@ async fn check_full_disk(leader: usize) {
     let ended = victim.wait_for_exit(EXIT_SECONDS_MAX).code();
     let log = victim.log();
     let last = log.lines().last().expect("the log has the cause");
-    assert_eq!(ended, Some(EXIT_STORAGE), "{last}");
+    assert_eq!(ended, Some(exit_code_for(last)), "{last}");
     for expected in [
         "the member has stopped",
         data.to_str().expect("plain"),

@@ -292,7 +292,7 @@ impl LoadedMember {
         let ended = self.member.wait_for_exit(EXIT_SECONDS_MAX);
         let log = self.member.log();
         let last = log.lines().last().expect("the log has the cause").to_owned();
-        assert_eq!(ended.code(), Some(EXIT_STORAGE), "{last}");
+        assert_eq!(ended.code(), Some(exit_code_for(&last)), "{last}");
         assert!(!log.contains("did not finish in time"), "{log}");
         assert_contains(&last, "the member has stopped");
         last
@@ -397,4 +397,13 @@ async fn defragment_until_failure(client: Client) -> u32 {
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("temporary paths are plain")
+}
+
+/// The exit code after a failure of the disk. A restart cures a full disk, unless a sync has failed.
+pub(crate) fn exit_code_for(last_line: &str) -> i32 {
+    if last_line.contains(NO_SPACE_MESSAGE) && !last_line.contains("cannot sync") {
+        1
+    } else {
+        EXIT_STORAGE
+    }
 }

@@ -11,7 +11,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use member::DataDirError;
+use state_machine::StateMachineError;
 use storage::disk::Disk;
+use storage::{DAMAGE_ADVICE, StorageError};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
@@ -94,8 +97,40 @@ impl ServeError {
         }
     }
 
+    /// Whether the data is intact, so that a restart helps once the cause is gone.
+    fn is_transient(&self) -> bool {
+        match self {
+            ServeError::Start(StartError::Directory(DataDirError::Storage(error)))
+            | ServeError::Failure(NodeFailure::Storage(error)) => error.is_transient(),
+            ServeError::Start(StartError::Directory(DataDirError::Database { source: error, .. }))
+            | ServeError::Failure(NodeFailure::State(error)) => error.is_transient(),
+            ServeError::LostFile(lost) => lost.is_in_place(),
+            _ => false,
+        }
+    }
+
+    fn is_failed_sync(&self) -> bool {
+        let ServeError::Failure(NodeFailure::Storage(error) | NodeFailure::State(StateMachineError::Storage(error))) =
+            self
+        else {
+            return false;
+        };
+        matches!(error, StorageError::Io { action: "sync", .. }) && !error.is_transient()
+    }
+
+    /// The message for the log. For damage, it always has the next step.
+    fn with_advice(&self) -> String {
+        let text = self.to_string();
+        if self.is_damage() && !text.contains(DAMAGE_ADVICE) {
+            format!("{text}; {DAMAGE_ADVICE}")
+        } else {
+            text
+        }
+    }
+
     fn exit_code(&self) -> u8 {
         match self {
+            _ if self.is_transient() => 1,
             ServeError::Start(StartError::Setting(_)) => crate::config::ConfigError::EXIT_CODE,
             ServeError::Start(StartError::Cluster(_)) => 1,
             ServeError::Corrupt(_) | ServeError::LostFile(_) | ServeError::Start(_) => EXIT_STORAGE,
@@ -141,11 +176,11 @@ pub fn run(mut config: Config, source: ConfigSource, signals: &Signals) -> ExitC
             ExitCode::SUCCESS
         }
         Err(error) => {
-            tracing::error!(%error, hint = unknown_keys, "the member has stopped");
+            tracing::error!(error = %error.with_advice(), hint = unknown_keys, "the member has stopped");
             if error.is_damage()
                 && let Ok(notify) = ServiceNotify::from_env()
             {
-                // `provision repair` reads this: the exit code also stands for a full disk, or data of a later version.
+                // `provision repair` reads this: the exit code also stands for a failed sync, or data of a later version.
                 let text = error.to_string();
                 notify.status(&format!("damaged: {}", storage::without_advice(&text)));
             }
@@ -207,6 +242,8 @@ async fn serve_guarded(
 
     // A loss is the cause of the failures that follow it. A removed member no longer needs its files.
     match disk.lost_file() {
+        // A failed sync must not end in a restart.
+        Some(lost) if lost.is_in_place() && result.as_ref().is_err_and(ServeError::is_failed_sync) => result,
         Some(lost) if !matches!(result, Err(ServeError::Removed(_))) => Err(lost.clone().into()),
         _ => result,
     }
@@ -297,8 +334,12 @@ async fn serve(
             Err(_) => tracing::warn!("still stopping: waiting for the disk to complete its writes"),
         }
     };
-    result?;
-    stopped?;
+
+    // A sync that fails during the shutdown outweighs a cause that a restart would cure.
+    match (result, stopped.map_err(ServeError::from)) {
+        (Err(first), Err(later)) if first.is_transient() && later.is_failed_sync() => return Err(later),
+        (result, stopped) => result.and(stopped)?,
+    }
     tracing::info!("stopped");
     Ok(())
 }

@@ -150,6 +150,16 @@ pub enum StateMachineError {
 }
 
 impl StateMachineError {
+    /// As [`storage::StorageError::is_transient`].
+    pub fn is_transient(&self) -> bool {
+        match self {
+            StateMachineError::Storage(error) | StateMachineError::Mvcc(mvcc::MvccError::Storage(error)) => {
+                error.is_transient()
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the database is invalid. An entry that cannot be applied may come from a later version instead.
     pub fn is_damage(&self) -> bool {
         match self {

@@ -30,14 +30,27 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The database or a log segment is no longer at its path, or has lost its content.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{} {cause} while the server was running. Put the original back, or complete the restore that has replaced it, and \
-     start the server again. If the data is lost, {DAMAGE_ADVICE}",
-    path.display()
-)]
+#[error("{} {cause} while the server was running. {}", path.display(), self.advice())]
 pub(super) struct LostFile {
     path: PathBuf,
     cause: Cause,
+}
+
+impl LostFile {
+    /// Whether the server has only lost its access to the file.
+    pub(super) fn is_in_place(&self) -> bool {
+        self.cause == Cause::Inaccessible
+    }
+
+    fn advice(&self) -> String {
+        if self.is_in_place() {
+            return "Its data is intact. Give its directories back to the server's user".to_owned();
+        }
+        format!(
+            "Put the original back, or complete the restore that has replaced it, and start the server again. If the data \
+             is lost, {DAMAGE_ADVICE}"
+        )
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -48,8 +61,7 @@ enum Cause {
     Replaced,
     #[error("was truncated or overwritten")]
     Overwritten,
-    /// A directory that root has restored looks like this to the server's user.
-    #[error("was replaced or made inaccessible (permission denied)")]
+    #[error("became inaccessible (permission denied)")]
     Inaccessible,
 }
 
@@ -72,12 +84,20 @@ impl Inode {
 #[derive(Clone)]
 struct OpenFile {
     path: PathBuf,
+    /// The same path without symbolic links, as the kernel reports it.
+    real_path: PathBuf,
     inode: Inode,
     handle: Weak<dyn File>,
     samples: Arc<Samples>,
 }
 
 impl OpenFile {
+    /// The link of a descriptor shows a move or a deletion, even without access to the file's directory.
+    fn has_its_name(&self) -> bool {
+        let mut descriptors = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+        descriptors.any(|descriptor| fs::read_link(descriptor.path()).is_ok_and(|target| target == self.real_path))
+    }
+
     /// Why the path does not lead to this file and its content, if it does not.
     fn mismatch(&self) -> Option<Cause> {
         use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, StaleNetworkFileHandle};
@@ -89,7 +109,9 @@ impl OpenFile {
                 self.samples.differ_from(&*file).then_some(Cause::Overwritten)
             }
             Err(NotFound | NotADirectory | StaleNetworkFileHandle) => Some(Cause::Missing),
-            Err(PermissionDenied) => Some(Cause::Inaccessible),
+            Err(PermissionDenied) if self.has_its_name() => Some(Cause::Inaccessible),
+            // A directory that root has restored looks like this to the server's user.
+            Err(PermissionDenied) => Some(Cause::Replaced),
             // Other errors say nothing about the name. The next write reports a failed disk.
             Err(_) => None,
         }
@@ -192,6 +214,7 @@ impl Disk for GuardedDisk {
             file = Arc::new(SampledFile::new(file, samples.clone()));
             let record = OpenFile {
                 path: path.to_owned(),
+                real_path: fs::canonicalize(path)?,
                 inode: Inode::at(path)?,
                 handle: Arc::downgrade(&file),
                 samples,
@@ -210,8 +233,16 @@ impl Disk for GuardedDisk {
         for file in self.change_names(&[from, to], || RealDisk.rename(from, to))? {
             if let Ok(below) = file.path.strip_prefix(from) {
                 // `join` would append a slash if `below` is empty.
-                let path = to.iter().chain(below).collect();
-                self.open_files().push(OpenFile { path, ..file });
+                let path: PathBuf = to.iter().chain(below).collect();
+                // Some file systems derive an inode's number from its path. The next check reports a file that is gone.
+                let inode = Inode::at(&path).unwrap_or(file.inode);
+                let real_path = fs::canonicalize(&path).unwrap_or_default();
+                self.open_files().push(OpenFile {
+                    path,
+                    real_path,
+                    inode,
+                    ..file
+                });
             }
         }
         Ok(())

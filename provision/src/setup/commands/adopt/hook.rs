@@ -23,8 +23,9 @@ pub(super) fn run(hook: Hook, output: &Output) -> Result<Exit, CommandError> {
             ownership::before_start(&spec)?;
         }
         Hook::Exit => {
-            let is_storage_failure = std::env::var("EXIT_STATUS").is_ok_and(|status| status == EXIT_STORAGE);
-            if is_storage_failure && ownership::after_failure(&spec)? {
+            // Servers before 0.4.0 report lost access as a failure of the storage.
+            let has_failed = std::env::var("EXIT_STATUS").is_ok_and(|status| status == "1" || status == EXIT_STORAGE);
+            if has_failed && ownership::after_failure(&spec)? {
                 output.line(&format!(
                     "Another program has changed the owner or the mode of {}. The member has its data back, and starts again. To avoid such restarts, remove this host from the tool that installed etcd.",
                     spec.data_dir
