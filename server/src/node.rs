@@ -20,7 +20,7 @@ use std::sync::mpsc::Sender;
 use std::thread::JoinHandle;
 
 use consensus::{ConfState, Node as Consensus, NodeId};
-use member::{ApplyStartState, CheckpointFile, CopyMarker, DamageMarker, Journal, Origin};
+use member::{ApplyStartState, CheckpointFile, CopyMarker, Journal, Marker, Origin};
 use state_machine::StateMachine;
 use storage::DAMAGE_ADVICE;
 use storage::disk::Disk;
@@ -55,7 +55,8 @@ pub(crate) struct Node {
     failures: UnboundedReceiver<NodeFailure>,
     is_new: bool,
     checkpoint_file: CheckpointFile,
-    damage_marker: DamageMarker,
+    damage_marker: Marker,
+    divergence_marker: Marker,
     /// Set once a thread or a read has failed because of the data or the disk.
     is_damaged: bool,
 }
@@ -133,7 +134,8 @@ impl Node {
             failures: inboxes.failures,
             is_new,
             checkpoint_file,
-            damage_marker: DamageMarker::in_dir(&paths.data),
+            damage_marker: Marker::damaged(&paths.data),
+            divergence_marker: Marker::diverged(&paths.data),
             is_damaged: false,
         })
     }
@@ -160,6 +162,11 @@ impl Node {
                     && let Err(error) = self.damage_marker.write(&*self.member.wal_location.disk, &damage)
                 {
                     tracing::error!(%error, "cannot mark the data as damaged; do not start this member again");
+                }
+                if let NodeFailure::Diverged(conflict) = &failure
+                    && let Err(error) = self.divergence_marker.write(&*self.member.wal_location.disk, conflict)
+                {
+                    tracing::error!(%error, "cannot mark the data as diverged; do not start this member again");
                 }
                 failure
             }

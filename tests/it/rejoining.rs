@@ -6,9 +6,11 @@ use std::process::Command;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::fixture::PRODUCTION;
-use holdfast_tests::member::Product;
+use holdfast_tests::http;
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::raft_proposal::propose_request;
+use holdfast_tests::requests::get;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use prerequisites::{Need, require};
@@ -37,6 +39,59 @@ async fn member_with_an_older_directory_exits_with_advice() {
         assert_eq!(victim.wait_for_exit(60).code(), Some(3));
     }
     assert_contains(&victim.log(), "provision recover");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_ahead_of_a_rolled_back_majority_stops_serving_and_keeps_its_data() {
+    let fixture = PRODUCTION.plaintext("the test reads the health endpoints");
+    let mut cluster = fixture.cluster(&[Product::Holdfast; 3], &[]).await;
+    let mut snapshots = Vec::new();
+    for member in &mut cluster.members[1..] {
+        member.terminate_async().await;
+        snapshots.push(member.dir().copy());
+        member.restart().await;
+    }
+    let client = cluster.members[0].client();
+    for _ in 0..50 {
+        retry(async || client.put("key", "acknowledged").await).await;
+    }
+    let term = client.status().await.raft_term;
+
+    // With a lower term, the majority's leader would be deposed, and either side could be the one that stops.
+    cluster.members.iter_mut().for_each(Member::kill_process);
+    let (ahead, majority) = cluster.members.split_first_mut().expect("members");
+    for (member, snapshot) in majority.iter_mut().zip(&snapshots) {
+        member.add_flags(&[&format!("--data-dir={}", snapshot.data().display())]);
+    }
+    loop {
+        majority.iter_mut().for_each(Member::launch);
+        majority[0].wait_until_ready().await;
+        if majority[0].client().status().await.raft_term >= term {
+            break;
+        }
+        majority.iter_mut().for_each(Member::kill_process);
+    }
+
+    // At its second start, the member has no leader from which it could learn the conflict.
+    for _start in 0..2 {
+        ahead.launch();
+        retry(async || match client.range(get("key")).await.expect_err("no read") {
+            status if status.message().contains("has diverged") => Ok(()),
+            status => Err(tonic::Status::unavailable(status.message())),
+        })
+        .await;
+        let page = |path| http::request("GET", &ahead.endpoint(), path);
+        assert_contains(&page("/health?serializable=true").body, "DIVERGED");
+        assert_contains(&page("/metrics").body, "holdfast_server_diverged 1");
+        assert_eq!(page("/readyz").status, 503);
+        assert!(ahead.terminate_async().await.success());
+        majority.iter_mut().for_each(Member::kill_process);
+    }
+
+    ahead.add_flags(&["--force-new-cluster"]);
+    ahead.restart().await;
+    assert_eq!(ahead.client().value_of("key").await, Some("acknowledged".into()));
+    assert!(!ahead.dir().data().join("member/diverged").exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

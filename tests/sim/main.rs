@@ -20,6 +20,7 @@ mod network;
 mod planted_bugs;
 mod progress;
 mod restarts;
+mod rollbacks;
 mod run;
 mod scenario;
 mod seeds;

@@ -150,6 +150,8 @@ impl Member {
                 // A member that has just started may not know the sender yet. Nothing else is rejected in a cluster
                 // whose disks keep what they have synced.
                 Ok(()) | Err(EnvelopeError::UnknownMember(_)) => Ok(()),
+                // A leader drops the response of a follower with a longer log, and reports the conflict to it.
+                Err(EnvelopeError::Inconsistent { .. }) if member.scenario.has_rollback => Ok(()),
                 Err(error) => Err(error.into()),
             }));
     }

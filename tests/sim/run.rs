@@ -79,7 +79,7 @@ fn run_phases(world: &mut World) -> Result<Report, Failure> {
 
 impl World {
     /// [L4] Waits until every member serves a read and has all committed entries, and the watchers are up to date.
-    fn await_health(&mut self, deadline: Micros) -> Result<(), Failure> {
+    pub(crate) fn await_health(&mut self, deadline: Micros) -> Result<(), Failure> {
         let mut problem = String::new();
         let mut reads = 0;
         while self.now < deadline {

@@ -79,6 +79,8 @@ pub(crate) struct Scenario {
     pub(crate) seed: u64,
     /// The planted bug, if any.
     pub(crate) bug: Option<Bug>,
+    /// Whether the disks of a majority go back to an earlier state.
+    pub(crate) has_rollback: bool,
     /// The number of initial members.
     pub(crate) members: u64,
     /// The duration of the phase with faults.
@@ -153,6 +155,7 @@ impl Scenario {
         let mut scenario = Scenario {
             seed,
             bug,
+            has_rollback: false,
             members: rng.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5, 7]),
             fault_duration: rng.pick(&[6, 8, 10, 14]) * SECOND,
             faults: faults(rng),

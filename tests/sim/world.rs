@@ -58,6 +58,8 @@ pub(crate) struct World {
     pub(crate) faults_stopped: bool,
     /// The initial members whose removal was requested.
     pub(crate) removals: Vec<u64>,
+    /// Messages that have arrived for hosts of another world, each with its recipient.
+    pub(crate) outbox: Vec<(u64, Bytes)>,
     /// A readable event log, if tracing is enabled.
     pub(crate) trace: Option<Vec<String>>,
 }
@@ -82,6 +84,7 @@ impl World {
             clients_active: true,
             faults_stopped: false,
             removals: Vec::new(),
+            outbox: Vec::new(),
             trace: is_traced.then(Vec::new),
             scenario: scenario.clone(),
         }
@@ -338,7 +341,11 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, to: u64, message: Bytes) -> Result<(), Failure> {
+    pub(crate) fn deliver(&mut self, to: u64, message: Bytes) -> Result<(), Failure> {
+        if !self.hosts.contains_key(&to) {
+            self.outbox.push((to, message));
+            return Ok(());
+        }
         let envelope = Envelope::decode(message)?;
         match self.running_instance(to) {
             Some(instance) => self.step(instance, |member, _| {

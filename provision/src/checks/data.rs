@@ -95,6 +95,12 @@ pub(crate) fn has_data(spec: &Spec) -> bool {
     data_state(spec.data_dir.as_path(), wal) != DataState::Empty
 }
 
+/// The conflict that the server has recorded, if the member has committed entries that its leader lacked.
+pub(crate) fn divergence(data_dir: &Path) -> Option<String> {
+    let text = std::fs::read_to_string(data_dir.join("member/diverged")).ok()?;
+    Some(text.trim().to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

@@ -11,6 +11,8 @@ use crate::exit_code::Exit;
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum State {
     TwoClusters,
+    /// A member has committed entries that its leader lacked. Only the operator can choose between the two histories.
+    Diverged,
     /// No member is seen to serve, but some cannot be observed.
     Unknown,
     NotSetUp,

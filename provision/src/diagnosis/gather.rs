@@ -42,6 +42,7 @@ pub(crate) fn observe_in(spec: &Spec, dirs: MemberDirs<'_>) -> Observation {
         }),
         cluster: record.and_then(|record| record.cluster_id),
         backup: backup_age(spec),
+        divergence: crate::checks::divergence(dirs.data),
         ..Observation::default()
     };
 

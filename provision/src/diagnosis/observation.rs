@@ -22,6 +22,8 @@ pub(crate) struct Observation {
     /// The other members, as they respond to this host.
     pub(crate) peers: Vec<Peer>,
     pub(crate) refusals: Vec<WriteRefusal>,
+    /// How its committed entries conflict with a leader's log, if its server has found that.
+    pub(crate) divergence: Option<String>,
     /// Any other problem of a running server.
     pub(crate) problem: Option<String>,
     /// `None` if backups are disabled, or cannot be listed.

@@ -28,6 +28,11 @@ impl Situation {
                     .collect()
             }
         };
+        findings.extend(self.members.iter().filter_map(|member| self.divergence(member)));
+        if findings.iter().any(|finding| finding.state == State::Diverged) {
+            // That explains why members that run have no leader.
+            findings.retain(|finding| finding.state != State::NoLeader);
+        }
         findings.sort_by_key(|finding| finding.state);
 
         let count = self.select(Member::is_serving).len();
@@ -35,6 +40,21 @@ impl Situation {
             serving: format!("{count} of {} serving", pluralize(self.members.len(), "member")),
             findings,
         }
+    }
+
+    fn divergence(&self, member: &Member) -> Option<Finding> {
+        member.observation.as_ref()?.divergence.as_ref()?;
+
+        // After a restore, this is only a member of a former cluster.
+        let serving = self.serving_clusters();
+        if !serving.is_empty() && member.cluster.is_some_and(|own| !serving.contains_key(&own)) {
+            return None;
+        }
+        let summary = format!(
+            "{} does not serve, because it has committed writes that its leader lacks; disks were probably rolled back",
+            member.name
+        );
+        Some(self.on_host(member, Finding::new(State::Diverged, summary, server_log())))
     }
 
     fn two_clusters(&self, clusters: &BTreeMap<ClusterId, Vec<&Member>>) -> Finding {
@@ -195,6 +215,7 @@ impl Situation {
                 recover(State::MemberUnusable, "has the data of another cluster")
             }
             _ if !is_voter => recover(State::MemberDown, "is not one of its voting members"),
+            _ if observation.divergence.is_some() => return None,
             Condition::Stopped => recover(State::MemberDown, "is stopped"),
             Condition::NoLeader => {
                 let summary = format!("the cluster serves, but {name} is still starting or cut off from it");

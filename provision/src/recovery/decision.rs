@@ -51,7 +51,7 @@ impl Decision {
 }
 
 /// # Errors
-/// When the cluster may be serving, although that cannot be seen.
+/// When the cluster may be serving, although that cannot be seen, or when members have different histories.
 pub(crate) fn required_reading(situation: &Situation) -> Result<Reading, CommandError> {
     match situation.diagnose().findings.first() {
         Some(finding) if finding.state == State::Unknown => {
@@ -63,6 +63,7 @@ pub(crate) fn required_reading(situation: &Situation) -> Result<Reading, Command
             };
             Err(refusal.with_hints(situation.file.as_ref().map(delete)))
         }
+        Some(finding) if finding.state == State::Diverged => Err(finding.error(ErrorKind::RefusedForSafety)),
         _ if situation.serving_clusters().is_empty() => Ok(Reading::Everything),
         _ => Ok(Reading::Members),
     }

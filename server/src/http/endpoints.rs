@@ -51,6 +51,11 @@ pub(crate) trait StatusProvider: Send + Sync + 'static {
         false
     }
 
+    /// Why the member does not serve, if its log has diverged from its leader's.
+    fn divergence(&self) -> Option<&str> {
+        None
+    }
+
     /// Whether the member has a leader.
     fn has_leader(&self) -> bool;
 
@@ -342,6 +347,9 @@ async fn health(provider: &dyn StatusProvider, query: &Query) -> BufferedRespons
 
 /// Returns the first reason for `/health` to report the member as unhealthy, or `None` if it is healthy.
 async fn unhealthy_reason(provider: &dyn StatusProvider, query: &Query) -> Option<String> {
+    if let Some(divergence) = provider.divergence() {
+        return Some(format!("DIVERGED: {divergence}"));
+    }
     let alarms = provider.alarms();
     for (raised, name) in [(alarms.no_space, "NOSPACE"), (alarms.corrupt, "CORRUPT")] {
         if raised && !query.exclude.iter().any(|excluded| excluded == name) {

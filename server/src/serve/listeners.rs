@@ -22,6 +22,7 @@ use crate::http::{self, ConnectionBudget, ConnectionLimits, ConnectionWorkers, H
 use crate::peer;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{corruption, publish};
+use crate::telemetry::metrics::Metrics;
 
 /// After this many election timeouts, a starting member has caught up with its cluster, or probably has no quorum.
 const CATCH_UP_ELECTIONS: u32 = 5;
@@ -101,25 +102,27 @@ pub(super) async fn listen_to_peers(
     Ok(())
 }
 
-pub(super) async fn listen_and_publish(
+/// The sockets for clients, each with its protocols, and those for metrics.
+pub(super) struct ClientSockets {
+    pub(super) clients: Vec<(Socket, Protocols)>,
+    pub(super) metrics: Vec<Socket>,
+}
+
+pub(super) async fn open_client_sockets(
     config: &Config,
-    member: &Arc<LocalMember>,
+    metrics: &Metrics,
     notify: &ServiceNotify,
     budget: &ConnectionBudget,
     runtimes: &ClientRuntimes,
-    listeners: &mut Listeners,
-) -> Result<(), ServeError> {
+) -> Result<ClientSockets, ServeError> {
     let workers = ConnectionWorkers::start(runtimes.calls.clone());
     let options = SocketOptions {
-        tls: client_tls(config, member.metrics())?,
+        tls: client_tls(config, metrics)?,
         reuse_port: config.socket_reuse_port,
         slots: budget.clients.clone(),
         limits: connection_limits(config),
         workers: Some(workers.map_err(ServeError::system("start the threads for connections"))?),
     };
-    let pages = MemberPages::new(member.clone(), config);
-    let separate_pages: Arc<dyn StatusProvider> = Arc::new(pages.for_separate_listeners(config));
-    let pages: Arc<dyn StatusProvider> = Arc::new(pages);
     let http_urls = &config.listen_client_http_urls;
     let client_protocols = if http_urls.is_empty() {
         Protocols::All
@@ -141,7 +144,35 @@ pub(super) async fn listen_and_publish(
     };
     let mut metrics_sockets = open_sockets(&config.listen_metrics_urls, &options, notify).await?;
     metrics_sockets.extend(open_health_socket(&options).await);
-    for Socket { listening, urls, .. } in metrics_sockets {
+    Ok(ClientSockets {
+        clients: client_listeners,
+        metrics: metrics_sockets,
+    })
+}
+
+pub(super) fn http_policy(config: &Config, protocols: Protocols) -> HttpPolicy {
+    HttpPolicy {
+        protocols,
+        origins: config.cors.clone(),
+        hosts: config.host_whitelist.clone(),
+        gateway: config.enable_grpc_gateway,
+        status_page: config.status_page,
+    }
+}
+
+pub(super) async fn listen_and_publish(
+    config: &Config,
+    member: &Arc<LocalMember>,
+    notify: &ServiceNotify,
+    budget: &ConnectionBudget,
+    runtimes: &ClientRuntimes,
+    listeners: &mut Listeners,
+) -> Result<(), ServeError> {
+    let sockets = open_client_sockets(config, member.metrics(), notify, budget, runtimes).await?;
+    let pages = MemberPages::new(member.clone(), config);
+    let separate_pages: Arc<dyn StatusProvider> = Arc::new(pages.for_separate_listeners(config));
+    let pages: Arc<dyn StatusProvider> = Arc::new(pages);
+    for Socket { listening, urls, .. } in sockets.metrics {
         let shutdown_signal = listeners.shutdown_signal();
         let served = http::serve_metrics(listening, separate_pages.clone(), shutdown_signal);
         listeners.tasks.spawn(served);
@@ -161,18 +192,12 @@ pub(super) async fn listen_and_publish(
         let compared = corruption::check_at_start(member).await;
         compared.map_err(ServeError::Corrupt)?;
     }
-    for (socket, protocols) in client_listeners {
+    for (socket, protocols) in sockets.clients {
         let api = {
             let _entered = runtimes.calls.enter();
             Api::new(member.clone())
         };
-        let policy = HttpPolicy {
-            protocols,
-            origins: config.cors.clone(),
-            hosts: config.host_whitelist.clone(),
-            gateway: config.enable_grpc_gateway,
-            status_page: config.status_page,
-        };
+        let policy = http_policy(config, protocols);
         let shutdown_signal = listeners.shutdown_signal();
         let served = http::serve(
             socket.listening,

@@ -1,5 +1,6 @@
 //! `holdfast serve`: runs a member with a configuration until a signal stops it.
 
+mod diverged;
 mod guarded_disk;
 mod listeners;
 mod reload;
@@ -11,9 +12,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use member::DataDirError;
+use member::{DataDirError, Marker};
 use state_machine::StateMachineError;
 use storage::disk::Disk;
+use storage::disk::real::RealDisk;
 use storage::{DAMAGE_ADVICE, StorageError};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -206,7 +208,7 @@ fn serve_on_runtimes(config: Config, reloader: Reloader, signals: &Signals) -> R
         listeners: listeners.handle().clone(),
         calls: calls.handle().clone(),
     };
-    let result = control.block_on(serve_guarded(config, reloader, &runtimes, signals));
+    let result = control.block_on(serve_unless_diverged(config, reloader, &runtimes, signals));
     for runtime in [calls, listeners, control] {
         runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
     }
@@ -216,6 +218,24 @@ fn serve_on_runtimes(config: Config, reloader: Reloader, signals: &Signals) -> R
 fn runtime(name: &str) -> Result<Runtime, ServeError> {
     let runtime = Builder::new_multi_thread().thread_name(name).enable_all().build();
     runtime.map_err(ServeError::system("start the runtime"))
+}
+
+/// Runs the member. If its log has diverged, now or before this start, only reports that until a signal arrives.
+async fn serve_unless_diverged(
+    config: Config,
+    reloader: Reloader,
+    runtimes: &ClientRuntimes,
+    signals: &Signals,
+) -> Result<(), ServeError> {
+    // Opening the directory reports a marker that cannot be read. With a forced new cluster, the operator has chosen this data.
+    let conflict = match Marker::diverged(&config.data_dir).read(&RealDisk) {
+        Ok(Some(conflict)) if !config.force_new_cluster => conflict,
+        _ => match serve_guarded(config.clone(), reloader, runtimes, signals).await {
+            Err(ServeError::Failure(NodeFailure::Diverged(conflict))) => conflict,
+            result => return result,
+        },
+    };
+    diverged::report(&config, &conflict, runtimes, signals).await
 }
 
 /// Serves on a [`GuardedDisk`], and stops if the log or the database is lost.
@@ -309,7 +329,10 @@ async fn serve(
 
     // 3. Accept no new calls, let the running ones finish, close the connections to other members, stop the
     // threads.
-    notify.stopping("stopping");
+    let process_continues = matches!(result, Err(ServeError::Failure(NodeFailure::Diverged(_))));
+    if !process_continues {
+        notify.stopping("stopping");
+    }
     if result.is_err() {
         // In-flight calls can no longer complete, so fail them immediately.
         member.fail_calls();

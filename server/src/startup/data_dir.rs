@@ -155,6 +155,8 @@ fn refuse_truncated_database(paths: &DataDirPaths, disk: &dyn Disk) -> Result<()
 }
 
 fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result<OpenedDataDir, StartError> {
+    let diverged = member::Marker::diverged(&paths.data);
+    let has_diverged = diverged.read(&**disk)?.is_some();
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
     let found = reopened.initial();
     let RecoveredDataDir {
@@ -189,7 +191,14 @@ fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result
             let directory = paths.data.join("member");
             let ended = Incarnation::end(&**disk, &directory, forced.kept.0);
             ended.map_err(StorageError::io("write to", &directory))?;
-            write_force_new_cluster(&mut log, found, forced)?
+            let initial = write_force_new_cluster(&mut log, found, forced)?;
+            if has_diverged {
+                disk.remove(diverged.path())
+                    .map_err(StorageError::io("remove", diverged.path()))?;
+                disk.sync_dir(&directory)
+                    .map_err(StorageError::io("sync", &directory))?;
+            }
+            initial
         }
         None => found,
     };

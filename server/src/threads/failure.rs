@@ -28,6 +28,9 @@ pub(crate) enum NodeFailure {
          --initial-cluster-state=existing"
     )]
     LogLost(consensus::EnvelopeError),
+    /// The leader lacks entries that this member has committed. This is not damage.
+    #[error("{0}")]
+    Diverged(String),
     /// The scrub has found damage, and a majority can continue without this member.
     #[error("this member is damaged: {0}; {DAMAGE_ADVICE}")]
     Outvoted(String),

@@ -326,6 +326,10 @@ impl RaftDriver {
                 let _ = failure.send(NodeFailure::LogLost(lost));
                 self.failure = None;
             }
+            Err(conflict @ EnvelopeError::Diverged { .. }) => {
+                let _ = failure.send(NodeFailure::Diverged(conflict.to_string()));
+                self.failure = None;
+            }
             Err(refusal) => {
                 self.metrics.server.messages_refused.inc();
                 tracing::warn!(%from, %refusal, "rejected a message from another member");

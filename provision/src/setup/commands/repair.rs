@@ -46,6 +46,11 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let _host_lock = lock_host(global)?;
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let spec = &prepared.configuration.spec;
+    if let Some(conflict) = crate::checks::divergence(spec.data_dir.as_path()) {
+        return Err(refusal(&format!(
+            "it may have writes that no other member has: {conflict}"
+        )));
+    }
     let via = match contact(spec, prepared.record(), None) {
         Err(ContactError::NoOtherMember) => {
             let why = "no other member is known to have the data";

@@ -177,6 +177,7 @@ fn table(status: &ClusterStatus) -> String {
 
 fn state_of(member: &Member) -> &'static str {
     match (&member.condition, &member.observation) {
+        (_, Some(own)) if own.divergence.is_some() => "diverged",
         (Condition::Serving, None) => "serving",
         (Condition::Serving, Some(own)) if own.refusals.contains(&WriteRefusal::NoSpace) => "out of space",
         (Condition::Serving, Some(own)) if !own.refusals.is_empty() => "refuses writes",

@@ -4,7 +4,7 @@ mod database;
 mod log;
 
 use database::check_contents;
-use member::{DamageMarker, DataDirPaths};
+use member::{DataDirPaths, require_undamaged};
 
 use std::path::{Path, PathBuf};
 
@@ -84,9 +84,7 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, Com
     }
     // Hold the database lock until the check ends, so that no server can start meanwhile.
     let (committed, _lock) = open_read_only(disk, &paths.db)?;
-    DamageMarker::in_dir(&paths.data)
-        .require_absent(disk)
-        .map_err(|error| CommandError::data(error.to_string()))?;
+    require_undamaged(disk, &paths.data).map_err(|error| CommandError::data(error.to_string()))?;
     storage::check_meta_and_free_list(&committed).map_err(advise_if_damaged)?;
     let contents = check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(DAMAGE_ADVICE))?;
     let log = log::check_log(disk, paths, &committed, contents.applied)?;

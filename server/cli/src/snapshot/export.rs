@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use consensus::Entry;
 use holdfast_server::config::ETCD_VERSION;
-use member::{DamageMarker, DataDirError, DataDirPaths};
+use member::{DataDirError, DataDirPaths, require_undamaged};
 use serde_json::json;
 use state_machine::LogPosition;
 use storage::StorageError;
@@ -62,9 +62,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
             }
             copy_database(&*disk, &SnapshotFile::open(&*disk, backup)?, &copy.0.db)?;
         }
-        None => DamageMarker::in_dir(&original.data)
-            .require_absent(&*disk)
-            .map_err(unusable)?,
+        None => require_undamaged(&*disk, &original.data).map_err(unusable)?,
     }
     let opened = member::reopen(&disk, &copy.0, SETTINGS, ETCD_VERSION, |_| ()).map_err(unusable)?;
     storage::check(opened.store.committed())?;

@@ -39,7 +39,6 @@ enum SnapshotCommand {
     Restore(restore::Arguments),
     Replay(replay::Arguments),
     History(history::Arguments),
-    #[command(hide = true)]
     Export(export::Arguments),
 }
 

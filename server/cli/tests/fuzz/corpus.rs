@@ -173,7 +173,11 @@ fn snapshot_at(index: u64) -> RaftSnapshot {
 pub(crate) fn snapshots(dir: &Path) -> Vec<(String, Vec<u8>)> {
     fs::create_dir_all(dir).expect("created");
     for index in [9, 12] {
-        snapshot_at(index).save(&RealDisk, dir).expect("saved");
+        let snapshot = RaftSnapshot {
+            term: wal::Term(2),
+            ..snapshot_at(index)
+        };
+        snapshot.save(&RealDisk, dir).expect("saved");
     }
     files(dir, "snap")
 }
@@ -226,9 +230,14 @@ const VOTE: i32 = 5;
 const SNAPSHOT: i32 = 7;
 const HEARTBEAT: i32 = 8;
 
+/// The data of an entry, which must be the same in all members' logs.
+pub(crate) fn request_at(index: u64) -> Vec<u8> {
+    let mut requests = requests();
+    requests.swap_remove(index as usize % requests.len())
+}
+
 /// A message from member 2 to member 1 that appends `count` entries after `index`.
 fn append(index: u64, count: u64) -> PeerMessage {
-    let entries = (index + 1..=index + count).zip(requests().into_iter().cycle());
     PeerMessage {
         kind: Some(APPEND),
         to: Some(1),
@@ -236,12 +245,12 @@ fn append(index: u64, count: u64) -> PeerMessage {
         term: Some(2),
         log_term: Some(2),
         index: Some(index),
-        entries: entries
-            .map(|(index, data)| PeerEntry {
+        entries: (index + 1..=index + count)
+            .map(|index| PeerEntry {
                 kind: Some(0),
                 term: Some(2),
                 index: Some(index),
-                data: Some(data),
+                data: Some(request_at(index)),
             })
             .collect(),
         commit: Some(4),

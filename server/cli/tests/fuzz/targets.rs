@@ -204,7 +204,7 @@ fn step(envelope: Envelope) -> bool {
         kind: EntryKind::Normal,
         term: Term(2),
         index: Index(index),
-        data: Bytes::from_static(b"x"),
+        data: corpus::request_at(index).into(),
     };
     let initial = InitialState {
         hard_state: HardState {

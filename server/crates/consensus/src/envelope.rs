@@ -183,12 +183,10 @@ impl Envelope {
 pub(crate) struct ReceiverState {
     pub(crate) id: NodeId,
     pub(crate) term: Term,
-    pub(crate) is_leader: bool,
     pub(crate) last_index: Index,
-    pub(crate) committed: (Index, Term),
 }
 
-/// Why a message was rejected. The node's state has not changed.
+/// Why a message was rejected. The node's term and log have not changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum EnvelopeError {
     /// The message is for another member.
@@ -217,6 +215,17 @@ pub enum EnvelopeError {
         /// The last index of the receiver.
         last: Index,
     },
+    /// The leader lacks an entry that the receiver has committed, so the disks of a majority have gone back in time. The
+    /// member must stop serving, and keep its data.
+    #[error("this member has committed entry {committed}, but the log of the leader {leader} differs at entry {index}")]
+    Diverged {
+        /// The sender.
+        leader: NodeId,
+        /// An index at which the logs are known to differ. They may differ earlier.
+        index: Index,
+        /// The commit index of the receiver.
+        committed: Index,
+    },
     /// The message is inconsistent, or contradicts the log of the receiver.
     #[error("invalid message from {from}: {reason}")]
     Inconsistent {
@@ -239,22 +248,12 @@ fn check(message: &eraftpb::Message, receiver: &ReceiverState) -> Result<(), Env
     }
     let reason = numbers_error(message).or_else(|| match message.msg_type {
         MessageType::MsgPropose => proposal_error(message),
-        MessageType::MsgSnapshot => snapshot_error(message, receiver),
+        MessageType::MsgSnapshot => snapshot_error(message),
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
             let count = message.entries.len();
             (count != 1).then(|| format!("a read with {count} contexts"))
         }
         MessageType::MsgAppend => append_error(message),
-        // A former leader ignores responses. It may have sent entries that a crash then removed from its own log.
-        MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if receiver.is_leader => {
-            let beyond = message.term == receiver.term.0 && message.index > receiver.last_index.0;
-            beyond.then(|| {
-                format!(
-                    "it acknowledges entry {}, but the log ends at {}",
-                    message.index, receiver.last_index
-                )
-            })
-        }
         _ => None,
     });
     if let Some(reason) = reason {
@@ -319,7 +318,7 @@ fn proposal_error(message: &eraftpb::Message) -> Option<String> {
     })
 }
 
-fn snapshot_error(message: &eraftpb::Message, receiver: &ReceiverState) -> Option<String> {
+fn snapshot_error(message: &eraftpb::Message) -> Option<String> {
     let Some(snapshot) = &message.snapshot.as_ref() else {
         return Some("an empty snapshot".to_owned());
     };
@@ -329,12 +328,6 @@ fn snapshot_error(message: &eraftpb::Message, receiver: &ReceiverState) -> Optio
         return Some(format!(
             "a snapshot at entry {index} of term {term} in a message of term {}",
             message.term
-        ));
-    }
-    let (committed, committed_term) = receiver.committed;
-    if index == committed.0 && term != committed_term.0 {
-        return Some(format!(
-            "a snapshot at entry {index} of term {term}, which was committed in term {committed_term}"
         ));
     }
     let members = metadata.get_conf_state();
@@ -466,6 +459,32 @@ mod tests {
             corrupt(&mut corrupted);
             let error = node().step(Envelope(corrupted)).unwrap_err().to_string();
             assert!(error.contains(expected), "{kind:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn only_a_conflict_with_a_committed_entry_is_a_divergence() {
+        // The term of the message, and a position in its sender's log.
+        for (term, index, log_term, is_diverged) in [
+            (3, 4, 2, false),
+            (3, 5, 3, false),
+            (3, 2, 1, false),
+            (1, 4, 1, false),
+            (3, 4, 3, true),
+            (3, 3, 2, true),
+            (3, 2, 3, true),
+            (3, 9, 1, true),
+        ] {
+            for kind in [MsgAppend, MsgHeartbeat] {
+                let result = node().step(Envelope(eraftpb::Message {
+                    term,
+                    index,
+                    log_term,
+                    ..message(kind)
+                }));
+                let found = matches!(result, Err(EnvelopeError::Diverged { .. }));
+                assert_eq!(found, is_diverged, "{kind:?} {term} {index} {log_term}: {result:?}");
+            }
         }
     }
 

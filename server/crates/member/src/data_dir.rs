@@ -6,6 +6,7 @@
 //! DATA/member/snap/<index>.snap.db        a database received from a leader
 //! DATA/member/index-checkpoint            a cache of the key index
 //! DATA/member/damaged                     why the member must not start
+//! DATA/member/diverged                    why the member must not serve
 //! DATA/member/origin                      the data from which the log began
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
@@ -27,7 +28,7 @@ use storage::{DAMAGE_ADVICE, raft_snapshot};
 use storage::{StorageError, Store, wal};
 
 use crate::checkpoint_file::{CheckpointFile, UnusableCheckpoint};
-use crate::damage_marker::DamageMarker;
+use crate::marker::require_undamaged;
 use crate::membership::{rebuild_members, to_snapshot_mark};
 use crate::snapshot_db;
 
@@ -271,7 +272,7 @@ pub fn reopen(
     supported: &str,
     mut notify: impl FnMut(&StartupNotice<'_>),
 ) -> Result<RecoveredDataDir, DataDirError> {
-    DamageMarker::in_dir(&paths.data).require_absent(&**disk)?;
+    require_undamaged(&**disk, &paths.data)?;
 
     // 1. Find the start of the log: the newest snapshot that has both a record in the log and a snapshot file.
     let snapshots = raft_snapshot::list(&**disk, &paths.snap)?;

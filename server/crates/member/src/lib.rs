@@ -22,13 +22,13 @@ mod checkpoint_file;
 mod compaction_pacing;
 mod comparison;
 mod copy_marker;
-mod damage_marker;
 mod data_dir;
 mod disk_monitor;
 mod group_commit;
 mod in_flight;
 mod journal;
 mod log_reader;
+mod marker;
 mod membership;
 mod origin;
 mod raft_loop;
@@ -44,7 +44,6 @@ pub use apply_loop::{
 pub use checkpoint_file::{CheckpointFile, UnusableCheckpoint};
 pub use comparison::DataPart;
 pub use copy_marker::CopyMarker;
-pub use damage_marker::DamageMarker;
 pub use data_dir::{
     CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, SMALL_DATABASE_BYTES, StartupNotice, create,
     create_dir_durably, reopen,
@@ -52,6 +51,7 @@ pub use data_dir::{
 pub use disk_monitor::{DatabaseActivity, DiskHealth};
 pub use journal::{Journal, RetentionOptions, SavedSnapshot};
 pub use log_reader::LogReader;
+pub use marker::{Marker, require_undamaged};
 pub use membership::{rebuild_members, to_conf_state, to_snapshot_mark};
 pub use origin::Origin;
 pub use raft_loop::{Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop};

@@ -140,6 +140,8 @@ pub(crate) struct ServerMetrics {
     pub proposals_failed: Counter,
     /// Messages from other members that were rejected because no correct member would send them.
     pub messages_refused: Counter,
+    /// 1 while this member does not serve, because its log has diverged from its leader's.
+    pub diverged: Gauge,
     /// Requests that took longer to apply than they should.
     pub slow_apply: Counter,
     /// Heartbeats that this member sent late while it led.
@@ -215,6 +217,10 @@ impl ServerMetrics {
             messages_refused: r.counter(
                 "holdfast_peer_messages_refused",
                 "Rejected messages from other members, which no correct member sends",
+            ),
+            diverged: r.gauge(
+                "holdfast_server_diverged",
+                "1 while this member does not serve, because it has committed entries that its leader lacks",
             ),
             slow_apply: r.counter("etcd_server_slow_apply", "Requests that were slow to apply"),
             heartbeat_send_failures: r.counter(
@@ -689,6 +695,7 @@ pub(super) mod tests {
         ("holdfast_config_last_reload_success_timestamp_seconds", "gauge"),
         ("holdfast_config_last_reload_successful", "gauge"),
         ("holdfast_disk_leader_transfers_total", "counter"),
+        ("holdfast_server_diverged", "gauge"),
         ("holdfast_disk_slow", "gauge"),
         ("holdfast_wal_damage", "gauge"),
         ("holdfast_wal_unsynced_bytes", "gauge"),

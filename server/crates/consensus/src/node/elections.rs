@@ -12,6 +12,7 @@ const CAMPAIGN_PAUSE_TIMEOUTS: usize = 10;
 impl Node {
     /// Advances the clock by one tick.
     pub fn tick(&mut self) {
+        self.has_reported_divergence = false;
         self.deferred.tick();
         self.followers.tick(&self.raw.raft);
         self.check_replication();

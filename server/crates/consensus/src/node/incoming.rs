@@ -1,7 +1,7 @@
 //! Checks the messages of other members, and drops them, defers them or passes them to the raft crate.
 
+use raft::INVALID_ID;
 use raft::eraftpb::{Message, MessageType};
-use raft::{INVALID_ID, StateRole};
 use raft_types::{Index, NodeId, Term};
 
 use super::{ACCEPTS_PROPOSAL_TERM, Node, UNAPPLIED_BYTES_MAX};
@@ -15,6 +15,8 @@ impl Node {
     /// accepted now is dropped without an error, as if it had been lost in transit.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), EnvelopeError> {
         let message = envelope.validate(&self.receiver_state())?;
+        self.check_leader_log(&message)?;
+        self.check_follower_log(&message)?;
         self.observe(&message);
         let is_dropped = match message.msg_type {
             _ if self.unsynced.has_too_many() => true,
@@ -51,14 +53,10 @@ impl Node {
 
     fn receiver_state(&self) -> ReceiverState {
         let raft = &self.raw.raft;
-        let committed = raft.raft_log.committed;
-        let committed_term = raft.raft_log.term(committed).unwrap_or(0);
         ReceiverState {
             id: NodeId(raft.id),
             term: Term(raft.term),
-            is_leader: raft.state == StateRole::Leader,
             last_index: Index(raft.raft_log.last_index()),
-            committed: (Index(committed), Term(committed_term)),
         }
     }
 

@@ -7,6 +7,7 @@
 mod catch_up;
 mod configuration;
 mod deferred;
+mod divergence;
 mod elections;
 mod failover;
 mod followers;
@@ -135,6 +136,8 @@ pub struct Node {
     vote: (u64, u64),
     /// The highest commit index that a leader has sent, even if this member lacks the entries.
     leader_commit: Index,
+    /// Whether this leader has told a follower since the last tick that their logs have diverged.
+    has_reported_divergence: bool,
     /// The last term whose election was started by a leadership transfer.
     transfer_term: Term,
     /// The term and index of this member's highest acknowledgement of entries, even if it still waits for the disk.
@@ -210,6 +213,7 @@ impl Node {
             deferred: DeferredRequests::default(),
             vote: (hard_state.term.0, hard_state.vote.0),
             leader_commit: Index(0),
+            has_reported_divergence: false,
             transfer_term: Term(0),
             acknowledged: (0, 0),
             followers: Followers::default(),

@@ -19,10 +19,12 @@ impl Node {
                 self.acknowledged = self.acknowledged.max((message.term, message.index));
                 true
             }
-            MessageType::MsgHeartbeat => {
+            MessageType::MsgHeartbeat if !message.reject => {
                 // The field `commit` is capped at the follower's last acknowledgement. This one, which etcd ignores,
                 // shows a follower that it lags even while it gets no entries.
                 message.index = self.committed().0;
+                // See `divergence.rs`.
+                message.log_term = self.raw.raft.raft_log.term(message.index).unwrap_or(0);
                 message.reject_hint = ACCEPTS_PROPOSAL_TERM;
                 true
             }

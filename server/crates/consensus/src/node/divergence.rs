@@ -1,0 +1,100 @@
+//! Detects that a follower has committed entries which its leader lacks.
+//!
+//! Raft rules that out, unless the disks of a majority go back to an earlier state. The raft crate would then continue the
+//! follower's log with the leader's entries, so that equal revisions have different data. There are two kinds of evidence:
+//!
+//! - The leader names a position of its log whose term contradicts the follower's committed entries. Appends and snapshots
+//!   have such positions, and Holdfast adds that of its commit index to each heartbeat.
+//! - The follower acknowledges an entry beyond the leader's log. The terms can be equal, because a rolled-back majority
+//!   uses its terms a second time. The leader reports this in a heartbeat with the flag `reject`, which etcd ignores.
+
+use raft::eraftpb::{Message, MessageType};
+use raft_types::{Index, NodeId};
+
+use super::Node;
+use crate::envelope::EnvelopeError;
+
+impl Node {
+    /// Fails if a leader's message contradicts this member's committed entries.
+    pub(super) fn check_leader_log(&self, message: &Message) -> Result<(), EnvelopeError> {
+        // The entries of an earlier leader may have been overwritten.
+        if message.term < self.raw.raft.term {
+            return Ok(());
+        }
+
+        let first = match message.msg_type {
+            MessageType::MsgHeartbeat if message.reject => return Err(self.diverged(message, message.index)),
+            MessageType::MsgAppend | MessageType::MsgHeartbeat => (message.index, message.log_term),
+            MessageType::MsgSnapshot => {
+                let metadata = message.get_snapshot().get_metadata();
+                (metadata.index, metadata.term)
+            }
+            _ => return Ok(()),
+        };
+        let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
+        let committed = entries.take_while(|(index, _)| *index <= self.committed().0);
+        match std::iter::once(first)
+            .chain(committed)
+            .find(|&(index, term)| self.contradicts_commit(index, term))
+        {
+            Some((index, _)) => Err(self.diverged(message, index)),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a log with this member's committed entries cannot have `term` at `index`. The term 0 is unknown.
+    fn contradicts_commit(&self, index: u64, term: u64) -> bool {
+        let log = &self.raw.raft.raft_log;
+        let own_term = |index| log.term(index).ok().filter(|term| *term != 0);
+        if term == 0 {
+            return false;
+        }
+
+        // Terms never decrease along a log, which bounds those outside the committed entries in memory.
+        if index > log.committed {
+            return own_term(log.committed).is_some_and(|last| term < last);
+        }
+        match own_term(index) {
+            Some(own) => own != term,
+            None => own_term(log.first_index() - 1).is_some_and(|oldest| term > oldest),
+        }
+    }
+
+    fn diverged(&self, message: &Message, index: u64) -> EnvelopeError {
+        EnvelopeError::Diverged {
+            leader: NodeId(message.from),
+            index: Index(index),
+            committed: self.committed(),
+        }
+    }
+
+    /// Fails if a follower acknowledges entries that this leader does not have, and reports that to the follower.
+    pub(super) fn check_follower_log(&mut self, message: &Message) -> Result<(), EnvelopeError> {
+        // A former leader ignores responses. It may have sent entries that a crash then removed from its own log.
+        let is_response = matches!(
+            message.msg_type,
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+        );
+        let last = self.raw.raft.raft_log.last_index();
+        if !is_response || self.leader_term() != Some(message.term) || message.index <= last {
+            return Ok(());
+        }
+
+        // A follower of 0.3.0 or earlier responds to the report as to any heartbeat, so there is at most one in each tick.
+        if !message.reject && !std::mem::replace(&mut self.has_reported_divergence, true) {
+            self.raw.raft.msgs.push(Message {
+                msg_type: MessageType::MsgHeartbeat,
+                from: self.raw.raft.id,
+                to: message.from,
+                term: message.term,
+                index: last + 1,
+                reject: true,
+                ..Default::default()
+            });
+        }
+        Err(EnvelopeError::Inconsistent {
+            from: NodeId(message.from),
+            reason: format!("it acknowledges entry {}, but the log ends at {last}", message.index),
+        })
+    }
+}
