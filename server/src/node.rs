@@ -45,6 +45,7 @@ use crate::threads::inputs::{ApplyInput, RaftInput};
 use crate::threads::log_writer::LogWriter;
 use crate::threads::raft_queue::RaftSender;
 use crate::threads::raft_thread::raft_runtime;
+use crate::threads::v2_writes::V2Writes;
 
 /// A member whose threads are running.
 pub(crate) struct Node {
@@ -59,6 +60,7 @@ pub(crate) struct Node {
     divergence_marker: Marker,
     /// Set once a thread or a read has failed because of the data or the disk.
     is_damaged: bool,
+    pub(crate) v2_writes: Arc<V2Writes>,
 }
 
 impl Node {
@@ -118,7 +120,20 @@ impl Node {
         };
         let apply_threads = wiring.apply_threads(applied, store, checkpoint, inboxes.apply, &transport, &copy_marker);
         let raft_threads = wiring.raft_threads(consensus, inboxes.raft, &transport, runtime)?;
-        let writer = LogWriter::new(Journal::new(log, kept_files(config, disk)), wiring.metrics.clone());
+        let has_served = members
+            .get(identity.member)
+            .is_some_and(|own| !own.client_urls.is_empty());
+        let may_be_joining = !remotes.is_empty() || !(is_new || has_served);
+        let v2_writes = Arc::new(V2Writes::new(
+            disk.clone(),
+            paths.data.clone(),
+            may_be_joining && !config.drops_v2_data,
+        ));
+        let writer = LogWriter::new(
+            Journal::new(log, kept_files(config, disk)),
+            v2_writes.clone(),
+            wiring.metrics.clone(),
+        );
         let threads = starter.spawn_all(apply_threads, raft_threads, writer, wiring.watches.clone())?;
 
         // 5. The member that the services use.
@@ -137,6 +152,7 @@ impl Node {
             damage_marker: Marker::damaged(&paths.data),
             divergence_marker: Marker::diverged(&paths.data),
             is_damaged: false,
+            v2_writes,
         })
     }
 

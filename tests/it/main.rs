@@ -77,6 +77,7 @@ mod status_page;
 mod tls;
 mod tokens;
 mod undo;
+mod v2_keys;
 mod versions;
 mod watch;
 mod watch_limits;

@@ -228,6 +228,28 @@ impl ServerTool {
         parse_json("holdfast settings", printed)
     }
 
+    /// The names of some keys of etcd's v2 API in these directories; empty if there are none. etcd may be running.
+    ///
+    /// # Errors
+    /// When the log cannot be read.
+    pub(crate) fn v2_keys(
+        &self,
+        data_dir: &Path,
+        wal_dir: Option<&Path>,
+        timeout: Duration,
+    ) -> Result<String, ToolError> {
+        let mut check = self
+            .child(timeout)
+            .args(["check", "--v2-keys", "--data-dir"])
+            .arg(data_dir);
+        if let Some(wal_dir) = wal_dir {
+            check = check.arg("--wal-dir").arg(wal_dir);
+        }
+
+        // etcd may remove a segment during the read, or be in the middle of an append.
+        Ok(check.clone().run().or_else(|_| check.run())?.text())
+    }
+
     /// The settings in the text of a configuration file.
     ///
     /// # Errors

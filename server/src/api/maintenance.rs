@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 use state_machine::{CommandResult, MemberId, StateMachineError, schema, version_numbers};
 use storage::{BackupReader, Committed, StorageError};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -28,8 +28,6 @@ use crate::handle::local_member::LocalMember;
 use crate::handle::status::{BadRequest, from_join_error, run_blocking};
 use crate::sys::clock;
 use crate::tasks::cluster_version;
-use crate::threads::inputs::ApplyInput;
-use crate::threads::requests::SubmitError;
 
 /// Bytes of a snapshot per message; etcd's value.
 const BLOB_SIZE: usize = 32_768;
@@ -84,13 +82,6 @@ impl MaintenanceService {
         };
         self.member.submit(caller, request).await?;
         Ok(())
-    }
-
-    /// Commits everything applied so far to the database file, and returns the committed state.
-    async fn flush(&self) -> Result<Committed, Status> {
-        let (sender, committed) = oneshot::channel();
-        self.member.send_to_apply(ApplyInput::Flush(sender))?;
-        committed.await.map_err(|_| SubmitError::Stopped.into())
     }
 }
 
@@ -173,7 +164,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
         let permit = acquire(&self.hashes).await;
-        let committed = self.flush().await?;
+        let committed = self.member.flush().await?;
         let metrics = self.member.metrics.clone();
         let hash = run_blocking(move || {
             let _permit = permit;
@@ -217,7 +208,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
         let permit = acquire(&self.snapshots).await;
-        let committed = self.flush().await?;
+        let committed = self.member.flush().await?;
         let (sender, receiver) = mpsc::channel(BLOB_QUEUE_MAX);
         let member = self.member.clone();
         tokio::task::spawn_blocking(move || {

@@ -111,6 +111,8 @@ flags! {
             "reject membership changes that would lose the quorum";
         MAX_LEARNERS: Number(0, LEARNERS_MAX) = "max-learners" "N" "1",
             "maximum number of learners; must be the same on all members";
+        V2_DEPRECATION: Text = "v2-deprecation" "STAGE" "write-only",
+            "write-only-drop-data: start although etcd has stored v2 keys, and drop them";
         FORCE_NEW_CLUSTER: Boolean = "force-new-cluster" "BOOL" "false",
             "last resort: remove all other members and continue as a one-member cluster";
     }

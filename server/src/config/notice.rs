@@ -152,6 +152,7 @@ impl Notice {
                 line = source.line(),
                 "did-you-mean" = unsupported::nearest(key)
                     .filter(|_| unsupported::classify(key) == unsupported::UnsupportedKind::Unknown),
+                consequence = unsupported::consequence(key),
                 "ignoring an unknown key in the configuration file"
             ),
             Notice::KeyRepeated { key, source } => tracing::warn!(
@@ -162,12 +163,9 @@ impl Notice {
             Notice::MaxSnapshotsDeprecated => {
                 tracing::warn!("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.");
             }
-            Notice::FlagIgnored { name } if name == "--v2-deprecation" => tracing::warn!(
-                "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default \
-                 value is enforced, ignoring user input."
-            ),
             Notice::FlagIgnored { name } => tracing::warn!(
                 "flag-name" = name,
+                consequence = unsupported::consequence(name),
                 "ignoring an etcd setting that has no effect in Holdfast"
             ),
             Notice::Renamed { old, new } => {

@@ -110,6 +110,7 @@ fn defaults_match_etcd() {
         max_learners: 1,
         is_managed: false,
         force_new_cluster: false,
+        drops_v2_data: false,
         corruption_checks: CorruptionChecks {
             at_start: false,
             interval: None,
@@ -295,6 +296,7 @@ const ACCEPTED: &[Accepted] = &[
         c.strict_reconfig_check = false;
     }),
     ("max-learners", "3", |c| c.max_learners = 3),
+    ("v2-deprecation", "write-only-drop-data", |c| c.drops_v2_data = true),
     ("force-new-cluster", "true", |c| c.force_new_cluster = true),
     ("corrupt-check-time", "0", |_| {}),
     ("corrupt-check-time", "4h", |c| {
@@ -694,6 +696,7 @@ fn invalid_value_error_names_setting_and_allowed_values() {
 #[test]
 fn every_flag_has_valid_and_invalid_test_values() {
     let accept_any_value = [
+        "v2-deprecation",
         "advertise-address-for",
         "metrics",
         "discovery-dial-timeout",

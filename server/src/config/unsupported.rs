@@ -60,7 +60,6 @@ const IGNORED: &[&str] = &[
     "proxy-write-timeout",
     "raft-read-timeout",
     "raft-write-timeout",
-    "v2-deprecation",
 ];
 
 const IGNORED_BOOLEANS: &[&str] = &[
@@ -107,6 +106,18 @@ const GATES: &[(&str, &str)] = &[
 /// The feature gate that replaces an older flag.
 pub(super) fn gate(name: &str) -> Option<&'static str> {
     GATES.iter().find(|(old, _)| *old == name).map(|(_, gate)| *gate)
+}
+
+/// What others would miss without an ignored setting, which may be spelled as a flag, a variable or a key.
+pub(super) fn consequence(setting: &str) -> Option<&'static str> {
+    let name = setting.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
+    Some(match name.trim_start_matches('-').trim_start_matches("experimental-") {
+        "enable-v2" | "enable-v2v3" => "clients of the v2 API get the status 404; move them to the v3 API",
+        "enable-pprof" | "debug" => "requests for /debug/pprof get the status 404",
+        "enable-distributed-tracing" => "the collector receives no traces",
+        "enable-log-rotation" => "log files grow until another program rotates them",
+        _ => return None,
+    })
 }
 
 /// The current name of a renamed setting.

@@ -134,6 +134,7 @@ impl Config {
             strict_reconfig_check: flags::STRICT_RECONFIG_CHECK.read(settings)?,
             max_learners: flags::MAX_LEARNERS.read(settings)? as usize,
             is_managed: false,
+            drops_v2_data: matches!(flags::V2_DEPRECATION.text(settings), "write-only-drop-data" | "gone"),
             force_new_cluster: flags::FORCE_NEW_CLUSTER.read(settings)?,
             corruption_checks: corruption_checks(settings, &gates)?,
             quota: quota(settings, &mut notes)?,

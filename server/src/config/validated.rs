@@ -66,6 +66,8 @@ pub struct Config {
     pub max_learners: usize,
     /// Whether to remove all other members from this member's data.
     pub force_new_cluster: bool,
+    /// Whether the operator consents to the loss of the keys of etcd's v2 API.
+    pub drops_v2_data: bool,
     /// When the members compare their data.
     pub corruption_checks: CorruptionChecks,
     /// The database size at which writes are rejected.

@@ -581,6 +581,13 @@ impl LocalMember {
         Ok(())
     }
 
+    /// Commits the applied entries to the database, and returns its new state.
+    pub(crate) async fn flush(&self) -> Result<storage::Committed, Status> {
+        let (sender, committed) = oneshot::channel();
+        self.send_to_apply(ApplyInput::Flush(sender))?;
+        committed.await.map_err(|_| SubmitError::Stopped.into())
+    }
+
     /// Whether this member's threads respond.
     pub(crate) async fn ping(&self) -> bool {
         self.requests.ping().await

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use consensus::EntryKind;
 pub(crate) use member::DataDirPaths;
-use member::{DataDirError, RecoveredDataDir, StartupNotice, clean_snapshot_dir};
+use member::{DataDirError, RecoveredDataDir, SkippedV2Keys, StartupNotice, clean_snapshot_dir};
 use state_machine::{Command, LogPosition, Member, MemberId, StateMachine, StateMachineSettings, read_position};
 use storage::disk::Disk;
 use storage::{StorageError, Store, wal};
@@ -159,6 +159,7 @@ fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result
     let has_diverged = diverged.read(&**disk)?.is_some();
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
     let found = reopened.initial();
+    check_v2_keys(config, paths, &**disk, &reopened)?;
     let RecoveredDataDir {
         store,
         machine,
@@ -219,6 +220,39 @@ fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result
         has_v2_requests,
         is_new: false,
     })
+}
+
+/// Refuses to drop keys of etcd's v2 API without consent. The consent is recorded, so it is needed only once.
+fn check_v2_keys(
+    config: &Config,
+    paths: &DataDirPaths,
+    disk: &dyn Disk,
+    found: &RecoveredDataDir,
+) -> Result<(), StartError> {
+    // A member that has never served may have been refused at its join, and has compacted those keys since.
+    let log = found.log.recovered();
+    let members = found.machine.members();
+    let has_served = members
+        .get(MemberId(log.metadata.node_id.0))
+        .is_some_and(|own| !own.client_urls.is_empty());
+    let at_join = if has_served {
+        None
+    } else {
+        SkippedV2Keys::read(disk, &paths.data)?
+    };
+    let Some(names) = found.v2_keys.clone().or(at_join.map(|skipped| skipped.names)) else {
+        return Ok(());
+    };
+
+    if !config.drops_v2_data {
+        return Err(StartError::refused(&paths.data, member::v2_refusal(&names)));
+    }
+    tracing::warn!(
+        keys = names,
+        "dropping the keys of the v2 API, as --v2-deprecation allows"
+    );
+    let index = log.entries.last().map_or(found.snapshot.index, |entry| entry.index);
+    Ok(SkippedV2Keys { index, names }.write(disk, &paths.data)?)
 }
 
 /// Logs a startup notice for the operator.

@@ -57,8 +57,7 @@ fn settings(config: &Config) -> Value {
         "max-learners": config.max_learners,
         "cors": config.cors,
         "host-whitelist": config.host_whitelist,
-        // The v2 API's data is read and written but never served, whatever the flag says.
-        "v2-deprecation": "write-only",
+        "v2-deprecation": if config.drops_v2_data { "write-only-drop-data" } else { "write-only" },
     });
     settings["initial-advertise-peer-urls"] = string_array(&config.initial_advertise_peer_urls);
     settings["listen-peer-urls"] = string_array(&config.listen_peer_urls);

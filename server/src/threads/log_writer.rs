@@ -12,6 +12,7 @@ use storage::{StorageError, wal};
 use crate::startup::data_dir::log_removed;
 use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
+use crate::threads::v2_writes::V2Writes;
 
 /// How long surplus raft snapshots are kept before they are purged, so that a process copying the directory finds every
 /// file that it has listed; etcd's value.
@@ -24,6 +25,7 @@ const FREE_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct LogWriter {
     journal: Journal,
+    v2_writes: Arc<V2Writes>,
     metrics: Arc<Metrics>,
     /// When to purge surplus raft snapshots; `None` if there cannot be any.
     purge_due: Option<Instant>,
@@ -58,9 +60,10 @@ impl DiskWork {
 }
 
 impl LogWriter {
-    pub(crate) fn new(journal: Journal, metrics: Arc<Metrics>) -> LogWriter {
+    pub(crate) fn new(journal: Journal, v2_writes: Arc<V2Writes>, metrics: Arc<Metrics>) -> LogWriter {
         LogWriter {
             journal,
+            v2_writes,
             metrics,
             purge_due: None,
         }
@@ -96,6 +99,9 @@ impl LogWriter {
     fn write(&mut self, batch: &LogBatch) -> Result<Option<SyncTimes>, StorageError> {
         let mut started = clock::monotonic();
         for write in &batch.writes {
+            if self.v2_writes.record(write)? {
+                self.metrics.server.v2_writes_skipped.inc();
+            }
             self.journal.write(write, snapshot_metrics(&self.metrics, started))?;
             if let Some(received) = &write.snapshot {
                 let (index, term) = (received.mark.index.0, received.mark.term.0);

@@ -20,5 +20,6 @@ pub(crate) mod raft_driver;
 pub(crate) mod raft_queue;
 pub(crate) mod raft_thread;
 pub(crate) mod requests;
+pub(crate) mod v2_writes;
 pub(crate) mod views;
 pub(crate) mod watch;

@@ -35,6 +35,9 @@ pub(crate) struct Arguments {
     /// The directory of the write-ahead log, if it is not in the data directory.
     #[arg(long, env = "ETCD_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<PathBuf>,
+    /// Only print some keys of etcd's v2 API, also of a running member; used by provision adopt.
+    #[arg(long, hide = true, conflicts_with = "file")]
+    v2_keys: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
     write_out: TextOrJson,
@@ -45,6 +48,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
         return Ok(check_file(file)?.format(arguments.write_out == TextOrJson::Json));
     }
     let paths = host::data_paths(arguments.data_dir.as_deref(), arguments.wal_dir.as_deref())?;
+    if arguments.v2_keys {
+        return Ok(member::stored_v2_keys(&RealDisk, &paths)
+            .map_err(CommandError::from)?
+            .unwrap_or_default());
+    }
     Ok(check(&RealDisk, &paths)?.format(arguments.write_out == TextOrJson::Json))
 }
 

@@ -8,6 +8,7 @@
 //! DATA/member/damaged                     why the member must not start
 //! DATA/member/diverged                    why the member must not serve
 //! DATA/member/origin                      the data from which the log began
+//! DATA/member/v2-skipped                  how far keys of the v2 API need no consent
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
 //!
@@ -31,6 +32,7 @@ use crate::checkpoint_file::{CheckpointFile, UnusableCheckpoint};
 use crate::marker::require_undamaged;
 use crate::membership::{rebuild_members, to_snapshot_mark};
 use crate::snapshot_db;
+use crate::v2_data::find_v2_keys;
 
 /// A smaller database is verified at every start, and gets no checkpoint: reading it takes a fraction of a second.
 pub const SMALL_DATABASE_BYTES: u64 = 64 << 20;
@@ -245,6 +247,8 @@ pub struct RecoveredDataDir {
     pub snapshot: SnapshotMark,
     /// The log after the snapshot, not modified yet.
     pub log: wal::LockedLog,
+    /// The names of some keys of etcd's v2 API, which running on this data would drop.
+    pub v2_keys: Option<String>,
 }
 
 impl RecoveredDataDir {
@@ -274,23 +278,14 @@ pub fn reopen(
 ) -> Result<RecoveredDataDir, DataDirError> {
     require_undamaged(&**disk, &paths.data)?;
 
-    // 1. Find the start of the log: the newest snapshot that has both a record in the log and a snapshot file.
-    let snapshots = raft_snapshot::list(&**disk, &paths.snap)?;
-    let oldest = snapshots.first().map_or(Index(0), |name| name.index);
-    let marks = wal::valid_snapshots_from(&**disk, &paths.wal, oldest)?;
-    let loaded = raft_snapshot::load_newest(&**disk, &paths.snap, &marks)?;
-    for (path, reason) in &loaded.unreadable {
-        notify(&StartupNotice::UnreadableSnapshot { path, reason });
-    }
-    let snapshot = to_snapshot_mark(loaded.snapshot.as_ref());
-    let start = wal::SnapshotPoint {
-        index: snapshot.index,
-        term: snapshot.term,
-    };
+    // 1. Find the start of the log.
+    let (raft_snapshot, start) = newest_snapshot(&**disk, paths, &mut notify)?;
+    let snapshot = to_snapshot_mark(raft_snapshot.as_ref());
 
     // 2. Read the log without changing anything.
     let log = wal::Log::read(disk.clone(), &paths.wal, start)?;
     let recovered = log.recovered();
+    let v2_keys = find_v2_keys(&**disk, paths, raft_snapshot.as_ref(), &recovered.entries)?;
 
     // 3. Open the database. If a leader's database was received with that snapshot and the member stopped before using
     // it, first replace the member's database with the received database.
@@ -335,7 +330,7 @@ pub fn reopen(
 
     // 6. Take from the log what the database may lack or have wrong: the term of its last entry, and the members.
     recover_applied_term(paths, &mut machine, &snapshot, &recovered.entries)?;
-    let tree = loaded.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.data);
+    let tree = raft_snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.data);
     let applied = Index(machine.applied().index);
     let applied_entries = recovered.entries.iter().take_while(|entry| entry.index <= applied);
     if rebuild_members(&mut machine, &snapshot.conf_state, tree, applied_entries) {
@@ -351,7 +346,25 @@ pub fn reopen(
         checkpoint,
         snapshot,
         log,
+        v2_keys,
     })
+}
+
+/// The newest snapshot that has both a record in the log and a file, and the point after which the log is needed.
+pub(crate) fn newest_snapshot(
+    disk: &dyn Disk,
+    paths: &DataDirPaths,
+    mut notify: impl FnMut(&StartupNotice<'_>),
+) -> Result<(Option<raft_snapshot::RaftSnapshot>, wal::SnapshotPoint), StorageError> {
+    let snapshots = raft_snapshot::list(disk, &paths.snap)?;
+    let oldest = snapshots.first().map_or(Index(0), |name| name.index);
+    let marks = wal::valid_snapshots_from(disk, &paths.wal, oldest)?;
+    let loaded = raft_snapshot::load_newest(disk, &paths.snap, &marks)?;
+    for (path, reason) in &loaded.unreadable {
+        notify(&StartupNotice::UnreadableSnapshot { path, reason });
+    }
+    let SnapshotMark { index, term, .. } = to_snapshot_mark(loaded.snapshot.as_ref());
+    Ok((loaded.snapshot, wal::SnapshotPoint { index, term }))
 }
 
 /// Checks the order of all pages and the sequence of all records, if that does not delay the start noticeably.

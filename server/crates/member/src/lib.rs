@@ -35,6 +35,7 @@ mod raft_loop;
 mod reads;
 mod snapshot_db;
 mod start;
+mod v2_data;
 mod write_queue;
 
 pub use apply_loop::{
@@ -60,4 +61,5 @@ pub use snapshot_db::{
     DEFRAGMENTED_PREFIX, IncomingSnapshot, clean_snapshot_dir, remove_stale_snapshot_dbs, snapshot_db_name,
 };
 pub use start::start_consensus;
+pub use v2_data::{SkippedV2Keys, stored_v2_keys, v2_refusal};
 pub use write_queue::{LogBatch, LogWrite};

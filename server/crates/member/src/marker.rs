@@ -32,6 +32,13 @@ impl Marker {
         }
     }
 
+    /// Begins with the index up to which v2 keys in the log need no consent; see [`crate::stored_v2_keys`].
+    pub(crate) fn v2_skipped(data: &Path) -> Marker {
+        Marker {
+            path: data.join("member/v2-skipped"),
+        }
+    }
+
     /// The file's path.
     #[must_use]
     pub fn path(&self) -> &Path {

@@ -21,6 +21,7 @@ mod result;
 pub mod schema;
 mod txn;
 mod txn_decode;
+mod v2_keys;
 
 pub use alarm::{Alarm, AlarmKind, Alarms};
 pub use apply::{
@@ -42,3 +43,4 @@ pub use operations::{AppliedOperation, KeyOperations};
 pub use result::{CommandResult, DeleteRangeResult, OperationResult, PutResult, TXN_PAIRS_MAX, TxnResult};
 pub use txn::{precheck as precheck_txn, read as read_txn};
 pub use txn_decode::TXN_STACK_BYTES;
+pub use v2_keys::V2Keys;

@@ -142,6 +142,8 @@ pub(crate) struct ServerMetrics {
     pub messages_refused: Counter,
     /// 1 while this member does not serve, because its log has diverged from its leader's.
     pub diverged: Gauge,
+    /// Writes to the log that had keys of etcd's v2 API.
+    pub v2_writes_skipped: Counter,
     /// Requests that took longer to apply than they should.
     pub slow_apply: Counter,
     /// Heartbeats that this member sent late while it led.
@@ -221,6 +223,10 @@ impl ServerMetrics {
             diverged: r.gauge(
                 "holdfast_server_diverged",
                 "1 while this member does not serve, because it has committed entries that its leader lacks",
+            ),
+            v2_writes_skipped: r.counter(
+                "holdfast_server_v2_writes_skipped",
+                "Batches of entries with keys of the v2 API, which only members of etcd store",
             ),
             slow_apply: r.counter("etcd_server_slow_apply", "Requests that were slow to apply"),
             heartbeat_send_failures: r.counter(
@@ -696,6 +702,7 @@ pub(super) mod tests {
         ("holdfast_config_last_reload_successful", "gauge"),
         ("holdfast_disk_leader_transfers_total", "counter"),
         ("holdfast_server_diverged", "gauge"),
+        ("holdfast_server_v2_writes_skipped_total", "counter"),
         ("holdfast_disk_slow", "gauge"),
         ("holdfast_wal_damage", "gauge"),
         ("holdfast_wal_unsynced_bytes", "gauge"),

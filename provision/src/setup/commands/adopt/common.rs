@@ -31,6 +31,9 @@ pub(crate) struct AdoptArguments {
     /// Confirm that no configuration management tool controls this host's etcd any more
     #[arg(long)]
     pub(super) unmanaged: bool,
+    /// Consent to the loss of the keys of etcd's v2 API, as with etcd's flag
+    #[arg(long, value_name = "STAGE", value_parser = ["write-only-drop-data"], conflicts_with = "back")]
+    pub(super) v2_deprecation: Option<String>,
     /// How long to wait for this host's turn
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(super) wait: TimeSpan,

@@ -29,13 +29,20 @@ pub(super) struct DiscoveredEtcd {
     pub(super) warnings: Vec<String>,
 }
 
+const V2_DEPRECATION: &str = "v2-deprecation";
+/// The log after a raft snapshot can have gigabytes.
+const LOG_READ_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
 const REFUSAL: &str = "this etcd cannot be taken over";
 
 /// Most installers leave no trace on a host, so every plan says this.
 const INSTALLER_WARNING: &str = "if a tool installed this etcd, remove this host from it: the member will not get the tool's settings and certificates, and restarts whenever the tool changes the owner of the data";
 
-/// Returns `None` if no etcd is the wanted one.
-pub(super) fn discover(candidates: &Candidates, wanted: Wanted<'_>) -> Result<Option<DiscoveredEtcd>, CommandError> {
+/// Returns `None` if no etcd is the wanted one. `v2_deprecation` replaces etcd's value of that flag.
+pub(super) fn discover(
+    candidates: &Candidates,
+    wanted: Wanted<'_>,
+    v2_deprecation: Option<&String>,
+) -> Result<Option<DiscoveredEtcd>, CommandError> {
     let Some(selected) = candidates.select(wanted)? else {
         return Ok(None);
     };
@@ -43,7 +50,10 @@ pub(super) fn discover(candidates: &Candidates, wanted: Wanted<'_>) -> Result<Op
     let etcd = RunningEtcd::read(selected)?;
     let dependents = check_surroundings(&etcd)?;
     let server = server_tool();
-    let (effective, unread) = effective_settings(&server, &etcd.process, &etcd.program()).map_err(refused)?;
+    let (mut effective, unread) = effective_settings(&server, &etcd.process, &etcd.program()).map_err(refused)?;
+    effective
+        .settings
+        .extend(v2_deprecation.map(|stage| (V2_DEPRECATION.to_owned(), stage.clone())));
     let ignored = effective.ignored.clone();
     let settings = Settings::new(effective, &etcd.process.folder);
     settings.refuse_one_start().map_err(|error| error.context(REFUSAL))?;
@@ -80,6 +90,13 @@ pub(super) fn discover(candidates: &Candidates, wanted: Wanted<'_>) -> Result<Op
     check_reachable(&spec, &endpoint, login.status.member_id).map_err(refused)?;
 
     let mut warnings = changes;
+    warnings.extend(check_v2_keys(&spec)?);
+    if ignored
+        .iter()
+        .any(|name| name.to_lowercase().replace('_', "-").contains("enable-v2"))
+    {
+        warnings.push("holdfast has no v2 API, so any client of that API will get the status 404".to_owned());
+    }
     if !unread.is_empty() {
         warnings.push(format!(
             "this etcd ignores these settings, so they are not carried over: {}",
@@ -105,6 +122,31 @@ pub(super) fn discover(candidates: &Candidates, wanted: Wanted<'_>) -> Result<Op
         text,
         warnings,
     }))
+}
+
+/// Refuses to drop keys of the v2 API without consent. With it, returns a warning.
+fn check_v2_keys(spec: &Spec) -> Result<Option<String>, CommandError> {
+    let wal_dir = spec.wal_dir.as_ref().map(|dir| dir.as_path());
+    let names = server_tool().v2_keys(spec.data_dir.as_path(), wal_dir, LOG_READ_TIMEOUT)?;
+    if names.is_empty() {
+        return Ok(None);
+    }
+
+    let loss = format!("holdfast would drop these keys of the v2 API, and no backup or way back returns them: {names}");
+    if spec
+        .flags
+        .get(V2_DEPRECATION)
+        .is_some_and(|stage| ["write-only-drop-data", "gone"].contains(&stage.as_str()))
+    {
+        return Ok(Some(loss));
+    }
+    Err(CommandError::refused(loss).context(REFUSAL).with_hints([
+        Hint::text("move their clients to the v3 API, and delete the keys with etcd"),
+        Hint::run(
+            "to drop them",
+            crate::command::shell_command!["provision", "adopt", "--v2-deprecation=write-only-drop-data"],
+        ),
+    ]))
 }
 
 /// Returns the units that depend on etcd, or refuses a takeover that could leave other programs stopped, or whose

@@ -47,8 +47,8 @@ pub(crate) struct Preview {
 /// When an etcd is in the place of the `wanted` member, and cannot be taken over.
 pub(crate) fn preview(wanted: &Spec) -> Result<Preview, CommandError> {
     let candidates = Candidates::find()?;
-    let Some(discovered) = discovery::discover(&candidates, Wanted::Member(wanted))? else {
-        let other = discovery::discover(&candidates, Wanted::Any).transpose();
+    let Some(discovered) = discovery::discover(&candidates, Wanted::Member(wanted), None)? else {
+        let other = discovery::discover(&candidates, Wanted::Any, None).transpose();
         return Ok(Preview {
             other: other.map(|found| found.map(|etcd| etcd.text).map_err(|error| error.to_string())),
             ..Preview::default()

@@ -48,7 +48,7 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     let candidates = Candidates::find()?;
     let wanted = arguments.data_dir.as_deref().map_or(Wanted::Any, Wanted::DataDir);
     candidates.refuse_second_adoption(wanted)?;
-    let Some(discovered) = discover(&candidates, wanted)? else {
+    let Some(discovered) = discover(&candidates, wanted, arguments.v2_deprecation.as_ref())? else {
         return report_no_etcd(global, arguments, &candidates, output);
     };
     show(&discovered, output);

@@ -108,7 +108,8 @@ fn request_from_v2(request: &wire::Request) -> Result<Request, CommandError> {
         .and_then(|rest| rest.strip_suffix("/attributes"))
         .and_then(|id| u64::from_str_radix(id, 16).ok());
     let Some(id) = member else {
-        return Err(CommandError::Unsupported("v2"));
+        // A write of a v2 client changes no v3 state. Members of etcd apply it; see [`crate::V2Keys`].
+        return Ok(Request::Noop);
     };
     #[derive(serde::Deserialize)]
     struct Attributes {

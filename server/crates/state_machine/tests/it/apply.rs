@@ -237,15 +237,15 @@ fn etcd_3_4_qget_and_sync_entries_are_noops() {
 }
 
 #[test]
-fn unsupported_and_malformed_entries_are_errors() {
+fn v2_writes_are_skipped_and_malformed_entries_are_errors() {
     for method in ["PUT", "POST", "DELETE"] {
         let old = proto::etcdserverpb::Request {
             method: Some(method.to_owned()),
             path: Some("/1/key".to_owned()),
             ..Default::default()
         };
-        let refused = Command::decode(&old.encode_to_vec().into());
-        assert_eq!(refused, Err(CommandError::Unsupported("v2")), "{method}");
+        let decoded = Command::decode(&old.encode_to_vec().into()).expect("a command");
+        assert_eq!(decoded.request, state_machine::Request::Noop, "{method}");
     }
     for garbage in [&b"\xff"[..], b"\x08\x01", b"\x22\xff\xff\xff\xff\x0f"] {
         let refused = Command::decode(&Bytes::from_static(garbage));
