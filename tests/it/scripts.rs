@@ -92,3 +92,27 @@ async fn log_tells_bitnamis_script_whether_the_member_is_in_its_cluster() {
     first.launch();
     first.wait_for_log_line(r#""error":"cluster ID mismatch""#, 0).await;
 }
+
+#[tokio::test]
+async fn health_of_a_cluster_fails_for_an_endpoint_of_another_cluster() {
+    let fixture = holdfast_tests::fixture::PRODUCTION
+        .single_member("two clusters are needed")
+        .plaintext("they have no common CA");
+    let other = fixture.start(Product::Holdfast).await;
+    let member = fixture
+        .start_with(
+            Product::Holdfast,
+            &[&format!("--advertise-client-urls={}", other.url())],
+        )
+        .await;
+
+    // The first list leads to the other cluster. The second is in order, but the endpoints disagree.
+    for endpoints in [member.url(), format!("{},{}", other.url(), member.url())] {
+        let output = holdfast_tests::offline_tool::run(["health", "--cluster", "--endpoints", &endpoints]);
+        assert_eq!(output.code, 1);
+        assert!(output.stderr.contains("belongs to the cluster"), "{}", output.stderr);
+    }
+
+    // Testcontainers for Node waits for this field.
+    member.wait_for_log_line(r#""status":"SERVING""#, 0).await;
+}

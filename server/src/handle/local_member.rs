@@ -555,16 +555,28 @@ impl LocalMember {
         };
         let (_, revision) = self.submit(caller, log_request).await?;
         if physical {
-            let (sender, done) = oneshot::channel();
-            self.send_to_apply(ApplyInput::AwaitCompaction(at, sender))?;
-            done.await.map_err(|_| SubmitError::Stopped)?;
+            self.await_compaction(at).await?;
         }
         Ok(revision)
+    }
+
+    /// Waits until the compaction at this revision has durably deleted everything.
+    async fn await_compaction(&self, at: Revision) -> Result<(), Status> {
+        let (sender, done) = oneshot::channel();
+        self.send_to_apply(ApplyInput::AwaitCompaction(at, sender))?;
+        done.await.map_err(|_| SubmitError::Stopped)?;
+        Ok(())
     }
 
     /// Shrinks the database file as far as possible.
     pub(crate) async fn defragment(&self) -> Result<(), Status> {
         let before = self.state().size;
+
+        // The pass would overtake a running compaction, and free little.
+        if let Some(at) = self.state().view.compact_revision() {
+            self.await_compaction(at).await?;
+        }
+
         let (sender, done) = oneshot::channel();
         self.send_to_apply(ApplyInput::Defragment(sender))?;
         done.await.map_err(|_| SubmitError::Stopped)?;

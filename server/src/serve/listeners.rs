@@ -218,7 +218,7 @@ pub(super) async fn listen_and_publish(
     }
     let addresses: Vec<&str> = config.listen_client_urls.iter().map(|url| url.as_str()).collect();
     notify.ready(&format!("serving clients on {}", addresses.join(", ")));
-    tracing::info!("ready to serve client requests");
+    tracing::info!(status = "SERVING", "ready to serve client requests");
     Ok(())
 }
 

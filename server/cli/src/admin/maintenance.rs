@@ -8,7 +8,7 @@ use super::{CommonArguments, Session, parse_id};
 use crate::client::block_on;
 use crate::failover::kv_client;
 use crate::kv::output::{JsonObject, field, json_array, print_line, quoted_field};
-use crate::kv::status::{connect_to_listed, selected_endpoints};
+use crate::kv::status::{Selection, connect_to_listed, selected_endpoints};
 use crate::output_format::{OutputFormat, table};
 use crate::{CommandError, ToolExit};
 
@@ -191,7 +191,11 @@ async fn on_each<'a, T>(
 ) -> Result<Outcomes<T>, CommandError> {
     let client = &common.client;
     client.prepare()?;
-    let (endpoints, requires_tls) = selected_endpoints(client, all_members).await?;
+    let Selection {
+        endpoints,
+        requires_tls,
+        ..
+    } = selected_endpoints(client, all_members).await?;
     let mut outcomes = Outcomes {
         results: Vec::new(),
         failures: Vec::new(),

@@ -10,12 +10,12 @@ use holdfast_server::console::print_error;
 use holdfast_server::for_tools::clock;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
-use proto::etcdserverpb::AlarmRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{AlarmRequest, StatusRequest};
 use tokio::time::timeout_at;
 
 use super::output::{JsonObject, field, json_array, print_line, quoted_field};
-use super::status::selected_endpoints;
+use super::status::{Selection, connect_to_listed, require_cluster, selected_endpoints};
 use crate::client::{ClientArguments, block_on};
 use crate::output_format::{OutputFormat, table};
 use crate::{CommandError, ToolExit};
@@ -108,21 +108,53 @@ type Verdict = (String, Result<Duration, CommandError>);
 
 async fn check_all(client: &ClientArguments, all_members: bool) -> Result<Vec<Verdict>, CommandError> {
     client.prepare()?;
-    let (endpoints, requires_tls) = selected_endpoints(client, all_members).await?;
+    let Selection {
+        endpoints,
+        requires_tls,
+        cluster_id,
+    } = selected_endpoints(client, all_members).await?;
+
+    // A member that was restored alone lists only itself, so the other given endpoints must agree with the list too.
+    let given = client.endpoints();
+    let unlisted = given
+        .iter()
+        .filter(|given| !endpoints.iter().any(|listed| listed.ends_with(**given)));
+    let foreign: Vec<_> = unlisted
+        .map(|endpoint| foreign_verdict(client, endpoint, cluster_id))
+        .collect();
+
     let checks = endpoints.into_iter().map(async |endpoint| {
         let result = if requires_tls && !["https:", "unixs:"].iter().any(|it| endpoint.starts_with(it)) {
             Err(CommandError::environment(
                 "it does not use TLS, so the password was not sent to it",
             ))
         } else {
-            check(client, &endpoint).await
+            check(client, &endpoint, cluster_id).await
         };
         (endpoint, result)
     });
-    Ok(join_all(checks).await)
+    let (mut verdicts, foreign) = tokio::join!(join_all(checks), join_all(foreign));
+    verdicts.extend(foreign.into_iter().flatten());
+    Ok(verdicts)
 }
 
-async fn check(client: &ClientArguments, endpoint: &str) -> Result<Duration, CommandError> {
+/// The verdict on an endpoint that responds for another cluster.
+async fn foreign_verdict(client: &ClientArguments, endpoint: &str, cluster_id: Option<u64>) -> Option<Verdict> {
+    let header = async {
+        let connection = connect_to_listed(client, endpoint, false).await.ok()?;
+        let mut maintenance = MaintenanceClient::new(connection.channel.clone());
+        maintenance
+            .status(connection.request(StatusRequest {}))
+            .await
+            .ok()?
+            .into_inner()
+            .header
+    };
+    let header = timeout_at(client.deadline().ok()?, header).await.ok()?;
+    Some((endpoint.to_owned(), Err(require_cluster(cluster_id, header).err()?)))
+}
+
+async fn check(client: &ClientArguments, endpoint: &str, cluster_id: Option<u64>) -> Result<Duration, CommandError> {
     let (started, deadline) = (clock::monotonic(), client.deadline()?);
     let connection = client.connect_with_quorum(&[endpoint]).await?;
     let took = clock::monotonic() - started;
@@ -132,6 +164,7 @@ async fn check(client: &ClientArguments, endpoint: &str) -> Result<Duration, Com
         .await
         .map_err(|_| CommandError::environment(client.timed_out(endpoint)))?
         .map_err(|status| connection.call_error("list the alarms", &status))?;
+    require_cluster(cluster_id, list.get_ref().header)?;
     match list.get_ref().alarms.first() {
         None => Ok(took),
         Some(active) => Err(CommandError::environment(format!(

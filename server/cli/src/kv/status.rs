@@ -106,24 +106,54 @@ type EndpointStatus = (String, Result<StatusResponse, CommandError>);
 
 async fn query_all(arguments: &Arguments) -> Result<Vec<EndpointStatus>, CommandError> {
     let client = &arguments.client;
-    let (endpoints, requires_tls) = selected_endpoints(client, arguments.all_members).await?;
+    let Selection {
+        endpoints,
+        requires_tls,
+        cluster_id,
+    } = selected_endpoints(client, arguments.all_members).await?;
     let deadline = client.deadline()?;
     let queries = endpoints.into_iter().map(async |endpoint| {
         let result = timeout_at(deadline, query(client, &endpoint, requires_tls)).await;
         let timed_out = |_| Err(CommandError::environment(client.timed_out(&endpoint)));
-        let result = result.unwrap_or_else(timed_out);
+        let result = result
+            .unwrap_or_else(timed_out)
+            .and_then(|status| require_cluster(cluster_id, status.header).map(|()| status));
         (endpoint, result)
     });
     Ok(join_all(queries).await)
 }
 
-/// The given endpoints or the client URLs of all members, and whether the password may only be sent over TLS.
-pub(crate) async fn selected_endpoints(
-    client: &ClientArguments,
-    all_members: bool,
-) -> Result<(Vec<String>, bool), CommandError> {
+/// The endpoints that a command works on.
+pub(crate) struct Selection {
+    pub(crate) endpoints: Vec<String>,
+    /// Whether the password may only be sent over TLS.
+    pub(crate) requires_tls: bool,
+    /// The cluster that has listed them, with `--cluster`.
+    pub(crate) cluster_id: Option<u64>,
+}
+
+/// Fails if a response is from another cluster than the `expected` one, as after a restore on only one member.
+pub(super) fn require_cluster(
+    expected: Option<u64>,
+    header: Option<proto::etcdserverpb::ResponseHeader>,
+) -> Result<(), CommandError> {
+    match (expected, header) {
+        (Some(expected), Some(header)) if header.cluster_id != expected => Err(CommandError::environment(format!(
+            "it belongs to the cluster {:x}, and not to {expected:x}; stop it, and replace that member",
+            header.cluster_id
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The given endpoints, or the client URLs of all members.
+pub(crate) async fn selected_endpoints(client: &ClientArguments, all_members: bool) -> Result<Selection, CommandError> {
     if !all_members {
-        return Ok((client.endpoints().into_iter().map(str::to_owned).collect(), false));
+        return Ok(Selection {
+            endpoints: client.endpoints().into_iter().map(str::to_owned).collect(),
+            requires_tls: false,
+            cluster_id: None,
+        });
     }
     let list = client.read(
         "list the members",
@@ -134,12 +164,16 @@ pub(crate) async fn selected_endpoints(
             let response = ClusterClient::new(connection.channel.clone())
                 .member_list(request)
                 .await?;
-            Ok(response.map(|list| (list.members, connection.is_tls)))
+            Ok(response.map(|list| (list, connection.is_tls)))
         },
     );
-    let (members, is_tls) = list.await?;
-    let urls = members.into_iter().flat_map(|member| member.client_urls);
-    Ok((urls.collect(), is_tls && client.has_credentials()))
+    let (list, is_tls) = list.await?;
+    let urls = list.members.into_iter().flat_map(|member| member.client_urls);
+    Ok(Selection {
+        endpoints: urls.collect(),
+        requires_tls: is_tls && client.has_credentials(),
+        cluster_id: list.header.map(|header| header.cluster_id),
+    })
 }
 
 /// Connects to one of the [`selected_endpoints`].

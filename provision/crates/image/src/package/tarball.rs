@@ -6,8 +6,8 @@ use provision_base::elf;
 use provision_base::package::PackageRequest;
 
 use super::etcd_version;
-use super::tree::{Program, archive, common_architecture, gzip, install_file, install_program, link_as};
-use crate::support::error::ImageError;
+use super::tree::{Program, archive, common_architecture, gzip, install_file, install_program};
+use crate::support::error::{ImageError, file_error};
 
 /// The glibc of Enterprise Linux 9 and Amazon Linux 2023, which an ordinary build on Debian 12 needs. The binaries of
 /// `make dist` need only 2.28.
@@ -42,8 +42,10 @@ pub(super) fn build_in_etcd_layout(request: &PackageRequest, work: &Path) -> Res
     let name = format!("etcd-v{}-linux-{}", etcd_version(server.source)?, server.architecture);
     let root = work.join(&name);
     install_portable_program(&root, &server)?;
-    // Some installers extract one file at a time, which fails for a hard link.
-    link_as(&root.join(server.path), &["etcdctl", "etcdutl"])?;
+    // Scripts extract or move each file alone, which breaks any kind of link.
+    for tool in ["etcdctl", "etcdutl"].map(|tool| root.join(tool)) {
+        std::fs::copy(root.join(server.path), &tool).map_err(file_error("write", &tool))?;
+    }
     if let Some(licence) = request.host_files.iter().find(|file| file.path.ends_with("/copyright")) {
         install_file(&root, "copyright", licence)?;
     }
