@@ -25,8 +25,15 @@ pub(crate) enum ConfigUpdate {
     Changed,
     /// The configuration already had the requested kind of etcd, local or external.
     Unchanged,
-    /// The update failed for this reason, so an operator must update the configuration by hand.
+    /// The update failed for this reason.
     Failed(String),
+}
+
+/// Whether kubeadm has made this host a node of a control plane.
+pub(crate) fn has_control_plane() -> bool {
+    [ADMIN_KUBECONFIG, "/etc/kubernetes/manifests/kube-apiserver.yaml"]
+        .iter()
+        .any(|path| std::path::Path::new(path).exists())
 }
 
 /// Records the members with these client URLs as an external etcd, and saves the old configuration.

@@ -128,8 +128,20 @@ fn report_no_etcd(
         && data_dir.is_none_or(|dir| dir == own.spec.data_dir.as_path())
         && let Ok(status) = MemberClient::status_at(&MemberAddress::local(&own.spec))
     {
-        output.result(json!({ "changed": false, "member_id": status.member_id.to_string() }));
-        output.line("Nothing changed: this host's member already runs holdfast. Next: provision status");
+        // An earlier run may have ended before the API server was back.
+        let changed = match AdoptionRecord::completed()? {
+            Some(record) if !arguments.plan => update_kubeadm(&record, &own.spec, output)?,
+            _ => false,
+        };
+        let outcome = if changed {
+            "The adoption is complete"
+        } else {
+            "Nothing changed"
+        };
+        output.result(json!({ "changed": changed, "member_id": status.member_id.to_string() }));
+        output.line(&format!(
+            "{outcome}: this host's member already runs holdfast. Next: provision status"
+        ));
         return Ok(Exit::Done);
     }
 
@@ -148,17 +160,13 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
     let members = list_members(&MemberAddress::local(&spec))?;
     wait_for_members::record_member(&mut prepared, &status, output)?;
     commands::fix_ownership(&spec)?;
-    if record.keeper == Supervisor::StaticPod {
-        let endpoints = client.members()?.into_iter().flat_map(|member| member.client_urls);
-        // kubeadm accepts only https endpoints.
-        let endpoints: Vec<String> = endpoints.filter(|url| url.starts_with("https://")).collect();
-        update_kubeadm(&endpoints, output);
-    }
+    let kubeadm = update_kubeadm(record, &spec, output);
     // The record keeps the list of the dependent units for a run that is interrupted before they have started.
     let dependents = record.require_dependents("holdfast has replaced etcd", output);
     AdoptionRecord::mark_finished()?;
     record.require_members(&members)?;
     dependents?;
+    kubeadm?;
     if matches!(record.keeper, Supervisor::Unit(_)) {
         let text = format!(
             "{} stays active as an empty unit, and refuses to stop or restart. Use holdfast.service in your runbooks",
@@ -174,24 +182,39 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
     Ok(Exit::Done)
 }
 
-/// Records in kubeadm's configuration that etcd is no longer a static pod.
-fn update_kubeadm(endpoints: &[String], output: &Output) {
-    let (status, text) = match kubeadm::set_external_etcd(endpoints) {
-        ConfigUpdate::Changed => (
-            StepStatus::Changed,
-            "kubeadm's configuration has an external etcd now, so that kubeadm upgrade and join go on working"
-                .to_owned(),
-        ),
-        ConfigUpdate::Unchanged => return,
-        ConfigUpdate::Failed(why) => (
-            StepStatus::Warning,
-            format!(
-                "kubeadm's configuration could not be changed ({why}). Before the next kubeadm upgrade or join, run kubectl --namespace=kube-system edit configmap kubeadm-config, keep a copy of the section etcd for provision adopt --back, and replace it by:\n{}",
-                kubeadm::section(endpoints)
-            ),
-        ),
-    };
-    output.log(status, PHASE, &text, json!({}));
+/// Records in kubeadm's configuration that etcd is no longer a static pod. Returns whether that has changed it.
+fn update_kubeadm(record: &AdoptionRecord, spec: &crate::config::Spec, output: &Output) -> Result<bool, CommandError> {
+    if record.keeper != Supervisor::StaticPod {
+        return Ok(false);
+    }
+
+    // kubeadm accepts only https endpoints.
+    let members = MemberClient::connect(&MemberAddress::local(spec))?.members()?;
+    let endpoints = members.into_iter().flat_map(|member| member.client_urls);
+    let endpoints: Vec<String> = endpoints.filter(|url| url.starts_with("https://")).collect();
+    match kubeadm::set_external_etcd(&endpoints) {
+        ConfigUpdate::Changed => {
+            let text = "kubeadm's configuration has an external etcd now; a node that joins later gets no member";
+            output.log(StepStatus::Changed, PHASE, text, json!({}));
+            Ok(true)
+        }
+        ConfigUpdate::Unchanged => Ok(false),
+        // kubeadm's external etcd is a static pod too, on a host without a control plane.
+        ConfigUpdate::Failed(_) if !kubeadm::has_control_plane() => {
+            let text = "this host has no control plane, so kubeadm's configuration stays as it is";
+            output.log(StepStatus::Warning, PHASE, text, json!({}));
+            Ok(false)
+        }
+        ConfigUpdate::Failed(why) => {
+            let cause = format!(
+                "holdfast serves, but kubeadm's configuration could not be changed, so kubeadm upgrade and join will fail: {why}"
+            );
+            Err(CommandError::failed(cause).hint(Hint::run(
+                "once kubectl works, run",
+                shell_command!["provision", "adopt"],
+            )))
+        }
+    }
 }
 
 /// Resumes an interrupted takeover. If the member is healthy, the takeover is completed. Otherwise the data is returned
