@@ -119,6 +119,21 @@ impl Notice {
         Some(format!("unknown keys in {file} were ignored: {}", keys.join(", ")))
     }
 
+    /// An unknown key of the configuration file that is in `notes`, but not in `earlier`.
+    pub(super) fn new_unknown_key<'a>(earlier: &[Notice], notes: &'a [Notice]) -> Option<&'a str> {
+        let is_new = |key: &&str| earlier.iter().all(|note| note.unknown_key() != Some(key));
+        notes.iter().filter_map(Notice::unknown_key).find(is_new)
+    }
+
+    fn unknown_key(&self) -> Option<&str> {
+        match self {
+            Notice::KeyIgnored { key, .. } if unsupported::classify(key) == unsupported::UnsupportedKind::Unknown => {
+                Some(key)
+            }
+            _ => None,
+        }
+    }
+
     /// Logs the notice. If etcd logs an equivalent message, etcd's wording is used.
     pub fn log(&self) {
         match self {

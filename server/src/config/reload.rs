@@ -168,6 +168,13 @@ impl ConfigSource {
         }
 
         let logged = Config::from_settings(self.settings.clone())?.notes;
+        if let Some(key) = Notice::new_unknown_key(&logged, &config.notes) {
+            // The setting that it was meant to be would return to its default.
+            return Err(ConfigError::new(format!(
+                "{}: the key {key} is unknown; correct or remove it",
+                path.display()
+            )));
+        }
         config.notes.retain(|note| !logged.contains(note));
         Ok(Some(Reloaded {
             settings: ReloadableSettings::of(&config),

@@ -310,12 +310,13 @@ fn allow_list(settings: &RawSettings, flag: Flag<List>) -> Vec<String> {
 fn prefix_budgets(settings: &RawSettings) -> Result<Vec<PrefixBudget>, ConfigError> {
     let flag = flags::PREFIX_BUDGETS;
     let mut budgets: Vec<PrefixBudget> = Vec::new();
+    let mut prefixes = std::collections::BTreeSet::new();
     for part in flag.parts(settings) {
         let (prefix, bytes) = part.rsplit_once('=').unwrap_or_default();
         let Some(bytes) = bytes.parse().ok().filter(|_| !prefix.is_empty()) else {
             return Err(flag.invalid(settings, "expected PREFIX=BYTES, such as /jobs/=1048576"));
         };
-        if budgets.iter().any(|other| other.prefix == prefix) {
+        if !prefixes.insert(prefix.to_owned()) {
             return Err(flag.invalid(settings, format!("{prefix} has two budgets")));
         }
         budgets.push(PrefixBudget {

@@ -214,7 +214,7 @@ impl Transport {
                 "the members began from different data: member {} from {own}, and the other from {theirs} (an empty \
                  store has revision 1). If a majority serves the right data, move the other member's data aside, and \
                  replace that member. Otherwise stop all members, and restore all of them from one file with the same \
-                 --bump-revision",
+                 --bump-revision. If the file member/origin has outlasted a restore, remove it from that data directory",
                 settings.id
             )),
             _ => Ok(()),

@@ -69,6 +69,14 @@ async fn publish_urls(config: &Config, member: &LocalMember, urls: Vec<String>) 
                 if member.is_leader() && member.cluster_version().is_none() {
                     cluster_version::reconcile(member).await;
                 }
+
+                // Clients such as Patroni cannot parse the version "not_decided". A follower learns the first one a moment later.
+                let decided = async {
+                    while member.cluster_version().is_none() {
+                        tokio::time::sleep(RETRY_INTERVAL).await;
+                    }
+                };
+                let _ = tokio::time::timeout(config.election_timeout, decided).await;
                 return Ok(());
             }
             _ => {

@@ -84,11 +84,7 @@ impl Input {
         let mut items = Vec::new();
         loop {
             let mut line = Vec::new();
-            let read = self
-                .reader
-                .by_ref()
-                .take(REQUEST_BYTES_MAX)
-                .read_until(b'\n', &mut line);
+            let read = read_line(&mut self.reader, &mut line);
             read.map_err(|error| {
                 CommandError::environment(format!("cannot read standard input: {error}; nothing was sent"))
             })?;
@@ -117,4 +113,16 @@ impl Input {
     fn invalid(&self, cause: &str) -> ToolExit {
         CommandError::usage(format!("line {}: {cause}; nothing was sent", self.line_number)).into()
     }
+}
+
+/// Like `read_until`, but returns an error where that would abort for lack of memory.
+fn read_line(reader: &mut impl BufRead, line: &mut Vec<u8>) -> std::io::Result<()> {
+    const STEP_BYTES: usize = 64 << 10;
+    while !line.ends_with(b"\n") && (line.len() as u64) < REQUEST_BYTES_MAX {
+        line.try_reserve(STEP_BYTES)?;
+        if reader.by_ref().take(STEP_BYTES as u64).read_until(b'\n', line)? == 0 {
+            break;
+        }
+    }
+    Ok(())
 }
