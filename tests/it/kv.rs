@@ -943,3 +943,37 @@ fn version_is(key: impl Into<Bytes>, version: i64) -> Compare {
     let union = TargetUnion::Version(version);
     compare(key, CompareTarget::Version, union, CompareResult::Equal)
 }
+
+/// [KV-1] etcd 3.7.4 took an empty `range_end` that was on the wire for "all later keys", after it had authorised only one.
+#[tokio::test]
+async fn encoded_empty_range_end_selects_one_key() {
+    #[derive(prost::Message)]
+    struct Delete {
+        #[prost(string, tag = "1")]
+        key: String,
+        #[prost(string, optional, tag = "2")]
+        range_end: Option<String>,
+    }
+    const DATA_FRAME: u8 = 0;
+
+    let fixture = PRODUCTION
+        .single_member("the decoder is the subject")
+        .plaintext("the request is written to a socket");
+    for product in holdfast_tests::member::both_products() {
+        let member = fixture.start(product).await;
+        for key in ["a", "b"] {
+            member.client().put(key, "").await.expect("a put");
+        }
+
+        let mut connection = holdfast_tests::raw_grpc::RawGrpc::connect(&member.endpoint(), 65_535);
+        let stream = connection.call(
+            "KV/DeleteRange",
+            &Delete {
+                key: "a".to_owned(),
+                range_end: Some(String::new()),
+            },
+        );
+        connection.wait_for(DATA_FRAME, stream);
+        assert_eq!(member.client().all_keys().await.count, 1, "{product:?}");
+    }
+}

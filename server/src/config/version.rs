@@ -14,7 +14,7 @@ pub fn holdfast_version() -> &'static str {
 }
 
 /// The release of etcd that this program is compatible with and reports to clients and peers.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 
 /// The etcd version (major, minor) that introduced the current log entry format. Older versions of etcd exit when they
 /// meet a log entry that they do not know.

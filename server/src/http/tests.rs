@@ -326,7 +326,7 @@ async fn version_response_has_no_trailing_newline() {
     assert!(program.starts_with("holdfast/"), "{program}");
     assert_eq!(
         response.body(),
-        "{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\"3.6.0\",\"storage\":\"3.6.0\"}"
+        "{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"3.6.0\",\"storage\":\"3.6.0\"}"
     );
     set(&server.member.unversioned);
     let (_, body) = server.get("/version").await;

@@ -901,7 +901,7 @@ pub(super) mod tests {
         let text = metrics.text();
         for line in [
             "etcd_server_id{server_id=\"8e9e05c52164694d\"} 1",
-            "etcd_server_version{server_version=\"3.7.4\"} 1",
+            "etcd_server_version{server_version=\"3.7.5\"} 1",
             "etcd_cluster_version{cluster_version=\"3.6\"} 1",
             "etcd_server_healthcheck{type=\"livez\",name=\"serializable_read\"} 1",
             "etcd_server_healthchecks_total{type=\"livez\",name=\"serializable_read\",status=\"success\"} 1",

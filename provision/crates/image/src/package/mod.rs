@@ -84,7 +84,15 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
     }
     if wants(PackageFormat::Etcd) {
         let advice = ", for installers that download etcd";
-        add("etcd_tarball", tarball::build_in_etcd_layout(request, work)?, advice);
+        add(
+            "etcd_tarball",
+            tarball::build_in_etcd_layout(request, &etcd_version(&request.holdfast)?, work)?,
+            advice,
+        );
+    }
+    if request.format == PackageFormat::Release {
+        let former = tarball::build_in_etcd_layout(request, FORMER_ETCD_VERSION, work)?;
+        add("former_etcd_tarball", former, ", the same under its former name");
     }
     let mut image = None;
     if wants(PackageFormat::Container) {
@@ -136,6 +144,9 @@ fn common_version(server: &Path, others: &[&Path]) -> Result<String, ImageError>
     }
     Ok(version)
 }
+
+/// The version of etcd that release 0.3.0 reported. Installers still have it in the tarball's name and the image's tag.
+const FORMER_ETCD_VERSION: &str = "3.7.4";
 
 /// The release of etcd that the server reports. Installers and operators compare it with the one that they requested.
 fn etcd_version(server: &Path) -> Result<String, ImageError> {

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use provision_base::elf;
 use provision_base::package::PackageRequest;
 
-use super::etcd_version;
 use super::tree::{Program, archive, common_architecture, gzip, install_file, install_program};
 use crate::support::error::{ImageError, file_error};
 
@@ -37,9 +36,13 @@ pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Res
 
 /// The server under etcd's three names. Installers derive the names of the file and of its directory from etcd's
 /// version, so neither can have ours.
-pub(super) fn build_in_etcd_layout(request: &PackageRequest, work: &Path) -> Result<PathBuf, ImageError> {
+pub(super) fn build_in_etcd_layout(
+    request: &PackageRequest,
+    etcd_version: &str,
+    work: &Path,
+) -> Result<PathBuf, ImageError> {
     let server = Program::read("etcd", &request.holdfast)?;
-    let name = format!("etcd-v{}-linux-{}", etcd_version(server.source)?, server.architecture);
+    let name = format!("etcd-v{etcd_version}-linux-{}", server.architecture);
     let root = work.join(&name);
     install_portable_program(&root, &server)?;
     // Scripts extract or move each file alone, which breaks any kind of link.
