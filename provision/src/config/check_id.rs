@@ -271,7 +271,7 @@ checks! {
         question: "Do the names in the configuration resolve to the right hosts?",
         why: "Members and clients connect to the advertised names. A name that resolves to a loopback address works on this host only; Debian's installer writes such a line for the host's own name into /etc/hosts.",
         measured: "The system's resolver, for each name in the members' and the advertised URLs; and the addresses of this host's interfaces.",
-        threshold: "ok: every name has an address, and this host's names resolve to this host. Warns: this host's name resolves to another host, or to loopback in a cluster. Fails: no address.",
+        threshold: "ok: every name has an address, and this host's names resolve to this host. Warns: this host's name resolves to another host, or only to loopback. Fails: no address.",
         fix: "Correct DNS or /etc/hosts, or advertise IP addresses.",
         source: "etcd issues 8753 and 9276",
     }

@@ -29,12 +29,16 @@ pub(crate) fn reachable_address() -> Option<IpAddr> {
 }
 
 fn address(interface: &str, is_ipv4: bool) -> Option<IpAddr> {
-    let mut addresses = getifaddrs()
+    let addresses = getifaddrs()
         .ok()?
         .filter(|found| found.interface_name == interface)
         .filter_map(|found| found.address);
     if is_ipv4 {
-        addresses.find_map(|found| Some(found.as_sockaddr_in()?.ip().into()))
+        // A link-local address is a fallback, which stays when DHCP responds late.
+        addresses
+            .filter_map(|found| Some(found.as_sockaddr_in()?.ip()))
+            .min_by_key(std::net::Ipv4Addr::is_link_local)
+            .map(IpAddr::from)
     } else {
         addresses
             .filter_map(|found| Some(found.as_sockaddr_in6()?.ip()))

@@ -335,7 +335,7 @@ fn name_problem(name: &ResolvedName, measured: &Measurements) -> Option<(Verdict
         NameOwner::Peer if is_only_loopback => {
             Some((Verdict::Warn, format!("{} resolves to this host itself", name.name)))
         }
-        NameOwner::ThisHost if is_only_loopback && !measured.peers.is_empty() => Some((
+        NameOwner::ThisHost if is_only_loopback && (!measured.peers.is_empty() || name.name != "localhost") => Some((
             Verdict::Warn,
             format!(
                 "{} resolves to a loopback address, which only works on this host",
@@ -631,7 +631,7 @@ mod tests {
         check(id, Verdict::Ok, |measured| measured.names.clear());
         check(id, Verdict::Ok, name(ThisHost, Ok(vec![own, loopback]), true));
         check(id, Verdict::Warn, name(ThisHost, Ok(vec![loopback]), true));
-        check(id, Verdict::Ok, name(ThisHost, Ok(vec![loopback]), false));
+        check(id, Verdict::Warn, name(ThisHost, Ok(vec![loopback]), false));
         check(id, Verdict::Warn, name(ThisHost, Ok(vec![other]), true));
         check(id, Verdict::Fail, name(ThisHost, Err("no such host"), true));
         check(id, Verdict::Ok, name(Peer, Ok(vec![other]), true));

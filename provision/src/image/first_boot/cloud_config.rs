@@ -11,14 +11,14 @@ const HEADER: &str = "#cloud-config";
 const OWN_KEYS: &str = "hostname fqdn preserve_hostname users ssh_authorized_keys ssh-authorized-keys write_files";
 /// The further keys of the modules that Debian's cloud-init runs. It ignores all others without a message.
 const CLOUD_INIT_KEYS: &str = "\
-    allow_public_ssh_keys ansible apt apt_pipelining apt_reboot_if_required apt_update apt_upgrade authkey_hash bootcmd ca-certs \
+    allow_public_ssh_keys apt apt_pipelining apt_reboot_if_required apt_update apt_upgrade authkey_hash bootcmd ca-certs \
     ca_certs chef chpasswd cloud_config_modules cloud_final_modules cloud_init_modules device_aliases disable_ec2_metadata \
     disable_root_opts disk_setup final_message fs_setup groups growpart keyboard locale locale_configfile manage_etc_hosts \
     mcollective merge_how merge_type mount_default_fields mounts no_ssh_fingerprints ntp output package_reboot_if_required \
     package_update package_upgrade packages password phone_home power_state prefer_fqdn_over_hostname \
     puppet random_seed reporting resize_rootfs rsyslog runcmd salt_minion ssh ssh_deletekeys ssh_genkeytypes ssh_import_id \
     ssh_keys ssh_publish_hostkeys ssh_quiet_keygen swap system_info timezone updates user vendor_data \
-    create_hostname_file snap";
+    byobu_by_default create_hostname_file fan landscape lxd snap";
 
 /// The supported fields of cloud-init user data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,7 +108,9 @@ fn root_keys(document: &Value) -> Vec<String> {
     let mut keys: Vec<String> = own.flat_map(authorized_keys).collect();
 
     // Keys at the top level belong to the default account.
-    let names_no_account = document["user"].is_null() && document["users"].is_null();
+    let names_no_account = ["user", "users", "system_info"]
+        .iter()
+        .all(|key| document[key].is_null());
     if names_no_account || is_root(&document["user"]) || document["disable_root"] == false {
         keys.extend(authorized_keys(document));
     }
@@ -163,6 +165,7 @@ mod tests {
             ("", &["top"][..]),
             ("user: root", &["top"]),
             ("user: admin", &[]),
+            ("system_info: { default_user: { name: admin } }", &[]),
             ("users: [default]\ndisable_root: false", &["top"]),
             ("users: [{ name: monitoring, ssh_authorized_keys: [other] }]", &[]),
             ("users: [default, { name: root, ssh_authorized_keys: [own] }]", &["own"]),

@@ -1,5 +1,7 @@
 //! The host's own name.
 
+use std::net::ToSocketAddrs;
+
 use crate::config::is_certificate_name;
 use crate::host::{HostError, Ownership, file_error, replace_file};
 
@@ -30,13 +32,28 @@ pub(crate) fn reset_host_name() -> Result<(), HostError> {
         return Ok(());
     }
 
-    // Debian resolves a host's own name with this entry. The former name stays, for `sudo` during the shutdown.
-    let hosts = std::fs::read_to_string(HOSTS_FILE).unwrap_or_default();
-    if hosts.lines().any(|line| line.starts_with("127.0.1.1")) {
-        let text = format!("{}\n127.0.1.1 {IMAGE_HOST_NAME}\n", hosts.trim_end());
-        replace_file(HOSTS_FILE.as_ref(), text.as_bytes(), Ownership::current_user(0o644))?;
-    }
+    add_hosts_entry(IMAGE_HOST_NAME)?;
     write_host_name(IMAGE_HOST_NAME)
+}
+
+/// Lets the host resolve its own name, unless DNS or systemd already does.
+pub(super) fn make_name_resolvable() -> Result<(), HostError> {
+    let name = crate::pki::host_name();
+    if (name.as_str(), 0).to_socket_addrs().is_ok() {
+        Ok(())
+    } else {
+        add_hosts_entry(&name)
+    }
+}
+
+/// Only if the base follows Debian's convention for a host's own name. The former name stays, because `sudo` may still use it.
+fn add_hosts_entry(name: &str) -> Result<(), HostError> {
+    let hosts = std::fs::read_to_string(HOSTS_FILE).unwrap_or_default();
+    if !hosts.lines().any(|line| line.starts_with("127.0.1.1")) {
+        return Ok(());
+    }
+    let text = format!("{}\n127.0.1.1 {name}\n", hosts.trim_end());
+    replace_file(HOSTS_FILE.as_ref(), text.as_bytes(), Ownership::current_user(0o644))
 }
 
 fn write_host_name(name: &str) -> Result<(), HostError> {

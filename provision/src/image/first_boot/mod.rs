@@ -196,6 +196,10 @@ fn become_member(
     {
         set_host_name(name)?;
     }
+    // In a cluster, such an entry would hide a DNS record that appears later.
+    if spec.cluster == Cluster::Single {
+        hostname::make_name_resolvable()?;
+    }
     match cluster_seed {
         // An operator who passes a token wants it to be used instead of the seed's.
         Some(seed) if inputs.token.is_none() => {
