@@ -106,6 +106,16 @@ fn merge(into: &mut Table, from: Table, above: &str, layer: &str, origins: &mut 
             "" => key.clone(),
             above => format!("{above}.{key}"),
         };
+
+        // The other keys of a compaction are valid only with its mode.
+        if path == "storage.compaction"
+            && let (Some(old), Some(new)) = (into.get(&key).and_then(|old| old.get("mode")), value.get("mode"))
+            && old != new
+        {
+            into.remove(&key);
+            origins.retain(|known, _| !known.starts_with(&path) || known == "storage.compaction.mode");
+        }
+
         match (into.get_mut(&key), value) {
             (Some(Value::Table(known)), Value::Table(table)) => {
                 merge(known, table, &path, layer, origins);
@@ -196,6 +206,14 @@ mod tests {
         assert_eq!(from("storage.snapshot_count"), "base");
         assert_eq!(from("node.name"), "60-identity");
         assert_eq!(origins["storage.quota"].value, "\"3GiB\"");
+    }
+
+    #[test]
+    fn later_layer_can_change_the_mode_of_the_compaction() {
+        let baked = layer("image", "storage.compaction = { mode = 'periodic', retention = '30m' }");
+        let seed = layer("seed", "storage.compaction = { mode = 'revision', revisions = 9 }");
+        let (spec, _) = parse_layers(&[baked, seed], None).expect("valid");
+        assert_eq!(spec.compaction, crate::config::Compaction::Revisions(9));
     }
 
     #[test]

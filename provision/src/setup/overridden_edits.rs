@@ -36,6 +36,19 @@ pub(super) fn warn(prepared: &PreparedTarget, output: &Output) {
             json!({ "path": overriding_file, "setting": key }),
         );
     }
+
+    // Names such as `50-site.toml.orig` are meant to be ignored.
+    let entries = std::fs::read_dir(prepared.facts.target.path(CONFIG_LAYERS))
+        .into_iter()
+        .flatten()
+        .flatten();
+    for name in entries.map(|entry| entry.file_name().to_string_lossy().into_owned()) {
+        if !name.starts_with('.') && !name.contains(".toml") {
+            let path = format!("{CONFIG_LAYERS}/{name}");
+            let text = format!("{path} has no effect, because its name does not end with .toml");
+            output.log(StepStatus::Warning, DROP_IN_PHASE, &text, json!({ "path": path }));
+        }
+    }
 }
 
 pub(super) fn find(prepared: &PreparedTarget) -> Vec<OverriddenEdit<'_>> {
