@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use consensus::Limits;
 use storage::disk::simulated::PowerLoss;
 
 use crate::scenario::{MILLISECOND, SECOND, Scenario};
@@ -13,6 +14,9 @@ const SEEDS: u64 = 24;
 fn loaded_cluster(seed: u64) -> World {
     let scenario = Scenario {
         members: 3 + seed % 2 * 2,
+        // Entries can be compared only while they are in memory.
+        snapshot_count: 100_000,
+        limits: Limits::DEFAULT,
         ..Scenario::from_seed(seed, None)
     };
     let mut world = World::new(&Arc::new(scenario), false);
@@ -28,6 +32,18 @@ fn commit_more(world: &mut World, entries: u64) {
         assert!(world.now < deadline, "seed {}: no progress", world.scenario.seed);
         world.run_until(world.now + 10 * MILLISECOND).expect("no violation");
     }
+}
+
+/// Proposes writes in a world without clients.
+fn write(world: &mut World, count: usize) {
+    let leader = world.leader().expect("a leader").instance;
+    for _ in 0..count {
+        let (id, write) = world.clients.flood_write(&mut world.rng);
+        world
+            .send_input(leader, move |member| member.propose(id, write, None))
+            .expect("no violation");
+    }
+    world.run_until(world.now + SECOND).expect("no violation");
 }
 
 /// Restarts all members, which raises the term.
@@ -112,6 +128,9 @@ fn rolled_back_majority_never_continues_the_other_history() {
         while rolled_back.leader().is_none() {
             elect_again(&mut rolled_back);
         }
+
+        // Its own history stays shorter than the other one, or grows longer.
+        write(&mut rolled_back, if seed % 12 < 6 { 5 } else { 300 });
         rolled_back.outbox.clear();
 
         let mut worlds = [current, rolled_back];

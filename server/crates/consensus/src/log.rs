@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use raft::eraftpb;
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
-use raft_types::{ConfState, Entry, Index, Term};
+use raft_types::{ConfState, Entry, EntryKind, Index, Term};
 
 use crate::conversion::RaftConversion;
 use crate::node::SnapshotMark;
@@ -193,6 +193,13 @@ impl Log {
         }
         let found = self.stored_terms.iter().rfind(|(first, _)| *first <= index);
         found.map(|(_, term)| *term)
+    }
+
+    /// The request of the entry with this index and term, if that is in memory.
+    pub(crate) fn request_at(&self, index: u64, term: u64) -> Option<&[u8]> {
+        let position = index.checked_sub(self.first_retained_index().0)?;
+        let entry = self.entries.get(position as usize)?;
+        (entry.term.0 == term && entry.kind == EntryKind::Normal).then_some(&entry.data)
     }
 
     /// The last index up to `compacted` whose term may be `term` or an earlier one.

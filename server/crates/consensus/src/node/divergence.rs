@@ -1,13 +1,16 @@
 //! Detects that a follower has committed entries which its leader lacks.
 //!
 //! Raft rules that out, unless the disks of a majority go back to an earlier state. The raft crate would then continue the
-//! follower's log with the leader's entries, so that equal revisions have different data. There are two kinds of evidence:
+//! follower's log with the leader's entries, so that equal revisions have different data. There are three kinds of evidence:
 //!
 //! - The leader names a position of its log whose term contradicts the follower's committed entries. Appends and snapshots
 //!   have such positions, and Holdfast adds that of its commit index to each heartbeat.
 //! - The follower acknowledges an entry beyond the leader's log. The terms can be equal, because a rolled-back majority
 //!   uses its terms a second time. The leader reports this in a heartbeat with the flag `reject`, which etcd ignores.
+//! - For the same reason, two entries can have the same index and term, but different data. The follower compares the entries
+//!   that it receives again, and the checksum of the preceding entry in a leader's first appends.
 
+use crc32c::crc32c;
 use raft::eraftpb::{Message, MessageType};
 use raft_types::{Index, NodeId};
 
@@ -35,11 +38,48 @@ impl Node {
         let committed = entries.take_while(|(index, _)| *index <= self.committed().0);
         match std::iter::once(first)
             .chain(committed)
-            .find(|&(index, term)| self.contradicts_commit(index, term))
+            .find_map(|(index, term)| self.contradicts_commit(index, term).then_some(index))
+            .or_else(|| self.entry_with_other_data(message))
         {
-            Some((index, _)) => Err(self.diverged(message, index)),
+            Some(index) => Err(self.diverged(message, index)),
             None => Ok(()),
         }
+    }
+
+    /// Adds the checksum of the preceding entry to appends, until the follower has accepted one. etcd ignores the field.
+    pub(super) fn with_previous_checksum(&self, mut message: Message) -> Message {
+        if message.msg_type == MessageType::MsgAppend
+            && self
+                .raw
+                .raft
+                .prs()
+                .get(message.to)
+                .is_some_and(|progress| progress.matched == 0)
+            && let Some(request) = self.raw.store().request_at(message.index, message.log_term)
+        {
+            message.context = crc32c(request).to_be_bytes().to_vec().into();
+        }
+        message
+    }
+
+    /// The index of an entry that this member and the sender of an append have with the same term, but different data.
+    fn entry_with_other_data(&self, message: &Message) -> Option<u64> {
+        if message.msg_type != MessageType::MsgAppend {
+            return None;
+        }
+
+        let log = self.raw.store();
+        if let Ok(checksum) = message.context[..].try_into().map(u32::from_be_bytes)
+            && log
+                .request_at(message.index, message.log_term)
+                .is_some_and(|own| crc32c(own) != checksum)
+        {
+            return Some(message.index);
+        }
+        message
+            .entries
+            .iter()
+            .find_map(|entry| (log.request_at(entry.index, entry.term)? != entry.data).then_some(entry.index))
     }
 
     /// Whether a log with this member's committed entries cannot have `term` at `index`. The term 0 is unknown.

@@ -46,7 +46,7 @@ impl Node {
         };
         if is_sent {
             let chunks = Envelope::split(message).into_iter();
-            envelopes.extend(chunks.map(Envelope::outgoing));
+            envelopes.extend(chunks.map(|chunk| Envelope::outgoing(self.with_previous_checksum(chunk))));
         }
     }
 
