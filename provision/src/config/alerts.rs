@@ -6,10 +6,13 @@ use provision_base::package_manager::PackageManager;
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::backup::Backup;
+use super::defrag::Defrag;
+use super::drill::Drill;
 use super::load::Validator;
 use super::raw::spanned_or;
 use super::service_dir::check_service_dir;
-use super::{AbsolutePath, ByteSize, TimeSpan};
+use super::{AbsolutePath, ByteSize, Calendar, TimeSpan};
 
 /// The maximum length of an environment, role or pattern. The limit keeps label values readable.
 const LABEL_BYTES_MAX: usize = 128;
@@ -63,10 +66,25 @@ pub(crate) struct Alerts {
     pub(crate) certificate_critical: TimeSpan,
 }
 
-pub(super) fn check_alerts(raw: &RawAlerts, validator: &mut Validator<'_>) -> Alerts {
+/// The age of a timer's last result once `missed` runs in a row have not happened, plus `grace`.
+fn overdue_age(calendar: &Calendar, jitter: TimeSpan, missed: usize, grace: TimeSpan) -> TimeSpan {
+    // `apply` refuses a schedule without runs, so the age for such a schedule is arbitrary.
+    let intervals = |count| calendar.longest_intervals(count).unwrap_or(TimeSpan::from_hours(24));
+    // With a short interval, the jitter and the run itself can take longer than the missed runs.
+    let healthy_age_max = intervals(1).plus(jitter).plus(TimeSpan::from_hours(1));
+    intervals(missed).plus(grace).max(healthy_age_max)
+}
+
+pub(super) fn check_alerts(
+    raw: &RawAlerts,
+    backup: &Backup,
+    drill: &Drill,
+    defrag: &Defrag,
+    validator: &mut Validator<'_>,
+) -> Alerts {
     let mut span = |key, given: &Option<Spanned<TimeSpan>>, default| {
         let value = spanned_or(given.as_ref(), default);
-        if value.as_millis() == 0 {
+        if given.is_some() && value.as_millis() == 0 {
             let message = format!("alerts.{key} must not be zero");
             validator.reject(given.as_ref().map(Spanned::span), message);
         }
@@ -74,14 +92,22 @@ pub(super) fn check_alerts(raw: &RawAlerts, validator: &mut Validator<'_>) -> Al
     };
     let (millis, hours) = (TimeSpan::from_millis, TimeSpan::from_hours);
     let days = |days: u64| hours(24 * days);
+
+    // A derived age yields to the other one if that is configured, so that no schedule makes a file invalid.
+    let [warning, critical] = [2, 3].map(|missed| overdue_age(&backup.on_calendar, backup.jitter, missed, hours(1)));
+    let backup_warning = warning.min(spanned_or(raw.backup_critical.as_ref(), critical));
+    let backup_critical = critical.max(spanned_or(raw.backup_warning.as_ref(), warning));
+    let drill_age = overdue_age(&drill.on_calendar, drill.jitter, 2, hours(0));
+    let defrag_age = overdue_age(&defrag.on_calendar, defrag.jitter, 2, days(1));
+
     let alerts = Alerts {
         fsync_p99: span("fsync_p99", &raw.fsync_p99, millis(10)),
         commit_p99: span("commit_p99", &raw.commit_p99, millis(25)),
         round_trip_p99: span("round_trip_p99", &raw.round_trip_p99, millis(150)),
-        backup_warning: span("backup_warning", &raw.backup_warning, hours(49)),
-        backup_critical: span("backup_critical", &raw.backup_critical, hours(73)),
-        drill_age: span("drill_age", &raw.drill_age, days(14)),
-        defrag_age: span("defrag_age", &raw.defrag_age, days(15)),
+        backup_warning: span("backup_warning", &raw.backup_warning, backup_warning),
+        backup_critical: span("backup_critical", &raw.backup_critical, backup_critical),
+        drill_age: span("drill_age", &raw.drill_age, drill_age),
+        defrag_age: span("defrag_age", &raw.defrag_age, defrag_age),
         certificate_warning: span("certificate_warning", &raw.certificate_warning, days(30)),
         certificate_critical: span("certificate_critical", &raw.certificate_critical, days(7)),
         environment: check_environment(raw, validator),
@@ -220,7 +246,10 @@ mod tests {
             ("textfile_dir = \"/tmp/x\"\n", "alerts.textfile_dir"),
             ("certificates = { \"a b\" = \"/etc/x.crt\" }\n", "alerts.certificates"),
             ("fsync_p99 = \"0s\"\n", "alerts.fsync_p99"),
-            ("backup_critical = \"48h\"\n", "alerts.backup_critical"),
+            (
+                "backup_critical = '48h'\nbackup_warning = '49h'\n",
+                "alerts.backup_critical",
+            ),
             ("certificate_critical = \"31d\"\n", "alerts.certificate_critical"),
             (
                 "enviroment = \"prod\"\n",
@@ -231,6 +260,38 @@ mod tests {
         }
         let sizes = "[alerts]\ndatabase_warning = \"2GiB\"\ndatabase_critical = \"1GiB\"\n";
         assert_eq!(issues(sizes)[0].0, Some(3));
+    }
+
+    #[test]
+    fn ages_follow_the_schedules_unless_configured() {
+        for (config, expected) in [
+            ("", "2d1h 3d1h 14d 15d"),
+            ("backup.on_calendar = 'hourly'", "3h 4h 14d 15d"),
+            ("backup = { on_calendar = 'hourly', jitter = '6h' }", "8h 8h 14d 15d"),
+            ("drill.on_calendar = 'daily'", "2d1h 3d1h 2d 15d"),
+            ("defrag.on_calendar = 'monthly'", "2d1h 3d1h 14d 63d"),
+            (
+                "defrag.on_calendar = 'monthly'\nalerts.defrag_age = '15d'",
+                "2d1h 3d1h 14d 15d",
+            ),
+            (
+                "backup.on_calendar = 'hourly'\nalerts.backup_warning = '1d'",
+                "1d 1d 14d 15d",
+            ),
+            (
+                "backup.on_calendar = 'weekly'\nalerts.backup_critical = '9d'",
+                "9d 9d 14d 15d",
+            ),
+        ] {
+            let alerts = crate::config::parse(config, None).expect(config).alerts;
+            let ages = [
+                alerts.backup_warning,
+                alerts.backup_critical,
+                alerts.drill_age,
+                alerts.defrag_age,
+            ];
+            assert_eq!(ages.map(|age| age.to_string()).join(" "), expected, "{config}");
+        }
     }
 
     #[test]

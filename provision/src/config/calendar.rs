@@ -7,6 +7,11 @@ use std::fmt;
 use provision_base::text::from_text;
 use serde::{Deserialize, Deserializer};
 
+use self::notation::Schedule;
+use super::TimeSpan;
+
+/// Dates fall on the same weekdays again after 28 years.
+const CYCLE_DAYS: usize = 28 * 365 + 7;
 /// The maximum length of an expression. The longest useful expressions have a few dozen characters.
 const CALENDAR_BYTES_MAX: usize = 128;
 
@@ -24,6 +29,34 @@ impl Calendar {
 
     pub(crate) fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The longest time that `count` consecutive intervals between runs take, or `None` if there are too few runs. For
+    /// `Mon..Fri`, one interval takes up to three days, and two take up to four. Daylight saving time is ignored.
+    pub(super) fn longest_intervals(&self, count: usize) -> Option<TimeSpan> {
+        let schedule = Schedule::parse(&self.0)?;
+        let horizon = if schedule.repeats_every_week() {
+            7 * (count + 1)
+        } else {
+            CYCLE_DAYS
+        };
+        let dates = std::iter::successors(Some(time::OffsetDateTime::UNIX_EPOCH.date()), |date| date.next_day());
+        let days: Vec<u64> = (0..)
+            .zip(dates.take(horizon))
+            .filter_map(|(number, date)| schedule.selects(date).then_some(number))
+            .collect();
+
+        // The longest distance from a day with runs to itself, to the next such day, to the one after that, and so on.
+        let day_distances: Vec<u64> = (0..=count)
+            .map(|steps| days.windows(steps + 1).map(|window| window[steps] - window[0]).max())
+            .collect::<Option<_>>()?;
+
+        let minutes = schedule.minutes_of_day();
+        let lengths = minutes.iter().enumerate().map(|(first, start)| {
+            let last = first + count;
+            day_distances[last / minutes.len()] * 24 * 60 + minutes[last % minutes.len()] - start
+        });
+        Some(TimeSpan::from_secs(60 * lengths.max()?))
     }
 }
 
@@ -45,7 +78,7 @@ impl TryFrom<String> for Calendar {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b" *:/,.~-+_".contains(&byte);
         if expression.len() <= CALENDAR_BYTES_MAX
             && expression.bytes().all(is_allowed)
-            && notation::is_valid_expression(expression)
+            && Schedule::parse(expression).is_some()
         {
             return Ok(Calendar(expression.to_owned()));
         }
@@ -96,6 +129,33 @@ mod tests {
         let known = Calendar::try_from(" Mon..Fri *-*-* 02:00:00 Europe/Berlin ".to_owned());
         assert_eq!(known.expect("good").as_str(), "Mon..Fri *-*-* 02:00:00 Europe/Berlin");
         assert!(error_for("Sun 03:00 Europe/Berlinn").contains("systemd"));
+    }
+
+    #[test]
+    fn longest_intervals_follow_weekdays_dates_and_times() {
+        for (text, one, two) in [
+            ("minutely", "1m", "2m"),
+            ("*:*:0/5", "1m", "2m"),
+            ("*:0/25", "25m", "50m"),
+            ("Hourly", "1h", "2h"),
+            ("8..18/2:30", "14h", "16h"),
+            ("daily UTC", "1d", "2d"),
+            ("Mon..Fri 02:00 Europe/Berlin", "3d", "4d"),
+            ("Mon,Thu 6,18:00", "3d12h", "4d"),
+            ("weekly", "7d", "14d"),
+            ("monthly", "31d", "62d"),
+            ("*-*~1", "31d", "62d"),
+            ("*-*-31", "61d", "122d"),
+            ("Sat *-*-1..7 04:00", "35d", "63d"),
+            ("Mon *-*~7/1", "35d", "63d"),
+            ("quarterly", "92d", "184d"),
+            ("yearly", "366d", "731d"),
+        ] {
+            let calendar = Calendar::or_default(None, text);
+            let found = [1, 2].map(|count| calendar.longest_intervals(count).expect(text).to_string());
+            assert_eq!(found, [one, two], "{text}");
+        }
+        assert_eq!(Calendar::or_default(None, "*-02-30").longest_intervals(1), None);
     }
 
     /// Whether systemd accepts each expression, checked in one call.
@@ -166,7 +226,7 @@ mod tests {
             // arguments or options.
             expressions.retain(|text| !text.starts_with('-') && !text.is_empty());
             for (text, theirs) in expressions.iter().zip(systemd_accepts(&expressions)) {
-                prop_assert_eq!(notation::is_valid_expression(text), theirs, "{:?}", text);
+                prop_assert_eq!(Schedule::parse(text).is_some(), theirs, "{:?}", text);
             }
             Ok(())
         });

@@ -147,6 +147,7 @@ impl Spec {
         let drill = check_drill(&raw.drill, backup.enabled, validator);
         let resources = check_resources(&raw.resources, validator);
         let (fsync_p99_warn, fsync_p99_fail) = check_fsync(&raw.preflight, validator);
+        let alerts = check_alerts(&raw.alerts, &backup, &drill, &defrag, validator);
         let mut spec = Spec {
             profile,
             name: raw.node.name.clone().map_or(NodeName::HostName, NodeName::Fixed),
@@ -185,7 +186,7 @@ impl Spec {
             },
             skipped_checks: check_skips(&raw.preflight, validator),
             flags: check_server(&raw.server, &tls, validator),
-            alerts: tls.add_monitored_certificates(check_alerts(&raw.alerts, validator)),
+            alerts: tls.add_monitored_certificates(alerts),
             tls,
             notes,
         };

@@ -59,7 +59,12 @@ pub(super) fn find(prepared: &PreparedTarget) -> Vec<OverriddenEdit<'_>> {
 
 /// The values that the main file had before anybody edited it. These are meant to be overridden.
 fn original_values(main_file: &str, baked: &str) -> BTreeMap<String, String> {
-    let defaults = values_of(&init_config(Profile::Prod).unwrap_or_default());
+    /// `init-config` of 0.3.0 and earlier has also written these.
+    const FORMER_DEFAULTS: &str =
+        r#"alerts = { backup_warning = "2d1h", backup_critical = "3d1h", drill_age = "14d", defrag_age = "15d" }"#;
+
+    let mut defaults = values_of(&init_config(Profile::Prod).unwrap_or_default());
+    defaults.extend(values_of(FORMER_DEFAULTS));
     let is_from_init_config = values_of(main_file).len() > defaults.len() / 2;
     let mut values = if is_from_init_config { defaults } else { BTreeMap::new() };
     values.extend(values_of(baked));

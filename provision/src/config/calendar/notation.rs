@@ -1,22 +1,21 @@
-//! Validates systemd's calendar notation as `systemd-analyze calendar` does: optional weekdays, date, time and time
-//! zone. It does not evaluate expressions.
+//! Parses systemd's calendar notation as `systemd-analyze calendar` does: optional weekdays, date, time and time zone.
 
-/// Keywords for whole expressions.
-const KEYWORDS: [&str; 13] = [
-    "minutely",
-    "hourly",
-    "daily",
-    "weekly",
-    "monthly",
-    "quarterly",
-    "semiannually",
-    "semi-annually",
-    "biannually",
-    "bi-annually",
-    "annually",
-    "yearly",
+/// Keywords for whole expressions, and their meanings.
+const KEYWORDS: [(&str, &str); 13] = [
+    ("minutely", "*:*"),
+    ("hourly", "*:0"),
+    ("daily", "0:0"),
+    ("weekly", "Mon"),
+    ("monthly", "*-1"),
+    ("quarterly", "1/3-1"),
+    ("semiannually", "1,7-1"),
+    ("semi-annually", "1,7-1"),
+    ("biannually", "1,7-1"),
+    ("bi-annually", "1,7-1"),
+    ("annually", "1-1"),
+    ("yearly", "1-1"),
     // An old typing error that systemd still accepts.
-    "anually",
+    ("anually", "1-1"),
 ];
 /// The weekday names. Their three-letter abbreviations are valid too.
 const WEEKDAYS: [&str; 7] = [
@@ -63,12 +62,81 @@ impl Part {
 /// The values of one field; empty for any value.
 type Parts = Vec<Part>;
 
-/// Whether systemd accepts `text`.
-pub(super) fn is_valid_expression(text: &str) -> bool {
-    let text = without_zone(text);
-    let is = |word: &&str| word.eq_ignore_ascii_case(text);
-    !text.is_empty()
-        && (KEYWORDS.iter().any(is) || weekdays(text).and_then(date).is_some_and(|rest| time(rest).is_some()))
+/// The days and minutes that an expression selects. Its years, seconds and time zone are validated, but not kept.
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    /// Monday is 0. Empty for any weekday.
+    weekdays: Vec<usize>,
+    months: Parts,
+    days: Parts,
+    counts_days_from_end: bool,
+    /// Hours and minutes; absent for midnight.
+    time: Option<(Parts, Parts)>,
+}
+
+impl Schedule {
+    /// Returns `None` unless systemd accepts `text`.
+    pub(super) fn parse(text: &str) -> Option<Schedule> {
+        let text = without_zone(text);
+        if text.is_empty() {
+            return None;
+        }
+        let keyword = KEYWORDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
+        let text = keyword.map_or(text, |(_, meaning)| meaning);
+
+        let mut schedule = Schedule::default();
+        let rest = weekdays(text, &mut schedule)?;
+        let rest = date(rest, &mut schedule)?;
+        if !rest.is_empty() {
+            schedule.time = Some(time(rest)?);
+        }
+        Some(schedule)
+    }
+
+    pub(super) fn repeats_every_week(&self) -> bool {
+        self.months.is_empty() && self.days.is_empty()
+    }
+
+    pub(super) fn selects(&self, date: time::Date) -> bool {
+        let weekday = usize::from(date.weekday().number_days_from_monday());
+        let day = if self.counts_days_from_end {
+            date.month().length(date.year()) + 1 - date.day()
+        } else {
+            date.day()
+        };
+        (self.weekdays.is_empty() || self.weekdays.contains(&weekday))
+            && contains(&self.months, u8::from(date.month()), false)
+            && contains(&self.days, day, self.counts_days_from_end)
+    }
+
+    /// The selected minutes of a day, counted from midnight, in ascending order.
+    pub(super) fn minutes_of_day(&self) -> Vec<u64> {
+        let Some((hours, minutes)) = &self.time else {
+            return vec![0];
+        };
+        let selected = |parts, count: u8| {
+            (0..count)
+                .filter(move |value| contains(parts, *value, false))
+                .map(u64::from)
+        };
+        selected(hours, 24)
+            .flat_map(|hour| selected(minutes, 60).map(move |minute| 60 * hour + minute))
+            .collect()
+    }
+}
+
+/// Whether a field selects `value`. Days that count from the end of the month repeat towards that end.
+fn contains(parts: &Parts, value: u8, from_end: bool) -> bool {
+    let value = i64::from(value);
+    let selects = |part: &Part| {
+        let is_in_range = match part.end {
+            Some(end) => (part.start..=end).contains(&value),
+            None if from_end => value <= part.start,
+            None => value >= part.start,
+        };
+        value == part.start || (is_in_range && (value - part.start).checked_rem(part.every) == Some(0))
+    };
+    parts.is_empty() || parts.iter().any(selects)
 }
 
 fn without_zone(text: &str) -> &str {
@@ -97,8 +165,8 @@ fn weekday(text: &str) -> Option<(usize, &str)> {
     WEEKDAYS.iter().enumerate().find_map(found)
 }
 
-/// Skips the weekdays, such as `Mon,Wed..Fri `, and returns the remaining text.
-fn weekdays(text: &str) -> Option<&str> {
+/// Parses the weekdays, such as `Mon,Wed..Fri `, and returns the remaining text.
+fn weekdays<'a>(text: &'a str, schedule: &mut Schedule) -> Option<&'a str> {
     let mut rest = text;
     let mut from = None;
     loop {
@@ -109,6 +177,7 @@ fn weekdays(text: &str) -> Option<&str> {
         if from.is_some_and(|from| from > day) {
             return None;
         }
+        schedule.weekdays.extend(from.unwrap_or(day)..=day);
         if after.is_empty() || after.starts_with(' ') {
             return Some(after.trim_start_matches(' '));
         }
@@ -125,9 +194,9 @@ fn weekdays(text: &str) -> Option<&str> {
     }
 }
 
-/// Skips the date, `YEAR-MONTH-DAY ` or `MONTH-DAY `, with `~` before days counted from the end of the month, and
+/// Parses the date, `YEAR-MONTH-DAY ` or `MONTH-DAY `, with `~` before days counted from the end of the month, and
 /// returns the remaining text.
-fn date(text: &str) -> Option<&str> {
+fn date<'a>(text: &'a str, schedule: &mut Schedule) -> Option<&'a str> {
     if text.is_empty() {
         return Some(text);
     }
@@ -151,6 +220,7 @@ fn date(text: &str) -> Option<&str> {
     let fit = all_in_range(&year, &(1970..=2199), false)
         && all_in_range(&month, &(1..=12), false)
         && all_in_range(&day, &days, from_end);
+    (schedule.months, schedule.days, schedule.counts_days_from_end) = (month, day, from_end);
     (fit && is_over(rest)).then(|| rest.trim_start_matches(' '))
 }
 
@@ -174,11 +244,8 @@ fn expand_year(part: Part) -> Part {
     }
 }
 
-/// Checks `HOUR:MINUTE`, `HOUR:MINUTE:SECOND`, or an empty string.
-fn time(text: &str) -> Option<()> {
-    if text.is_empty() {
-        return Some(());
-    }
+/// Parses `HOUR:MINUTE` or `HOUR:MINUTE:SECOND`, and returns the hours and minutes.
+fn time(text: &str) -> Option<(Parts, Parts)> {
     let (hour, rest) = parts(text, 1)?;
     let (minute, rest) = parts(rest.strip_prefix(':')?, 1)?;
     let (second, rest) = match rest {
@@ -188,7 +255,7 @@ fn time(text: &str) -> Option<()> {
     let fit = all_in_range(&hour, &(0..=23), false)
         && all_in_range(&minute, &(0..=59), false)
         && all_in_range(&second, &(0..=60 * SECOND - 1), false);
-    (fit && rest.is_empty()).then_some(())
+    (fit && rest.is_empty()).then_some((hour, minute))
 }
 
 /// Parses `*` or a comma-separated list, and returns the remaining text. Numbers are multiplied by `unit`.
