@@ -135,9 +135,12 @@ fn checks() -> String {
 }
 
 fn alerts() -> String {
-    let files = render::desired(&config::parse("", None).expect("valid"), "")
-        .expect("rendered")
-        .files;
+    let files = render::desired(
+        &config::parse("alerts.textfile_dir = '/var/lib/metrics'", None).expect("valid"),
+        "",
+    )
+    .expect("rendered")
+    .files;
     let rules = files
         .iter()
         .find(|file| file.path.ends_with("/alerts.yml"))

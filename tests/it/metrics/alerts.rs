@@ -262,6 +262,7 @@ async fn full_database() {
     recording.assert_firing(&[
         "EtcdDbSize/warning",
         "EtcdDbSizeCritical/critical",
+        "EtcdMemberAlarm/critical",
         "etcdDatabaseQuotaLowSpace/critical",
         "etcdExcessiveDatabaseGrowth/warning",
         "etcdHighNumberOfFailedGRPCRequests/critical",

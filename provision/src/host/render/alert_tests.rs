@@ -16,6 +16,10 @@ use crate::status::metrics::METRICS;
 
 /// Metrics that only etcd exports, and only with --metrics=extensive.
 const ETCD_EXTENSIVE: &str = "grpc_server_handling_seconds_bucket";
+/// The only metric that rules may use although etcd calls it unstable: a member reports its alarms in no other.
+const MEMBER_ALARMS: &str = "etcd_debugging_server_alarms";
+/// The configuration with which every rule is rendered.
+const ALL_RULES: &str = "alerts.textfile_dir = '/var/lib/metrics'\n";
 
 #[derive(Debug, Deserialize, Serialize)]
 struct RuleFile {
@@ -164,7 +168,7 @@ fn with_target(series: &str) -> String {
 fn every_alert_fires_and_stays_silent_where_it_should() {
     prerequisites::require!("promtool");
     let cases = cases();
-    let rules = rules("");
+    let rules = rules(ALL_RULES);
     let cases_for = |key: &RuleKey| {
         let same = |case: &&Case| (&case.alert, &case.severity) == (&key.0, &key.1);
         cases.iter().filter(same).collect::<Vec<_>>()
@@ -186,7 +190,7 @@ fn every_alert_fires_and_stays_silent_where_it_should() {
 
 #[test]
 fn every_alert_has_summary_description_and_runbook() {
-    for rule in rules("") {
+    for rule in rules(ALL_RULES) {
         let alert = &rule.alert;
         let keys: Vec<&String> = rule.annotations.keys().collect();
         assert_eq!(keys, ["description", "runbook", "summary"], "{alert}");
@@ -229,6 +233,7 @@ fn thresholds_and_the_environment_come_from_the_configuration() {
     }
     let unlabelled = self::rules("");
     assert!(unlabelled.iter().all(|rule| !rule.labels.contains_key("env")));
+    assert!(!unlabelled.iter().any(|rule| rule.alert == "EtcdHostMetricsMissing"));
     let off = self::rules("[storage]\ncompaction = { mode = \"off\" }");
     assert!(!off.iter().any(|rule| rule.alert == "EtcdCompactionStalled"));
     let dir = tempfile::tempdir().expect("temporary directory");
@@ -240,9 +245,13 @@ fn thresholds_and_the_environment_come_from_the_configuration() {
 #[test]
 fn alerts_use_existing_metrics() {
     let known = known_metrics();
-    for rule in rules("") {
+    for rule in rules(ALL_RULES) {
         for metric in metrics_in(&rule.expr) {
-            assert!(!metric.contains("_debugging_"), "{}: {metric}", rule.alert);
+            assert!(
+                !metric.contains("_debugging_") || metric == MEMBER_ALARMS,
+                "{}: {metric}",
+                rule.alert
+            );
             assert!(
                 known.contains(&metric) || metric == "up" || metric == ETCD_EXTENSIVE,
                 "{} uses {metric}, which does not exist",
@@ -282,7 +291,7 @@ fn dashboard_uses_valid_promql_and_existing_metrics() {
         for metric in metrics_in(expression) {
             assert!(!metric.contains("_debugging_"), "{metric}");
             assert!(
-                known.contains(&metric) || metric == "up",
+                known.contains(&metric) || metric == "up" || metric == "ALERTS",
                 "{expression} uses {metric}, which does not exist"
             );
             named.insert(metric);
@@ -312,6 +321,30 @@ fn dashboard_uses_valid_promql_and_existing_metrics() {
     let file = json!({ "groups": [{ "name": "dashboard", "rules": rules }] });
     std::fs::write(&path, file.to_string()).expect("file");
     promtool(&["check", "rules"], &[path]);
+}
+
+#[test]
+fn no_rule_splits_a_cluster_by_unknown_labels() {
+    for rule in rules(ALL_RULES) {
+        assert!(!rule.expr.contains("without (instance"), "{}", rule.alert);
+    }
+}
+
+#[test]
+fn dashboard_begins_with_alerts_and_findings_and_has_no_green_tile() {
+    let expressions = dashboard_expressions(".*", ".*");
+    assert_eq!(metrics_in(&expressions[0])[0], "ALERTS");
+    assert_eq!(metrics_in(&expressions[1])[0], "holdfast_finding");
+
+    let text = rendered("", paths::DASHBOARD_FILE);
+    assert!(!text.contains("green"));
+    let dashboard: Value = serde_json::from_str(&text).expect("JSON");
+    let panels = dashboard["panels"].as_array().expect("panels");
+    for tile in panels.iter().filter(|panel| panel["type"] == "stat") {
+        // Grafana's default is green.
+        let base = &tile["fieldConfig"]["defaults"]["thresholds"]["steps"][0];
+        assert_eq!(base["color"], "text", "{}", tile["title"]);
+    }
 }
 
 #[test]

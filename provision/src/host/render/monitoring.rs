@@ -10,6 +10,20 @@ use crate::paths;
 /// The dashboard is the same for every configuration.
 const DASHBOARD: &str = include_str!("../../../../templates/usr/share/holdfast/dashboard.json");
 
+/// The states of findings that raise no `EtcdNeedsAttention`. Any other state does, including a future one.
+const STATES_WITH_OWN_ALERT: &[&str] = &[
+    // EtcdProcessDown, etcdNoLeader, etcdMembersDown, etcdInsufficientMembers
+    "stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost",
+    // EtcdMemberDiverged, EtcdDataDiffers, EtcdAlarmActive, EtcdPrefixRefused
+    "diverged|corrupt|writes-refused",
+    // EtcdDbSize, EtcdPrefixFillingStore, EtcdDiskSlow
+    "store-filling|slow-disk",
+    // EtcdBackupFailed, EtcdBackupAge, EtcdBackupMissing, EtcdDrillFailed
+    "backup-failed|no-recent-backup|drill-failed",
+    // EtcdCertExpiry, EtcdCertExpiryCritical, EtcdConfigPending
+    "certificate-expiring|certificate-expired|changes-pending",
+];
+
 #[derive(Template)]
 #[template(path = "usr/share/holdfast/alerts.yml", escape = "alerts", syntax = "prometheus")]
 struct AlertRules<'a> {
@@ -23,6 +37,7 @@ struct AlertRules<'a> {
     cluster_label: String,
     unless_foreign_member: String,
     unless_foreign_host: String,
+    has_host_metrics: bool,
     fsync_p99: f64,
     commit_p99: f64,
     round_trip_p99: f64,
@@ -41,6 +56,21 @@ struct AlertRules<'a> {
 }
 
 impl AlertRules<'_> {
+    fn findings_without_own_alert(&self, severity: &str) -> String {
+        let states = STATES_WITH_OWN_ALERT.join("|");
+        self.with_default_env(&format!(
+            r#"holdfast_finding{{severity="{severity}", state!~"{states}"}}"#
+        ))
+    }
+
+    /// A host metric of this cluster, for a rule on members. Hosts with release 0.2.0 name no cluster.
+    fn of_own_hosts(&self, metric: &str) -> String {
+        format!(
+            r#"({metric}{{holdfast_cluster=~"{}|"}} {})"#,
+            self.cluster, self.unless_foreign_host
+        )
+    }
+
     /// A host metric with the default for `env` filled in, for a rule that aggregates over hosts. Otherwise hosts with and
     /// without that label would raise two alerts with the same labels, and Prometheus would fail the rule.
     fn with_default_env(&self, metric: &str) -> String {
@@ -72,7 +102,7 @@ struct CheckTimer<'a> {
 }
 
 /// Rules for Prometheus.
-pub(super) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
+pub(crate) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
     let alerts = &spec.alerts;
     let compaction_period = match spec.compaction {
         Compaction::Periodic(retention) => Some(retention),
@@ -89,6 +119,7 @@ pub(super) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
         cluster_label: default_label("holdfast_cluster", cluster),
         unless_foreign_member: unless_foreign_member(cluster, environment),
         unless_foreign_host: unless_foreign_host(cluster, environment),
+        has_host_metrics: alerts.textfile_dir.is_some(),
         fsync_p99: seconds(alerts.fsync_p99),
         commit_p99: seconds(alerts.commit_p99),
         round_trip_p99: seconds(alerts.round_trip_p99),
@@ -140,7 +171,7 @@ fn seconds(span: TimeSpan) -> f64 {
 }
 
 /// A dashboard for Grafana.
-pub(super) fn dashboard() -> String {
+pub(crate) fn dashboard() -> String {
     DASHBOARD.to_owned()
 }
 

@@ -118,6 +118,10 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
         "Time until writes under that prefix are refused; 0 while they are",
     ),
     (
+        "holdfast_finding",
+        "1 for each finding of provision status, with its state, severity, host and command",
+    ),
+    (
         "holdfast_member_damaged",
         "Whether damage has stopped the member, and it is not rebuilt yet",
     ),

@@ -1,6 +1,8 @@
 # Written by provision from /etc/holdfast/provision.toml; change that file, then run: provision apply
 # Rules for Prometheus. alerts.job selects the scrape jobs of the members; the host metrics come from node exporter,
 # whose job can have any name.
+<#- Only these labels tell clusters apart. Others, such as zone or pod, may differ among the members of one. #>
+<%- let cluster_key = "job, env, holdfast_cluster, cluster, namespace" %>
 groups:
   # One Prometheus can load the files of several clusters. Each file records which members and hosts it claims, and its
   # alerts skip those that only other files claim. Unclaimed targets are not skipped, so a wrong label silences nothing.
@@ -30,10 +32,10 @@ groups:
       - alert: etcdMembersDown
         expr: |-
           max without (way) (
-              label_replace(sum without (instance) (up{job=~"<$ job $>"} == bool 0), "way", "scrapes", "", "")
+              label_replace(sum by (<$ cluster_key|safe $>) (up{job=~"<$ job $>"} == bool 0), "way", "scrapes", "", "")
             or
               label_replace(
-                count without (To) (sum without (instance) (rate(etcd_network_peer_sent_failures_total{job=~"<$ job $>"}[2m])) > 0.01),
+                count without (To) (sum by (<$ cluster_key|safe $>, To) (rate(etcd_network_peer_sent_failures_total{job=~"<$ job $>"}[2m])) > 0.01),
                 "way", "peers", "", ""
               )
           ) > 0
@@ -46,8 +48,8 @@ groups:
           runbook: 'On the hosts of these members: provision status, then journalctl -u holdfast. Port 2380 must be open between the hosts.'
       - alert: etcdInsufficientMembers
         expr: |-
-          sum without (instance) (up{job=~"<$ job $>"} == bool 1)
-            < (count without (instance) (up{job=~"<$ job $>"}) + 1) / 2
+          sum by (<$ cluster_key|safe $>) (up{job=~"<$ job $>"} == bool 1)
+            < (count by (<$ cluster_key|safe $>) (up{job=~"<$ job $>"}) + 1) / 2
           <$ unless_foreign_member|safe $>
         for: 3m
         labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
@@ -67,7 +69,7 @@ groups:
           runbook: 'provision status on this host and on the others; provision check for disk, clock and ports.'
       - alert: etcdHighNumberOfLeaderChanges
         expr: |-
-          increase((max without (instance) (etcd_server_leader_changes_seen_total{job=~"<$ job $>"}))[15m:1m]) >= 4
+          increase((max by (<$ cluster_key|safe $>) (etcd_server_leader_changes_seen_total{job=~"<$ job $>"}))[15m:1m]) >= 4
           <$ unless_foreign_member|safe $>
         for: 5m
         labels: { severity: warning<$ env_label|safe $><$ cluster_label|safe $> }
@@ -208,6 +210,15 @@ groups:
           summary: '{{ $labels.instance }} cannot be scraped'
           description: 'The member is down, or its metrics endpoint is unreachable.'
           runbook: 'On its host: provision status, then journalctl -u holdfast. After exit code 2 (invalid setting) or 3 (damaged data) a restart does not help.'
+      - alert: EtcdMemberMetricsMissing
+        expr: |-
+          absent(up{job=~"<$ job $>"})
+        for: 15m
+        labels: { severity: warning<$ env_label|safe $><$ cluster_label|safe $> }
+        annotations:
+          summary: 'Prometheus scrapes no member of the cluster'
+          description: 'No target has a job that matches "<$ job $>", so no alert on members can fire.'
+          runbook: 'Load the scrape configuration that provision deploy writes, or set alerts.job to the job of the members.'
       - alert: EtcdUnitRestarting
         expr: |-
           changes(process_start_time_seconds{job=~"<$ job $>"}[15m]) > 2
@@ -219,7 +230,7 @@ groups:
           runbook: 'journalctl -u holdfast: the last line before each start says why.'
       - alert: EtcdLeaderElection
         expr: |-
-          max without (instance) (increase(etcd_server_leader_changes_seen_total{job=~"<$ job $>"}[10m])) >= 1
+          max by (<$ cluster_key|safe $>) (increase(etcd_server_leader_changes_seen_total{job=~"<$ job $>"}[10m])) >= 1
           <$ unless_foreign_member|safe $>
         labels: { severity: info<$ env_label|safe $><$ cluster_label|safe $> }
         annotations:
@@ -228,7 +239,7 @@ groups:
           runbook: 'provision status on each host, unless a member was restarted on purpose.'
       - alert: EtcdLeaderElectionStorm
         expr: |-
-          max without (instance) (increase(etcd_server_leader_changes_seen_total{job=~"<$ job $>"}[15m])) >= 4
+          max by (<$ cluster_key|safe $>) (increase(etcd_server_leader_changes_seen_total{job=~"<$ job $>"}[15m])) >= 4
           <$ unless_foreign_member|safe $>
         for: 5m
         labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
@@ -266,6 +277,40 @@ groups:
           summary: '{{ $labels.instance }}: the data is damaged, or differs from that of another member'
           description: 'No majority has decided which member is right, so clients may read wrong data.'
           runbook: 'provision status shows where. Start all members, so that a majority decides; otherwise follow the guide on damaged data.'
+      - alert: EtcdMemberDiverged
+        expr: |-
+          holdfast_server_diverged{job=~"<$ job $>"} > 0
+          <$ unless_foreign_member|safe $>
+        for: 1m
+        labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
+        annotations:
+          summary: '{{ $labels.instance }} has committed entries that its leader lacks'
+          description: 'The member does not serve. Each side may have acknowledged writes that the other lacks.'
+          runbook: 'provision status on its host. Keep its data, and choose a history as the guide on damaged data describes.'
+      # The next two alerts stand in for those on host metrics, and give a host the time to report the same cause.
+      - alert: EtcdMemberAlarm
+        expr: |-
+          max by (<$ cluster_key|safe $>, alarm_type) (etcd_debugging_server_alarms{job=~"<$ job $>"}) > 0
+          unless on () <$ self.of_own_hosts("holdfast_alarm_active")|safe $> > 0
+          <$ unless_foreign_member|safe $>
+        for: <% if has_host_metrics %>7m<% else %>1m<% endif %>
+        labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
+        annotations:
+          summary: '{{ $labels.job }}: the alarm {{ $labels.alarm_type }} is raised, and no host reports it'
+          description: 'NOSPACE: all writes fail until the database is below its quota. CORRUPT: the data of the members differs.'
+          runbook: 'provision status names the member and the command. In a container: holdfast alarm list.'
+      - alert: EtcdWritesRefused
+        expr: |-
+          sum by (<$ cluster_key|safe $>) (rate(holdfast_space_refused_writes_total{job=~"<$ job $>"}[10m])) > 0
+          unless on () <$ self.of_own_hosts("holdfast_filling_prefix_seconds_left")|safe $> == 0
+          unless on () <$ self.of_own_hosts("holdfast_budget_used_ratio")|safe $> > 0.9
+          <$ unless_foreign_member|safe $>
+        for: <% if has_host_metrics %>7m<% else %>1m<% endif %>
+        labels: { severity: warning<$ env_label|safe $><$ cluster_label|safe $> }
+        annotations:
+          summary: '{{ $labels.job }}: writes are refused, and no host reports their prefix'
+          description: 'The store is nearly full, or a prefix has used up its budget.'
+          runbook: 'provision status names the prefix; holdfast du shows what fills the store.'
       - alert: EtcdLogDamaged
         expr: |-
           holdfast_wal_damage{job=~"<$ job $>"} > 0
@@ -299,9 +344,9 @@ groups:
 <%- if let Some(period) = compaction_period %>
       - alert: EtcdCompactionStalled
         expr: |-
-          sum without (instance) (increase(etcd_mvcc_put_total{job=~"<$ job $>"}[<$ period $>] offset <$ two_periods $>)) > 0
+          sum by (<$ cluster_key|safe $>) (increase(etcd_mvcc_put_total{job=~"<$ job $>"}[<$ period $>] offset <$ two_periods $>)) > 0
             unless
-          sum without (instance, op, success, version) (
+          sum by (<$ cluster_key|safe $>) (
             increase(etcd_server_apply_duration_seconds_count{job=~"<$ job $>", op="Compaction"}[<$ two_periods $>])
           ) > 0
           <$ unless_foreign_member|safe $>
@@ -405,8 +450,8 @@ groups:
       - alert: EtcdEvenMembers
         expr: |-
           (
-            count without (instance) (up{job=~"<$ job $>"})
-            - (sum without (instance) (etcd_server_is_learner{job=~"<$ job $>"}) or 0 * count without (instance) (up{job=~"<$ job $>"}))
+            count by (<$ cluster_key|safe $>) (up{job=~"<$ job $>"})
+            - (sum by (<$ cluster_key|safe $>) (etcd_server_is_learner{job=~"<$ job $>"}) or 0 * count by (<$ cluster_key|safe $>) (up{job=~"<$ job $>"}))
           ) % 2 == 0
           <$ unless_foreign_member|safe $>
         for: 1h
@@ -418,6 +463,45 @@ groups:
   # Host metrics, which `provision metrics` exports through node exporter.
   - name: holdfast-hosts
     rules:
+      # Hosts write their metrics every five minutes, so a finding must appear twice.
+      - alert: EtcdNeedsAttention
+        expr: |-
+          max by (<$ cluster_key|safe $>, state, host) (
+            <$ self.findings_without_own_alert("critical")|safe $>
+          )
+          <$ unless_foreign_host|safe $>
+        for: 7m
+        labels: { severity: critical<$ env_label|safe $> }
+        annotations:
+          summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: provision status reports {{ $labels.state }} for {{ or $labels.host "the cluster" }}'
+          description: 'It advises: {{ with printf "holdfast_finding{state=%q, host=%q, env=~%q, holdfast_cluster=%q}" $labels.state $labels.host (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | label "command" }}{{ end }}'
+          runbook: 'provision status names the cause, the command, and where to run it.'
+      - alert: EtcdNeedsAttention
+        expr: |-
+          max by (<$ cluster_key|safe $>, state, host) (
+            <$ self.findings_without_own_alert("warning")|safe $>
+          )
+          <$ unless_foreign_host|safe $>
+        for: 30m
+        labels: { severity: warning<$ env_label|safe $> }
+        annotations:
+          summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: provision status reports {{ $labels.state }} for {{ or $labels.host "the cluster" }}'
+          description: 'It advises: {{ with printf "holdfast_finding{state=%q, host=%q, env=~%q, holdfast_cluster=%q}" $labels.state $labels.host (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | label "command" }}{{ end }}'
+          runbook: 'provision status names the cause, the command, and where to run it.'
+<%- if has_host_metrics %>
+      - alert: EtcdHostMetricsMissing
+        expr: |-
+          sum by (<$ cluster_key|safe $>) (up{job=~"<$ job $>"})
+            - scalar(count(group by (instance) <$ self.of_own_hosts("holdfast_metrics_written_seconds")|safe $>) or vector(0))
+            > 0
+          <$ unless_foreign_member|safe $>
+        for: 15m
+        labels: { severity: warning<$ env_label|safe $><$ cluster_label|safe $> }
+        annotations:
+          summary: '{{ $labels.job }}: {{ $value }} running members have no host metrics'
+          description: 'The alerts on backups, certificates and findings of their hosts cannot fire.'
+          runbook: 'Node exporter must run on each host and read alerts.textfile_dir, and Prometheus must reach its port 9100. alerts.job must match no other cluster.'
+<%- endif %>
       - alert: EtcdHostMetricsStale
         expr: |-
           time() - holdfast_metrics_written_seconds > 900
@@ -440,7 +524,7 @@ groups:
           runbook: 'journalctl -u holdfast-metrics names the cause; provision metrics --stdout shows the available metrics.'
       - alert: EtcdAlarmActive
         expr: |-
-          max without (instance) (<$ self.with_default_env("holdfast_alarm_active")|safe $>) > 0
+          max by (<$ cluster_key|safe $>, alarm) (<$ self.with_default_env("holdfast_alarm_active")|safe $>) > 0
           <$ unless_foreign_host|safe $>
         labels: { severity: critical<$ env_label|safe $> }
         annotations:
@@ -468,7 +552,7 @@ groups:
           runbook: 'provision status shows the damage. Check the hardware, then remove the old data that journalctl -u holdfast-repair names.'
       - alert: EtcdPrefixFillingStore
         expr: |-
-          min without (instance) (<$ self.with_default_env("holdfast_filling_prefix_seconds_left")|safe $>) > 0 < 86400
+          min by (<$ cluster_key|safe $>, prefix) (<$ self.with_default_env("holdfast_filling_prefix_seconds_left")|safe $>) > 0 < 86400
           <$ unless_foreign_host|safe $>
         labels: { severity: warning<$ env_label|safe $> }
         annotations:
@@ -477,7 +561,7 @@ groups:
           runbook: 'holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
       - alert: EtcdPrefixRefused
         expr: |-
-          min without (instance) (<$ self.with_default_env("holdfast_filling_prefix_seconds_left")|safe $>) == 0
+          min by (<$ cluster_key|safe $>, prefix) (<$ self.with_default_env("holdfast_filling_prefix_seconds_left")|safe $>) == 0
           <$ unless_foreign_host|safe $>
         labels: { severity: critical<$ env_label|safe $> }
         annotations:
@@ -486,7 +570,7 @@ groups:
           runbook: 'holdfast du PREFIX shows who writes there. Stop that client, delete its unneeded keys, and run provision defrag --recover-space.'
       - alert: EtcdPrefixBudgetLow
         expr: |-
-          max without (instance) (<$ self.with_default_env("holdfast_budget_used_ratio")|safe $>) > 0.9
+          max by (<$ cluster_key|safe $>, prefix) (<$ self.with_default_env("holdfast_budget_used_ratio")|safe $>) > 0.9
           <$ unless_foreign_host|safe $>
         labels: { severity: warning<$ env_label|safe $> }
         annotations:

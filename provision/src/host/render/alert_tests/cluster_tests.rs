@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::{Case, cases, dashboard_expressions, metrics_in, promtool, rules, rules_with};
+use super::{ALL_RULES, Case, cases, dashboard_expressions, metrics_in, promtool, rules, rules_with};
 use crate::status::metrics::METRICS;
 
 /// A cluster's configuration, or the labels of its targets. An empty text stands for an absent setting or label.
@@ -38,7 +38,10 @@ impl Cluster {
     }
 
     fn config(self) -> String {
-        let config = format!("cluster.token = '{}'\nalerts.job = '{}'\n", self.name, self.job);
+        let config = format!(
+            "{ALL_RULES}cluster.token = '{}'\nalerts.job = '{}'\n",
+            self.name, self.job
+        );
         match self.env {
             "" => config,
             env => format!("{config}alerts.environment = '{env}'"),
@@ -70,7 +73,9 @@ impl Cluster {
     /// The series that make the alert of `case` fire in this cluster.
     fn fault(self, case: &Case) -> Vec<Value> {
         let mut input = case.fires.clone();
-        input.entry("up".to_owned()).or_insert(format!("1x{}", case.minutes));
+        if !input.keys().any(|series| series.starts_with("up")) {
+            input.insert("up".to_owned(), format!("1x{}", case.minutes));
+        }
         input
             .iter()
             .map(|(series, values)| self.series(series, values))
@@ -78,12 +83,13 @@ impl Cluster {
     }
 }
 
+/// Whether the metric names its cluster in `holdfast_cluster`, as alerts also do.
 fn is_host_metric(name: &str) -> bool {
-    METRICS.iter().any(|(known, _)| *known == name)
+    name == "ALERTS" || METRICS.iter().any(|(known, _)| *known == name)
 }
 
 fn is_about_hosts(expression: &str) -> bool {
-    metrics_in(expression).iter().any(|metric| is_host_metric(metric))
+    is_host_metric(&metrics_in(expression)[0])
 }
 
 fn label_set<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
@@ -178,7 +184,8 @@ fn check_alerts(files: &[Cluster], faults: &[Fault<'_>]) {
     }
 
     let mut tests = Vec::new();
-    for (number, case) in cases().iter().enumerate() {
+    // An alert on the absence of all targets has none to select.
+    for (number, case) in cases().iter().filter(|case| !case.fires.is_empty()).enumerate() {
         let key = (case.alert.clone(), case.severity.clone());
         let copies: Vec<_> = alerts.iter().filter(|rule| rule.key() == key).collect();
         let loaded: Vec<Value> = claims
@@ -258,14 +265,13 @@ fn every_rule_fires_in_a_half_upgraded_cluster() {
 #[test]
 fn every_panel_shows_the_selected_clusters_separately() {
     /// With these labels and values, some series of each cluster passes the filters of every query.
-    const LABELS: &str =
-        r#"le="+Inf",result="fail",grpc_type="unary",grpc_service="etcdserverpb.Watch",grpc_method="LeaseKeepAlive""#;
+    const LABELS: &str = r#"le="+Inf",alertname="EtcdX",alertstate="firing",grpc_type="unary",grpc_service="etcdserverpb.Watch",grpc_method="LeaseKeepAlive""#;
     const VALUES: [&str; 3] = ["0x5", "1x5", "0+60x5"];
     prerequisites::require!("promtool");
     let host_of_0_2_0 = Cluster { name: "", ..STAGING };
     let expressions = dashboard_expressions(".*", ".*");
     let mut metrics: BTreeSet<String> = expressions.iter().flat_map(|query| metrics_in(query)).collect();
-    metrics.remove("holdfast:claimed_members");
+    metrics.retain(|metric| !metric.starts_with("holdfast:claimed_"));
     let mut input = Vec::new();
     for cluster in ALL.into_iter().chain([host_of_0_2_0]) {
         for metric in &metrics {

@@ -22,10 +22,10 @@ groups:
       - alert: etcdMembersDown
         expr: |-
           max without (way) (
-              label_replace(sum without (instance) (up{job=~"kv-.+"} == bool 0), "way", "scrapes", "", "")
+              label_replace(sum by (job, env, holdfast_cluster, cluster, namespace) (up{job=~"kv-.+"} == bool 0), "way", "scrapes", "", "")
             or
               label_replace(
-                count without (To) (sum without (instance) (rate(etcd_network_peer_sent_failures_total{job=~"kv-.+"}[2m])) > 0.01),
+                count without (To) (sum by (job, env, holdfast_cluster, cluster, namespace, To) (rate(etcd_network_peer_sent_failures_total{job=~"kv-.+"}[2m])) > 0.01),
                 "way", "peers", "", ""
               )
           ) > 0
@@ -38,8 +38,8 @@ groups:
           runbook: 'On the hosts of these members: provision status, then journalctl -u holdfast. Port 2380 must be open between the hosts.'
       - alert: etcdInsufficientMembers
         expr: |-
-          sum without (instance) (up{job=~"kv-.+"} == bool 1)
-            < (count without (instance) (up{job=~"kv-.+"}) + 1) / 2
+          sum by (job, env, holdfast_cluster, cluster, namespace) (up{job=~"kv-.+"} == bool 1)
+            < (count by (job, env, holdfast_cluster, cluster, namespace) (up{job=~"kv-.+"}) + 1) / 2
           unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
         for: 3m
         labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
@@ -59,7 +59,7 @@ groups:
           runbook: 'provision status on this host and on the others; provision check for disk, clock and ports.'
       - alert: etcdHighNumberOfLeaderChanges
         expr: |-
-          increase((max without (instance) (etcd_server_leader_changes_seen_total{job=~"kv-.+"}))[15m:1m]) >= 4
+          increase((max by (job, env, holdfast_cluster, cluster, namespace) (etcd_server_leader_changes_seen_total{job=~"kv-.+"}))[15m:1m]) >= 4
           unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
         for: 5m
         labels: { severity: warning, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
@@ -200,6 +200,15 @@ groups:
           summary: '{{ $labels.instance }} cannot be scraped'
           description: 'The member is down, or its metrics endpoint is unreachable.'
           runbook: 'On its host: provision status, then journalctl -u holdfast. After exit code 2 (invalid setting) or 3 (damaged data) a restart does not help.'
+      - alert: EtcdMemberMetricsMissing
+        expr: |-
+          absent(up{job=~"kv-.+"})
+        for: 15m
+        labels: { severity: warning, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
+        annotations:
+          summary: 'Prometheus scrapes no member of the cluster'
+          description: 'No target has a job that matches "kv-.+", so no alert on members can fire.'
+          runbook: 'Load the scrape configuration that provision deploy writes, or set alerts.job to the job of the members.'
       - alert: EtcdUnitRestarting
         expr: |-
           changes(process_start_time_seconds{job=~"kv-.+"}[15m]) > 2
@@ -211,7 +220,7 @@ groups:
           runbook: 'journalctl -u holdfast: the last line before each start says why.'
       - alert: EtcdLeaderElection
         expr: |-
-          max without (instance) (increase(etcd_server_leader_changes_seen_total{job=~"kv-.+"}[10m])) >= 1
+          max by (job, env, holdfast_cluster, cluster, namespace) (increase(etcd_server_leader_changes_seen_total{job=~"kv-.+"}[10m])) >= 1
           unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
         labels: { severity: info, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
         annotations:
@@ -220,7 +229,7 @@ groups:
           runbook: 'provision status on each host, unless a member was restarted on purpose.'
       - alert: EtcdLeaderElectionStorm
         expr: |-
-          max without (instance) (increase(etcd_server_leader_changes_seen_total{job=~"kv-.+"}[15m])) >= 4
+          max by (job, env, holdfast_cluster, cluster, namespace) (increase(etcd_server_leader_changes_seen_total{job=~"kv-.+"}[15m])) >= 4
           unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
         for: 5m
         labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
@@ -258,6 +267,40 @@ groups:
           summary: '{{ $labels.instance }}: the data is damaged, or differs from that of another member'
           description: 'No majority has decided which member is right, so clients may read wrong data.'
           runbook: 'provision status shows where. Start all members, so that a majority decides; otherwise follow the guide on damaged data.'
+      - alert: EtcdMemberDiverged
+        expr: |-
+          holdfast_server_diverged{job=~"kv-.+"} > 0
+          unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
+        for: 1m
+        labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
+        annotations:
+          summary: '{{ $labels.instance }} has committed entries that its leader lacks'
+          description: 'The member does not serve. Each side may have acknowledged writes that the other lacks.'
+          runbook: 'provision status on its host. Keep its data, and choose a history as the guide on damaged data describes.'
+      # The next two alerts stand in for those on host metrics, and give a host the time to report the same cause.
+      - alert: EtcdMemberAlarm
+        expr: |-
+          max by (job, env, holdfast_cluster, cluster, namespace, alarm_type) (etcd_debugging_server_alarms{job=~"kv-.+"}) > 0
+          unless on () (holdfast_alarm_active{holdfast_cluster=~"blue|"} unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}) > 0
+          unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
+        for: 7m
+        labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
+        annotations:
+          summary: '{{ $labels.job }}: the alarm {{ $labels.alarm_type }} is raised, and no host reports it'
+          description: 'NOSPACE: all writes fail until the database is below its quota. CORRUPT: the data of the members differs.'
+          runbook: 'provision status names the member and the command. In a container: holdfast alarm list.'
+      - alert: EtcdWritesRefused
+        expr: |-
+          sum by (job, env, holdfast_cluster, cluster, namespace) (rate(holdfast_space_refused_writes_total{job=~"kv-.+"}[10m])) > 0
+          unless on () (holdfast_filling_prefix_seconds_left{holdfast_cluster=~"blue|"} unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}) == 0
+          unless on () (holdfast_budget_used_ratio{holdfast_cluster=~"blue|"} unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}) > 0.9
+          unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
+        for: 7m
+        labels: { severity: warning, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
+        annotations:
+          summary: '{{ $labels.job }}: writes are refused, and no host reports their prefix'
+          description: 'The store is nearly full, or a prefix has used up its budget.'
+          runbook: 'provision status names the prefix; holdfast du shows what fills the store.'
       - alert: EtcdLogDamaged
         expr: |-
           holdfast_wal_damage{job=~"kv-.+"} > 0
@@ -381,8 +424,8 @@ groups:
       - alert: EtcdEvenMembers
         expr: |-
           (
-            count without (instance) (up{job=~"kv-.+"})
-            - (sum without (instance) (etcd_server_is_learner{job=~"kv-.+"}) or 0 * count without (instance) (up{job=~"kv-.+"}))
+            count by (job, env, holdfast_cluster, cluster, namespace) (up{job=~"kv-.+"})
+            - (sum by (job, env, holdfast_cluster, cluster, namespace) (etcd_server_is_learner{job=~"kv-.+"}) or 0 * count by (job, env, holdfast_cluster, cluster, namespace) (up{job=~"kv-.+"}))
           ) % 2 == 0
           unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
         for: 1h
@@ -394,6 +437,43 @@ groups:
   # Host metrics, which `provision metrics` exports through node exporter.
   - name: holdfast-hosts
     rules:
+      # Hosts write their metrics every five minutes, so a finding must appear twice.
+      - alert: EtcdNeedsAttention
+        expr: |-
+          max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
+            label_replace(holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending"}, "env", "prod-eu", "env", "")
+          )
+          unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
+        for: 7m
+        labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}' }
+        annotations:
+          summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: provision status reports {{ $labels.state }} for {{ or $labels.host "the cluster" }}'
+          description: 'It advises: {{ with printf "holdfast_finding{state=%q, host=%q, env=~%q, holdfast_cluster=%q}" $labels.state $labels.host (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | label "command" }}{{ end }}'
+          runbook: 'provision status names the cause, the command, and where to run it.'
+      - alert: EtcdNeedsAttention
+        expr: |-
+          max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
+            label_replace(holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending"}, "env", "prod-eu", "env", "")
+          )
+          unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
+        for: 30m
+        labels: { severity: warning, env: '{{ or $labels.env "prod-eu" }}' }
+        annotations:
+          summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: provision status reports {{ $labels.state }} for {{ or $labels.host "the cluster" }}'
+          description: 'It advises: {{ with printf "holdfast_finding{state=%q, host=%q, env=~%q, holdfast_cluster=%q}" $labels.state $labels.host (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | label "command" }}{{ end }}'
+          runbook: 'provision status names the cause, the command, and where to run it.'
+      - alert: EtcdHostMetricsMissing
+        expr: |-
+          sum by (job, env, holdfast_cluster, cluster, namespace) (up{job=~"kv-.+"})
+            - scalar(count(group by (instance) (holdfast_metrics_written_seconds{holdfast_cluster=~"blue|"} unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"})) or vector(0))
+            > 0
+          unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
+        for: 15m
+        labels: { severity: warning, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
+        annotations:
+          summary: '{{ $labels.job }}: {{ $value }} running members have no host metrics'
+          description: 'The alerts on backups, certificates and findings of their hosts cannot fire.'
+          runbook: 'Node exporter must run on each host and read alerts.textfile_dir, and Prometheus must reach its port 9100. alerts.job must match no other cluster.'
       - alert: EtcdHostMetricsStale
         expr: |-
           time() - holdfast_metrics_written_seconds > 900
@@ -416,7 +496,7 @@ groups:
           runbook: 'journalctl -u holdfast-metrics names the cause; provision metrics --stdout shows the available metrics.'
       - alert: EtcdAlarmActive
         expr: |-
-          max without (instance) (label_replace(holdfast_alarm_active, "env", "prod-eu", "env", "")) > 0
+          max by (job, env, holdfast_cluster, cluster, namespace, alarm) (label_replace(holdfast_alarm_active, "env", "prod-eu", "env", "")) > 0
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
         labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}' }
         annotations:
@@ -444,7 +524,7 @@ groups:
           runbook: 'provision status shows the damage. Check the hardware, then remove the old data that journalctl -u holdfast-repair names.'
       - alert: EtcdPrefixFillingStore
         expr: |-
-          min without (instance) (label_replace(holdfast_filling_prefix_seconds_left, "env", "prod-eu", "env", "")) > 0 < 86400
+          min by (job, env, holdfast_cluster, cluster, namespace, prefix) (label_replace(holdfast_filling_prefix_seconds_left, "env", "prod-eu", "env", "")) > 0 < 86400
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
         labels: { severity: warning, env: '{{ or $labels.env "prod-eu" }}' }
         annotations:
@@ -453,7 +533,7 @@ groups:
           runbook: 'holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
       - alert: EtcdPrefixRefused
         expr: |-
-          min without (instance) (label_replace(holdfast_filling_prefix_seconds_left, "env", "prod-eu", "env", "")) == 0
+          min by (job, env, holdfast_cluster, cluster, namespace, prefix) (label_replace(holdfast_filling_prefix_seconds_left, "env", "prod-eu", "env", "")) == 0
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
         labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}' }
         annotations:
@@ -462,7 +542,7 @@ groups:
           runbook: 'holdfast du PREFIX shows who writes there. Stop that client, delete its unneeded keys, and run provision defrag --recover-space.'
       - alert: EtcdPrefixBudgetLow
         expr: |-
-          max without (instance) (label_replace(holdfast_budget_used_ratio, "env", "prod-eu", "env", "")) > 0.9
+          max by (job, env, holdfast_cluster, cluster, namespace, prefix) (label_replace(holdfast_budget_used_ratio, "env", "prod-eu", "env", "")) > 0.9
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
         labels: { severity: warning, env: '{{ or $labels.env "prod-eu" }}' }
         annotations:
