@@ -5,7 +5,7 @@ use super::history::History;
 use super::observe::{Host, RecoveryRecord, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
-use super::{DeployError, confirm, execute};
+use super::{DeployError, confirm, execute, monitoring};
 use crate::command::rerun::same_command;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
@@ -183,6 +183,8 @@ fn finish(
     for name in run.intent.removed() {
         execute::retire(context, hosts, name, plan.signer.is_some());
     }
+    // The members are final here, even if a later step fails.
+    monitoring::update(context, hosts);
     let clients = access.and_then(|access| {
         confirm::require_consent(context, &access.losses, &mut run.intent.consents)?;
         execute::set_clients(context, hosts, &access)

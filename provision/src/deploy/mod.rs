@@ -16,6 +16,7 @@ mod execute;
 mod file;
 mod history;
 mod kubernetes_size;
+mod monitoring;
 mod observe;
 mod plan;
 mod remote;

@@ -217,6 +217,8 @@ fn every_template_is_rendered() {
     rendered.push(format!("{}/holdfast-reboot-unlock.service", paths::UNIT_DIR));
     // `provision pki renew-client` writes these on an application's host.
     rendered.extend(["service", "timer"].map(|kind| format!("{}/holdfast-client-renew.{kind}", paths::UNIT_DIR)));
+    // `provision deploy` writes this one beside the cluster's file.
+    rendered.push("/monitoring/scrape.yml".to_owned());
     rendered.sort();
     rendered.dedup();
     // A mount unit is named after its directory, so only the unit for the default directory matches the template's

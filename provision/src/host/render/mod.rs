@@ -25,7 +25,10 @@ pub(crate) use desired::{
     DesiredState, DesiredUnit, FileRole, METRICS_TIMER, OS_UPDATE_TIMER, PENDING_UNIT, PKI_UNIT, REPAIR_TIMER,
     REPAIR_UNIT, RenderError, desired,
 };
+pub(crate) use monitoring::{alert_rules, dashboard};
 pub(crate) use os_update::reboot_unlock_service;
 pub(crate) use packaged::{PACKAGED, is_packaged_content};
 pub(crate) use templates::SCHEDULED_LOCK_WAIT;
-pub(crate) use templates::{PEER_COMMON_NAME, commented_out_config, data_mount, init_config, packaged_server_unit};
+pub(crate) use templates::{
+    PEER_COMMON_NAME, commented_out_config, data_mount, init_config, packaged_server_unit, render_template,
+};

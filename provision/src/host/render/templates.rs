@@ -548,7 +548,7 @@ fn toml_list(urls: &[HttpUrl]) -> String {
 }
 
 /// Renders a template, with a single line break at the end. `name` identifies the template in errors.
-pub(super) fn render_template(name: &'static str, template: &impl Template) -> Result<String, RenderError> {
+pub(crate) fn render_template(name: &'static str, template: &impl Template) -> Result<String, RenderError> {
     let mut text = template.render().map_err(|_| RenderError { template: name })?;
     text.truncate(text.trim_end().len());
     text.push('\n');

@@ -118,7 +118,7 @@ pub(crate) fn issue(
     if roles.contains(&LeafRole::Client) && arguments.common_name.is_none() {
         output.line("client.crt is for the user root, who has full access.");
     }
-    let destination = if roles == [LeafRole::Client] {
+    let destination = if roles == [LeafRole::Client] || roles == [LeafRole::Metrics] {
         "to where the client reads it".to_owned()
     } else {
         format!("to the other host's {} (root:holdfast, keys 0640)", spec.tls.dir)

@@ -1,0 +1,183 @@
+use std::fs;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use holdfast_tests::curl::try_curl;
+use holdfast_tests::fixture::spawn_from_environment;
+use holdfast_tests::ports::{free_port, free_ports};
+
+use super::*;
+use crate::client::test_server::{path, rendered_env, wait_until_healthy};
+use crate::deploy::ClusterFile;
+use crate::pki::{self, CertDir, FileOwner};
+use crate::{clock, config};
+
+fn host(name: &str, address: &str, settings: &str) -> HostEntry {
+    let text = format!("{settings}\n[[hosts]]\nname = '{name}'\naddress = '{address}'");
+    let mut file = ClusterFile::parse(Path::new("cluster.toml"), &text).expect("a valid file");
+    file.hosts.remove(0)
+}
+
+fn deploy(dir: &Path, hosts: &[HostEntry]) -> Saved {
+    save(dir, &render_files(hosts).expect("rendered")).expect("saved")
+}
+
+#[test]
+fn member_is_scraped_where_other_hosts_reach_it() {
+    for (address, listeners, expected) in [
+        ("db.test", None, "http://db.test:2381"),
+        ("fd00::1", None, "http://[fd00::1]:2381"),
+        ("10.0.0.1", Some("'http://10.1.0.1:81'"), "http://10.1.0.1:81"),
+        ("10.0.0.1", Some("'https://0.0.0.0:81'"), "https://10.0.0.1:81"),
+        ("10.0.0.1", Some("'http://127.0.0.1:81'"), "https://10.0.0.1:2379"),
+        ("10.0.0.1", Some(""), "https://10.0.0.1:2379"),
+    ] {
+        let settings = listeners.map(|urls| format!("listen.metrics = [{urls}]"));
+        let Target { scheme, authority } = member_target(&host("a", address, &settings.unwrap_or_default()));
+        assert_eq!(format!("{scheme}://{authority}"), expected);
+    }
+}
+
+#[test]
+fn rules_select_the_job_of_the_targets() {
+    for (settings, job) in [
+        ("cluster.token = 'orders'", "etcd-orders"),
+        ("alerts.environment = 'prod'", "etcd-prod-holdfast-cluster"),
+        ("alerts.job = 'kv-.+'", "etcd-holdfast-cluster"),
+        ("alerts.job = 'kv'", "kv"),
+    ] {
+        let files = render_files(&[host("a", "db.test", settings)]).expect("rendered");
+        assert!(
+            files["members.yml"].contains(&format!("\"job\":\"{job}\"")),
+            "{settings}"
+        );
+        assert!(
+            files["alerts.yml"].contains(&format!("up{{job=~\"{job}\"}}")),
+            "{settings}"
+        );
+    }
+}
+
+#[test]
+fn host_metrics_are_scraped_and_expected_only_if_exported() {
+    for (settings, is_exported) in [("", false), ("alerts.textfile_dir = '/var/lib/metrics'", true)] {
+        let files = render_files(&[host("a", "db.test", settings)]).expect("rendered");
+        assert_eq!(files["hosts.yml"].contains("db.test:9100"), is_exported);
+        assert_eq!(files["alerts.yml"].contains("EtcdHostMetricsMissing"), is_exported);
+    }
+}
+
+#[test]
+fn files_of_the_operator_are_kept() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let dir = dir.path();
+    let hosts = [host("a", "a.test", ""), host("b", "b.test", "")];
+    let read = |name| fs::read_to_string(dir.join(name)).expect(name);
+
+    fs::write(dir.join("alerts.yml"), "mine").expect("written");
+    assert_eq!(deploy(dir, &hosts).outdated, ["alerts.yml"]);
+    assert_eq!(read("alerts.yml"), "mine");
+    fs::remove_file(dir.join("alerts.yml")).expect("removed");
+    assert_eq!(deploy(dir, &hosts).written, ["alerts.yml"]);
+    assert_eq!(deploy(dir, &hosts[..1]).written, ["members.yml"]);
+
+    // An edit is reported only when it holds back an update.
+    fs::write(dir.join("members.yml"), "edited").expect("written");
+    assert_eq!(deploy(dir, &hosts[..1]), Saved::default());
+    assert_eq!(deploy(dir, &hosts).outdated, ["members.yml"]);
+    assert_eq!(read("members.yml"), "edited");
+}
+
+struct Prometheus {
+    process: Child,
+    address: String,
+}
+
+impl Prometheus {
+    /// Runs the configuration in `dir`, with shorter intervals.
+    fn start(dir: &Path) -> Prometheus {
+        let file = dir.join("prometheus.yml");
+        let config = fs::read_to_string(&file).expect("the configuration");
+        fs::write(
+            &file,
+            config + "global: { scrape_interval: 1s, evaluation_interval: 1s }\n",
+        )
+        .expect("written");
+        let address = format!("127.0.0.1:{}", free_port());
+        let process = Command::new("prometheus")
+            .arg(format!("--config.file={}", file.display()))
+            .arg(format!("--storage.tsdb.path={}", dir.join("tsdb").display()))
+            .args(["--web.listen-address", &address, "--log.level=error"])
+            .spawn()
+            .expect("prometheus can be run");
+        Prometheus { process, address }
+    }
+
+    fn instances(&self, query: &str) -> Option<String> {
+        let url = format!("http://{}/api/v1/query", self.address);
+        let response = try_curl(&["--data-urlencode", &format!("query={query}"), &url])?;
+        let body: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
+        let samples = body["data"]["result"].as_array()?.iter();
+        let mut names: Vec<&str> = samples
+            .filter_map(|sample| sample["metric"]["instance"].as_str())
+            .collect();
+        names.sort_unstable();
+        Some(names.join(" "))
+    }
+
+    fn wait_for_instances(&self, query: &str, expected: &str) {
+        let found = clock::wait_for(Duration::from_secs(60), || {
+            self.instances(query).filter(|names| names == expected)
+        });
+        assert!(found.is_some(), "{query}: {:?}", self.instances(query));
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// One member with TLS stands for three hosts, which differ in the listener that is scraped.
+#[test]
+fn prometheus_scrapes_members_and_follows_the_hosts() {
+    prerequisites::require!("prometheus", "curl");
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let dir = dir.path();
+    let [client, peer, plain, secure, closed] = free_ports();
+    let url = |scheme: &str, port: u16| format!("'{scheme}://127.0.0.1:{port}'");
+    let settings = |metrics: &str| {
+        let (client, peer) = (url("https", client), url("https", peer));
+        format!("tls.mode = 'cluster-ca'\nlisten = {{ client = [{client}], peer = [{peer}], metrics = [{metrics}] }}")
+    };
+    let (plain, secure) = (url("http", plain), url("https", secure));
+
+    let config = settings(&format!("{plain}, {secure}")) + "\nnode.name = 'a'";
+    let mut spec = config::parse(&config, None).expect("a valid configuration");
+    (spec.tls.dir, spec.data_dir) = (path(&dir.join("tls")), path(&dir.join("data")));
+    let certificates = CertDir::new(spec.tls.dir.as_path(), FileOwner::current_user());
+    pki::issue_missing(&certificates, &spec, "a", clock::unix_seconds()).expect("certificates");
+    let mut member = spawn_from_environment(&rendered_env(&spec));
+
+    let listeners = [
+        ("a", plain),
+        ("b", secure),
+        ("c", String::new()),
+        ("down", url("http", closed)),
+    ];
+    let hosts = listeners.map(|(name, metrics)| host(name, "127.0.0.1", &settings(&metrics)));
+    deploy(dir, &hosts[..3]);
+    let prometheus = Prometheus::start(dir);
+    wait_until_healthy(&mut member, &spec);
+    prometheus.wait_for_instances("etcd_server_has_leader == 1", "a b c");
+
+    deploy(dir, &hosts[1..]);
+    prometheus.wait_for_instances("up", "b c down");
+    prometheus.wait_for_instances(
+        "ALERTS{alertname='EtcdProcessDown', holdfast_cluster='holdfast-cluster'}",
+        "down",
+    );
+}
