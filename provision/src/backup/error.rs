@@ -105,10 +105,13 @@ impl Failure for BackupError {
                 "create another one",
                 shell_command!["provision", "backup", "create"],
             )],
-            BackupError::OtherHistory(_) => vec![Hint::text(
-                "give this cluster another prefix in backup.remote, and make a backup; see \"Copies of a data \
-                 directory\" in the manual",
-            )],
+            BackupError::OtherHistory(_) => vec![
+                Hint::run("after a rollback", shell_command!["provision", "recover"]),
+                Hint::text(
+                    "for a copy, give this cluster another prefix in backup.remote, and make a backup; see \"Copies of a \
+                 data directory\" in the manual",
+                ),
+            ],
             BackupError::SegmentChecksum(_) => vec![Hint::run(
                 "move it away; this then shows what can be restored without it",
                 shell_command!["provision", "backup", "list"],

@@ -1,5 +1,6 @@
 //! Backups and recovery: snapshots, the log archive, object stores, restores and restore drills.
 
+pub(crate) mod ahead;
 pub(crate) mod archive;
 pub(crate) mod catalog;
 pub(crate) mod commands;

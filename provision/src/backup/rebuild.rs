@@ -8,17 +8,19 @@ use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::json;
 
+use super::ahead::{self, Ahead, Records};
+use super::catalog::HostIdentity;
 use super::local_member::{LocalMember, OwnUrls, ServiceArguments};
 use super::locations::BackupDirArguments;
 use super::newest::reader::HostReader;
-use super::newest::{Ancestor, Survey, UnreadKind};
+use super::newest::{Ancestor, Source, Survey, UnreadKind, search};
 use super::point_in_time::{BackupSelection, Recovery};
 use super::recovery::RestoreOutcome;
 use super::revision::{BUMP_MIN, highest_saved_revision, next_revision};
 use super::selection::SelectedSnapshot;
 use super::{BackupError, NewMember, RemoteBackups, catalog, split_brain_check};
 use crate::clock::{self, Deadline};
-use crate::command::{CommandError, Failure, Hint, rerun};
+use crate::command::{CommandError, Failure, Hint, rerun, shell_command};
 use crate::config::{ClusterId, MemberId, Spec, StoragePrefix, cluster_id_from_flags};
 use crate::host::ServerTool;
 use crate::host::arguments::TestPaths;
@@ -152,6 +154,7 @@ impl<'a> Rebuild<'a> {
         let recovery = self.open(&reachable)?;
         let mut survey = Survey {
             ancestor: self.ancestor(),
+            ahead: self.find_ahead(&recovery.host),
             ..Survey::default()
         };
         let mut reader = HostReader::new(&recovery, &self.member, BackupSelection::default(), self.deadline)?;
@@ -168,6 +171,7 @@ impl<'a> Rebuild<'a> {
         let (reachable, mut survey) = self.without_failing_bucket();
         survey.ancestor = self.ancestor();
         let recovery = self.open(&reachable)?;
+        survey.ahead = self.find_ahead(&recovery.host);
         let selection = BackupSelection {
             cluster,
             ..BackupSelection::default()
@@ -221,6 +225,63 @@ impl<'a> Rebuild<'a> {
                 format!("the comparison has found revision {agreed}, but now only revision {revision} can be read");
             return Err(CommandError::refused(cause).hint(Hint::text("no data was changed; run the command again")));
         }
+        self.install(&self.open(&found.reachable)?, &snapshot)
+    }
+
+    /// The records of what is ahead of the member, running or not.
+    pub(crate) fn records(&self) -> Option<Records> {
+        let host = HostIdentity::query(self.spec, self.member.data_dir(), self.state_dir());
+        Some(Records::read(self.backup_dir(), host.incarnation?))
+    }
+
+    fn find_ahead(&self, host: &HostIdentity) -> Option<Ahead> {
+        let mut records = Records::read(self.backup_dir(), host.incarnation?);
+        if host.running.is_some()
+            && let Ok(mut member) = ahead::connect(self.spec)
+        {
+            // After a failure, the records still have what is known.
+            let _ = ahead::check_backups(self.spec, self.backup_dir(), &[], &mut member, &mut records);
+        }
+        records.undecided().cloned()
+    }
+
+    /// Builds a snapshot with the stored writes that the member lacks.
+    pub(crate) fn read_ahead(&self) -> Result<(Source, NewestData), CommandError> {
+        let recovery = self.open(self.spec)?;
+        let ahead = self
+            .find_ahead(&recovery.host)
+            .ok_or_else(|| CommandError::refused("no backup and no log archive is ahead of this member"))?;
+
+        let mut survey = Survey::default();
+        let mut reader = HostReader::new(&recovery, &self.member, BackupSelection::default(), self.deadline)?;
+        let history = ahead.history(recovery.repository.incarnation(ahead.origin)?);
+        search::search(history, None, &mut reader, &mut survey);
+
+        let Some(source) = survey.sources.pop().filter(|source| ahead.is_reached_by(source)) else {
+            let mut lines = vec![format!("{ahead}, but they cannot be read")];
+            lines.extend(
+                survey
+                    .unread
+                    .iter()
+                    .map(|unread| format!("{}: {}", unread.description, unread.why)),
+            );
+            let list = shell_command!["provision", "backup", "list"];
+            return Err(
+                CommandError::refused(lines.join("\n")).hint(Hint::run("to see what a restore can reach", list))
+            );
+        };
+        let found = NewestData {
+            survey,
+            snapshot: reader.into_snapshot(),
+            reachable: self.spec.clone(),
+        };
+        Ok((source, found))
+    }
+
+    /// Stops the member, and continues with the result of [`Rebuild::read_ahead`].
+    pub(crate) fn continue_with_ahead(&self, found: NewestData) -> Result<Rebuilt, CommandError> {
+        let snapshot = found.snapshot?;
+        self.member.stop()?;
         self.install(&self.open(&found.reachable)?, &snapshot)
     }
 

@@ -5,7 +5,9 @@ use super::history::History;
 use super::observe::{Host, RecoveryRecord, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
+use super::remote::Request;
 use super::{DeployError, confirm, execute, monitoring};
+use crate::command::guard::Consent;
 use crate::command::rerun::same_command;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
@@ -140,6 +142,9 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
             break;
         }
         execute_round(context, run, &hosts, &plan)?;
+        if is_new {
+            keep_recreated_stores(run, &plan);
+        }
         for step in plan.steps.iter().filter(|step| step.action == Action::Replace) {
             run.intent.replace.retain(|name| name != step.hosts[0].name());
         }
@@ -169,6 +174,23 @@ fn execute_round(context: &Context<'_>, run: &Run, hosts: &[Host], plan: &Plan<'
         return execute::steps(context, changes);
     }
     execute::recorded(context, hosts, || execute::steps(context, changes))
+}
+
+/// Otherwise the hosts would report the backups of the former cluster as ahead of the new one.
+fn keep_recreated_stores(run: &Run, plan: &Plan<'_>) {
+    if !run
+        .intent
+        .consents
+        .iter()
+        .any(|consent| matches!(consent, Consent::Recreate(_)))
+    {
+        return;
+    }
+    let bootstraps = plan.steps.iter().filter(|step| step.action == Action::Bootstrap);
+    for host in bootstraps.flat_map(|step| &step.hosts) {
+        // An earlier release lacks the step. After any other failure, the diagnosis names the remedy.
+        let _ = host.remote.send(Request::KeepNewStore);
+    }
 }
 
 /// The steps that need all members.

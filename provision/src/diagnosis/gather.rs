@@ -78,6 +78,10 @@ fn query_member(spec: &Spec, observation: &mut Observation) -> Result<OwnView, M
     });
 
     if observation.member.is_some() {
+        observation.ahead = client
+            .position()
+            .ok()
+            .and_then(|position| crate::backup::ahead::undecided(spec, &position));
         // etcd reports no conditions.
         let conditions = client.conditions().unwrap_or_default();
         observation.refusals = write_refusals(&status, &conditions);

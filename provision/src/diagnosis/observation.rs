@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::backup::ahead::Ahead;
 use crate::client::WriteRefusal;
 use crate::config::{ClusterId, MemberId};
 
@@ -28,6 +29,9 @@ pub(crate) struct Observation {
     pub(crate) problem: Option<String>,
     /// `None` if backups are disabled, or cannot be listed.
     pub(crate) backup: Option<BackupAge>,
+    /// The stored writes that its serving member lacks, unless the operator has given them up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ahead: Option<Ahead>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use crate::output::Output;
 /// What the hosts must read before a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// A serving cluster has every acknowledged write, so no backup is needed.
+    /// A serving cluster has every acknowledged write, so no backup is needed. For the exception, see [`super::rollback`].
     Members,
     Everything,
 }
@@ -34,12 +34,17 @@ pub(crate) struct Decision {
     pub(crate) losses: Vec<Loss>,
     /// Also has the members whose hosts have made no survey.
     pub(crate) comparison: Comparison,
+    /// Whether the operator has chosen the stored writes that a rolled-back cluster lacks, instead of the newest data.
+    pub(crate) restores_ahead: bool,
 }
 
 impl Decision {
     /// Prints the comparison, unless a serving cluster leaves nothing to choose.
     pub(crate) fn show(&self, output: &Output) {
-        if self.way != Way::Keep || self.replaces_data() {
+        if self.restores_ahead {
+            let revision = self.newest.source.position.revision;
+            output.line(&format!("The stored writes are readable, up to revision {revision}."));
+        } else if self.way != Way::Keep || self.replaces_data() {
             self.comparison.show(&self.newest, output);
         }
     }
@@ -150,6 +155,7 @@ pub(crate) fn decide(
         given_up,
         losses,
         comparison,
+        restores_ahead: false,
     };
     assert_source_is_newest(&decision);
     assert_way_is_safe(&decision, situation);

@@ -9,3 +9,4 @@ pub(crate) mod commands;
 pub(crate) mod decision;
 #[cfg(test)]
 mod model_tests;
+pub(crate) mod rollback;

@@ -13,6 +13,7 @@ mod member;
 mod newest;
 mod recovery_model;
 mod remote;
+mod rollback;
 mod s3_server;
 #[path = "../transcript/mod.rs"]
 mod transcript;

@@ -5,6 +5,9 @@ use std::io::{ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use flate2::read::GzDecoder;
+use prost::Message;
+use proto::holdfastpb::PastLogResponse;
 
 use super::super::BackupError;
 use super::super::remote::open_store;
@@ -138,6 +141,20 @@ impl ArchiveStore<'_> {
             }
             result => result,
         }
+    }
+
+    /// The member's revision when it sent the end of `segment`; `None` if the segment cannot be read or has no message.
+    pub(crate) fn revision_at(&self, segment: Segment) -> Option<u64> {
+        let mut content = Vec::new();
+        GzDecoder::new(&self.read(segment).ok()?[..])
+            .read_to_end(&mut content)
+            .ok()?;
+
+        let (mut rest, mut header) = (Bytes::from(content), None);
+        while !rest.is_empty() {
+            header = PastLogResponse::decode_length_delimited(&mut rest).ok()?.header;
+        }
+        Some(header?.revision.cast_unsigned())
     }
 
     fn read_once(&self, segment: Segment) -> Result<Vec<u8>, BackupError> {

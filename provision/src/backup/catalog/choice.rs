@@ -32,6 +32,7 @@ impl Incarnation {
             meta.revision < chosen.revision && meta.has_quorum == Some(true) && later.contains(&meta.unix_seconds())
         };
         self.metas()
+            .filter(|meta| !self.is_given_up(meta))
             .filter(|meta| meta.revision > chosen.revision || went_back(meta))
             .max_by_key(|meta| meta.revision)
     }

@@ -151,7 +151,13 @@ impl Incarnation {
         self.bases
             .iter()
             .filter(is_own)
+            .filter(|base| !self.is_given_up(&base.meta))
             .max_by_key(|base| (base.meta.revision, base.meta.log_index))
+    }
+
+    /// Whether the operator has decided against this backup after a rollback. Only its name then restores it.
+    pub(super) fn is_given_up(&self, meta: &BackupMeta) -> bool {
+        self.bases.iter().any(|base| base.meta.overrules(meta))
     }
 
     /// The backups onto which `chain` can be replayed, each with the position in the chain of the first segment to

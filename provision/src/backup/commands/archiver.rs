@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
+use crate::backup::ahead::Records;
 use crate::backup::archive::{self, Segment, SegmentChain};
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::{self, BackupError, catalog};
@@ -190,6 +191,8 @@ impl Archiver<'_> {
             }
             if is_due {
                 checked = Some(clock::now());
+                // Only the active archiver notices a rollback, but every host reports it.
+                self.records(&position).fetch(&spec.backup)?;
                 let storage = archive::open(&spec.backup, self.arguments.backup_dir.dir(spec), id)?;
                 let newest = match head.take().filter(|(of, _)| *of == id) {
                     Some((_, head)) => storage
@@ -215,6 +218,12 @@ impl Archiver<'_> {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// The records of what is ahead of the member, which must have an incarnation.
+    fn records(&self, position: &LogPosition) -> Records {
+        let directory = self.arguments.backup_dir.dir(&self.configuration.spec);
+        Records::read(directory, position.incarnation.unwrap_or_default())
     }
 
     /// Records the cluster's incarnation on this host. If the member's data is lost, the record distinguishes this

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::common::PHASE;
 use super::prune::{prune_remote, remove_old};
+use crate::backup::ahead::{self, Records};
 use crate::backup::locations::{BackupDirArguments, SCRATCH};
 use crate::backup::store::StoreError;
 use crate::backup::{
@@ -184,13 +185,15 @@ fn save(
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let mut incarnations = catalog::recorded_incarnations(&arguments.test_paths.state_dir);
     // If the bucket fails, the upload reports it.
-    let earlier = remote
-        .and_then(|remote| backups_in(remote, &mut client, output).ok())
-        .unwrap_or_default();
+    let earlier = remote.and_then(|remote| backups_in(remote, &mut client, output).ok());
+    let dir = arguments.backup_dir.dir(spec);
+    let kept_at = check_for_rollback(spec, dir, earlier.as_deref(), &mut client, output);
+    let earlier = earlier.unwrap_or_default();
     // Only the host that has restored the cluster knows the predecessors by itself, and its backups may be pruned.
     incarnations.extend(earlier.iter().flat_map(|meta| &meta.predecessors));
     let backup_job = BackupOptions {
-        dir: arguments.backup_dir.dir(spec),
+        dir,
+        kept_at,
         tool: &arguments.test_paths.tool(),
         config: &configuration.text,
         cluster_name: spec.token.as_str(),
@@ -270,6 +273,31 @@ fn save(
     })
 }
 
+/// Records whether an earlier backup is ahead of the cluster, and returns [`Records::kept_at`]. `in_bucket` is `None`
+/// unless a bucket responds. A failure must not prevent the backup.
+fn check_for_rollback(
+    spec: &Spec,
+    dir: &Path,
+    in_bucket: Option<&[BackupMeta]>,
+    client: &mut MemberClient,
+    output: &Output,
+) -> Option<u64> {
+    let warn = |text: String| output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    let mut records = Records::read(dir, client.position().ok()?.incarnation?);
+
+    let mut result = ahead::check_backups(spec, dir, in_bucket.unwrap_or_default(), client, &mut records);
+    if in_bucket.is_some() {
+        result = result.and(records.share(&spec.backup));
+    }
+    if let Err(error) = result {
+        warn(format!("the check for a rollback is incomplete: {error}"));
+    }
+    if let Some(ahead) = records.undecided() {
+        warn(format!("{ahead}. Next: provision recover"));
+    }
+    records.kept_at()
+}
+
 /// The backups of the member's incarnation in the bucket.
 fn backups_in(remote: &Remote, client: &mut MemberClient, output: &Output) -> Result<Vec<BackupMeta>, BackupError> {
     let backups = RemoteBackups::open(remote, output.bar(PHASE))?.list(Some(client.position()?.storage_prefix()))?;
@@ -282,8 +310,9 @@ fn find_rival(new: &BackupMeta, earlier: &[BackupMeta]) -> Option<String> {
     if new.lacks_quorum() || new.incarnation.is_none() {
         return None;
     }
-    let is_ahead =
-        |other: &&BackupMeta| other.storage_prefix() == new.storage_prefix() && other.revision > new.revision;
+    let is_ahead = |other: &&BackupMeta| {
+        other.storage_prefix() == new.storage_prefix() && other.revision > new.revision && !new.overrules(other)
+    };
     earlier.iter().rfind(is_ahead).map(|other| other.name.clone())
 }
 

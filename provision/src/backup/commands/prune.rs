@@ -8,10 +8,11 @@ use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::common::PHASE;
+use crate::backup::ahead::Records;
 use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackups};
+use crate::backup::{self, BackupError, BackupInfo, BackupMeta, BackupName, RemoteBackups};
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
@@ -50,7 +51,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         return Err(refusal);
     }
     let dir = arguments.backup_dir.dir(spec);
-    let needed = needed_by_archive(spec, dir, None, output)?;
+    let needed = needed_backups(spec, dir, None, output)?;
     let removed = backup::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
     let removed_remotely = match own_incarnation(spec, dir, &arguments.test_paths.state_dir)? {
         Some(id) if remote.is_some() => prune_remote(spec, dir, id, arguments.plan, output)?,
@@ -83,7 +84,7 @@ pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<S
         return Ok(BTreeSet::new());
     }
 
-    let needed = needed_by_archive(spec, dir, None, output)?;
+    let needed = needed_backups(spec, dir, None, output)?;
     let local = backup::prune(dir, spec.backup.retention, &needed, true)?;
     let mut expired: BTreeSet<String> = local.iter().map(|name| dir.join(name).display().to_string()).collect();
 
@@ -124,7 +125,7 @@ pub(super) fn prune_remote(
         return Ok(Vec::new());
     };
     let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
-    let needed = needed_by_archive(spec, dir, Some(id), output)?;
+    let needed = needed_backups(spec, dir, Some(id), output)?;
     // List the backups first, so that a refused delete cannot be due to invalid credentials.
     for backup in remote.list(Some(id))? {
         if backup.is_complete
@@ -169,13 +170,39 @@ fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandErr
 
 /// Removes the backups that the retention policy does not keep, and returns how many were removed.
 pub(super) fn remove_old(dir: &Path, spec: &Spec, output: &Output) -> Result<usize, BackupError> {
-    let needed = needed_by_archive(spec, dir, None, output)?;
+    let needed = needed_backups(spec, dir, None, output)?;
     let removed = backup::prune(dir, spec.backup.retention, &needed, false)?;
     for name in &removed {
         let text = format!("removed {name}");
         output.log(StepStatus::Changed, PHASE, &text, json!({ "name": name }));
     }
     Ok(removed.len())
+}
+
+/// The backups that stay whatever the retention says: those of [`needed_by_archive`], and all from before an undecided
+/// rollback.
+fn needed_backups(
+    spec: &Spec,
+    dir: &Path,
+    in_remote: Option<StoragePrefix>,
+    output: &Output,
+) -> Result<BTreeSet<String>, BackupError> {
+    let mut needed = needed_by_archive(spec, dir, in_remote, output)?;
+    let own = || HostIdentity::query(spec, spec.data_dir.as_path(), paths::MAINTENANCE_DIR.as_ref()).incarnation;
+    let Some(until) = Records::protected_until(dir, own) else {
+        return Ok(needed);
+    };
+
+    let names: Vec<String> = match spec.backup.remote.as_ref().zip(in_remote) {
+        Some((remote, id)) => {
+            let backups = RemoteBackups::open(remote, output.bar(PHASE))?.list(Some(id))?;
+            backups.into_iter().map(|backup| backup.name).collect()
+        }
+        None => backup::list(dir)?.into_iter().map(|backup| backup.name).collect(),
+    };
+    let is_protected = |name: &String| BackupName::parse(name).is_some_and(|name| name.unix_seconds <= until);
+    needed.extend(names.into_iter().filter(is_protected));
+    Ok(needed)
 }
 
 /// The base backups that the log archive needs for its retention period. If `in_remote` names a cluster, these are that

@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::ahead::Ahead;
 use crate::backup::catalog::start_of;
 use crate::command::Hint;
 use crate::config::{ClusterId, StoragePrefix};
@@ -22,6 +23,9 @@ pub(crate) struct Survey {
     pub(crate) voters: Vec<String>,
     /// The data with which this host has last restored or recovered a cluster.
     pub(crate) ancestor: Option<Ancestor>,
+    /// The stored writes that the member lacks, unless the operator has given them up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ahead: Option<Ahead>,
 }
 
 /// Data with which a cluster can continue.

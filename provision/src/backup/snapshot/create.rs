@@ -40,6 +40,8 @@ pub(crate) struct BackupOptions<'a> {
     pub(crate) ca_fingerprint: Option<String>,
     /// The incarnations that the host has been part of, in addition to the ones recorded in its backups.
     pub(crate) incarnations: &'a [StoragePrefix],
+    /// See [`BackupMeta::kept_at`].
+    pub(crate) kept_at: Option<u64>,
     pub(crate) deadline: Deadline,
     pub(crate) bar: &'a ProgressLine,
 }
@@ -127,6 +129,7 @@ pub(crate) fn create(
             has_quorum: Some(has_quorum),
             is_confirmed,
             ca_fingerprint: options.ca_fingerprint.clone(),
+            kept_at: options.kept_at,
             member_id: status.member_id,
             server_version: status.version.clone(),
             size,

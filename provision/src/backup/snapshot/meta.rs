@@ -46,6 +46,9 @@ pub(crate) struct BackupMeta {
     /// releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca_fingerprint: Option<String>,
+    /// The Unix time at which the operator has kept this history after a rollback, if that has happened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_at: Option<u64>,
     pub(crate) member_id: MemberId,
     pub(crate) server_version: String,
     /// Size of the snapshot file, including its trailer.
@@ -81,6 +84,12 @@ impl BackupMeta {
             return Some("made without a quorum");
         }
         (self.is_confirmed == Some(false)).then_some("not confirmed by another member")
+    }
+
+    /// Whether the operator has given up `other`, a backup of the same incarnation, although it has a higher revision.
+    pub(crate) fn overrules(&self, other: &BackupMeta) -> bool {
+        let is_earlier = other.kept_at < self.kept_at && Some(other.unix_seconds()) <= self.kept_at;
+        is_earlier && other.revision > self.revision
     }
 
     pub(crate) fn is_empty(&self) -> bool {

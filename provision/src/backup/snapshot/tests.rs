@@ -139,6 +139,7 @@ fn names(dir: &Path) -> Vec<String> {
 fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
     let tool = built();
     let options = BackupOptions {
+        kept_at: None,
         cluster_name: "test",
         ca_fingerprint: None,
         incarnations: &[],
@@ -175,6 +176,7 @@ fn write_verified(cluster: &str, dir: &Path, name: &str) {
 
 pub(crate) fn meta(cluster: &str, name: &str) -> BackupMeta {
     BackupMeta {
+        kept_at: None,
         cluster_name: None,
         keys: None,
         has_quorum: None,

@@ -18,11 +18,12 @@ use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
 use crate::deploy::plan::{self, Action, Intent};
 use crate::deploy::remote::{Execution, Request, Script};
 use crate::deploy::{ClusterFile, confirm, execute, situation};
-use crate::diagnosis::{Condition, Situation};
+use crate::diagnosis::{Condition, Member, Situation};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
-use crate::recovery::commands::recover::{PHASE, RecoverArguments, describe_rebuild};
+use crate::recovery::commands::recover::{PHASE, RESTART_CLIENTS_AFTER_ROLLBACK, RecoverArguments, describe_rebuild};
 use crate::recovery::decision::{Decision, Reading, Way, decide, required_reading};
+use crate::recovery::rollback::{Choice, KEEP_STEP, Rollback};
 
 /// The request in the record of a recovery. Earlier releases write the same.
 const TASK: &str = "recover the quorum";
@@ -98,7 +99,12 @@ impl ClusterRecovery<'_> {
             hosts = self.run.observe(context)?;
         }
 
-        let decision = self.decide(&hosts)?;
+        let mut decision = self.decide(&hosts)?;
+        if let Some(rollback) = Rollback::find(&decision)
+            && let Some(exit) = self.choose_history(&hosts, &rollback, &mut decision)?
+        {
+            return Ok(exit);
+        }
         decision.show(context.output);
         if self.mode == Mode::Look {
             context.output.result(json!({ "best": decision.newest.host }));
@@ -201,6 +207,72 @@ impl ClusterRecovery<'_> {
         decide(&situation, comparison, must_rebuild)
     }
 
+    /// Follows the operator's choice after a rollback. Returns the exit code if a plan ends here.
+    fn choose_history(
+        &mut self,
+        hosts: &[Host],
+        rollback: &Rollback,
+        decision: &mut Decision,
+    ) -> Result<Option<Exit>, CommandError> {
+        let context = self.context;
+        let is_serving = decision.way == Way::Keep;
+        match rollback.choice(&self.arguments.allow)? {
+            Some(Choice::RestoreAhead) => {
+                let situation = self.situation(hosts);
+                let is_out_of_reach = |member: &&Member| member.observation.is_none() && member.is_serving();
+                if let Some(Member { name, .. }) = situation.members.iter().find(is_out_of_reach) {
+                    let stop = shell_command!["systemctl", "disable", "--now", "holdfast.service"];
+                    return Err(
+                        CommandError::refused(format!("{name} serves, and cannot be stopped from here"))
+                            .hint(Hint::run(format!("first run on {name}"), stop)),
+                    );
+                }
+
+                let host = hosts
+                    .iter()
+                    .find(|host| host.name() == rollback.host)
+                    .expect("it has made a survey");
+                let source = send(context, host, Request::ReadAhead, PHASE)?.result()?;
+                rollback.rebuild_from(source, &situation, decision);
+            }
+            Some(Choice::KeepServing) if is_serving => {
+                context.output.log(StepStatus::Pending, PHASE, KEEP_STEP, json!({}));
+                self.confirm(hosts, &[])?;
+                if self.run.is_preview {
+                    return Ok(Some(finish_plan_only(Exit::ChangesPending, context.output)));
+                }
+                self.discard_ahead(hosts, decision)?;
+            }
+            None if is_serving => {
+                let name = self.arguments.confirm.is_none().then_some(context.file.name.as_str());
+                return Err(rollback.refusal(decision, name));
+            }
+            _ => decision.losses.extend(rollback.loss(decision)),
+        }
+        Ok(None)
+    }
+
+    /// Hosts without a finding get the decision too, because they may notice the rollback later.
+    fn discard_ahead(&self, hosts: &[Host], decision: &Decision) -> Result<(), CommandError> {
+        let context = self.context;
+        for host in hosts.iter().filter(|host| host.state.has_data) {
+            let survey = decision.comparison.survey_of(host.name());
+            context.count_change();
+            match send(context, host, Request::DiscardAhead, PHASE) {
+                Ok(outcome) => {
+                    for step in outcome.steps()? {
+                        context.show(step.status, host.name(), PHASE, &step.detail);
+                    }
+                }
+                Err(error) if survey.is_some_and(|survey| survey.ahead.is_some()) => return Err(error.into()),
+                // The host may run an earlier release.
+                Err(_) => {}
+            }
+        }
+        context.output.line(RESTART_CLIENTS_AFTER_ROLLBACK);
+        Ok(())
+    }
+
     /// Continues with a cluster that serves, or can start.
     fn keep_cluster(
         &mut self,
@@ -260,7 +332,9 @@ impl ClusterRecovery<'_> {
         // An earlier release has one command for its member's data, and another for the backups.
         let (source, from_cluster) = (&decision.newest.source, self.arguments.from_cluster);
         let confirmed = Execution::Confirmed(context.file.name.as_str());
-        let request = if best.has_recovery_steps() {
+        let request = if decision.restores_ahead {
+            Request::RestoreAhead
+        } else if best.has_recovery_steps() {
             Request::Rebuild {
                 revision: source.position.revision,
                 from_cluster,

@@ -106,6 +106,11 @@ pub(crate) enum Request<'a> {
         revision: u64,
         from_cluster: Option<StoragePrefix>,
     },
+    /// Verifies the stored writes that the host's member lacks. Hosts up to 0.3.0 know neither this nor the next three.
+    ReadAhead,
+    RestoreAhead,
+    DiscardAhead,
+    KeepNewStore,
     /// This request and the next are for hosts before 0.3.0.
     InspectSurvivor,
     RecoverQuorum(Execution<'a>),
@@ -229,6 +234,10 @@ impl<'a> Request<'a> {
             Request::Rebuild { revision, from_cluster } => Line::new("recovery-step rebuild")
                 .values("--revision", [revision])
                 .values("--from-cluster", from_cluster),
+            Request::ReadAhead => Line::new("recovery-step read-ahead --read-only"),
+            Request::RestoreAhead => Line::new("recovery-step restore-ahead"),
+            Request::DiscardAhead => Line::new("recovery-step discard-ahead"),
+            Request::KeepNewStore => Line::new("recovery-step keep-new-store"),
             Request::InspectSurvivor => Line::new("recover-quorum --look"),
             Request::RecoverQuorum(execution) => Line::new("recover-quorum").execution(execution),
             Request::Forwarded(arguments) => Line(arguments.to_vec()),

@@ -6,9 +6,11 @@ use clap::Args;
 use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
+use crate::backup::ahead::{self, Records};
 use crate::backup::newest::Comparison;
 use crate::backup::rebuild::{LocationArguments, NewestData, OTHER_HOSTS_ADVICE, Rebuild, Rebuilt};
-use crate::command::confirm::finish_plan_only;
+use crate::clock;
+use crate::command::confirm::{confirm, finish_plan_only};
 use crate::command::guard::{self, Confirmation, Consent};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
@@ -22,6 +24,7 @@ use crate::host::prepare::{WhenMissing, configuration, prepare};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::recovery::decision::{Decision, Reading, Way, decide, required_reading};
+use crate::recovery::rollback::{Choice, KEEP_STEP, Rollback};
 use crate::setup::commands::bootstrap::{self, BootstrapArguments};
 use crate::setup::commands::join::{self, MembershipArguments, ReplaceArguments};
 use crate::setup::plan::Goal;
@@ -29,6 +32,8 @@ use crate::setup::planning;
 
 pub(crate) const PHASE: &str = "recover";
 pub(crate) const RESTART_CLIENTS: &str = "The cluster continues at a new revision, so restart the clients that watch.";
+pub(crate) const RESTART_CLIENTS_AFTER_ROLLBACK: &str =
+    "The cluster uses revisions a second time, so restart the clients that watch.";
 /// How long the recovery waits for a running backup, and for the other members.
 const WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
 
@@ -70,6 +75,9 @@ pub(crate) fn run(
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let rebuild = Rebuild::new(&spec, &arguments.locations, output)?;
     let mut recovery = HostRecovery::decide(global, &rebuild, arguments, false, output)?;
+    if recovery.keeps_serving_data {
+        return recovery.keep_serving_data();
+    }
     let (way, replaces_data) = (recovery.decision.way, recovery.decision.replaces_data());
 
     let own = recovery.situation.members[0].clone();
@@ -163,6 +171,8 @@ pub(super) struct HostRecovery<'a> {
     output: &'a Output,
     situation: Situation,
     decision: Decision,
+    /// Whether the operator gives up the stored writes that the serving cluster lacks.
+    keeps_serving_data: bool,
     /// Dropped before the locks, which protect its files.
     found: Option<NewestData>,
     _locks: Locks,
@@ -221,20 +231,102 @@ impl<'a> HostRecovery<'a> {
             ..Comparison::of_host(&situation.members[0].name, found.survey.clone())
         };
 
-        Ok(HostRecovery {
+        let mut recovery = HostRecovery {
             rebuild,
             arguments,
             output,
             decision: decide(&situation, comparison, must_rebuild)?,
             situation,
             found: Some(found),
+            keeps_serving_data: false,
             _locks: locks,
-        })
+        };
+
+        if let Some(rollback) = Rollback::find(&recovery.decision) {
+            recovery.choose_history(&rollback)?;
+        }
+        Ok(recovery)
+    }
+
+    fn choose_history(&mut self, rollback: &Rollback) -> Result<(), CommandError> {
+        let is_serving = self.decision.way == Way::Keep && self.situation.members[0].is_serving();
+        match rollback.choice(&self.arguments.allow)? {
+            Some(Choice::RestoreAhead) => {
+                // Both readings use the same scratch directory.
+                self.found = None;
+                let (source, found) = self.rebuild.read_ahead()?;
+                self.found = Some(found);
+                rollback.rebuild_from(source, &self.situation, &mut self.decision);
+            }
+            Some(Choice::KeepServing) if is_serving => self.keeps_serving_data = true,
+            None if is_serving => {
+                let name = self
+                    .arguments
+                    .confirm
+                    .is_none()
+                    .then_some(self.rebuild.spec.token.as_str());
+                let stop = shell_command!["systemctl", "disable", "--now", "holdfast.service"];
+                let stop = self
+                    .has_other_members()
+                    .then(|| Hint::run("only for the latter, first run on all hosts", stop));
+                return Err(rollback.refusal(&self.decision, name).with_hints(stop));
+            }
+            _ => self.decision.losses.extend(rollback.loss(&self.decision)),
+        }
+        Ok(())
+    }
+
+    fn keep_serving_data(self) -> Result<Exit, CommandError> {
+        let HostRecovery {
+            rebuild,
+            arguments,
+            output,
+            ..
+        } = self;
+        let spec = rebuild.spec;
+        output.log(StepStatus::Pending, PHASE, KEEP_STEP, json!({}));
+        if arguments.plan {
+            return Ok(finish_plan_only(Exit::ChangesPending, output));
+        }
+        confirm(
+            spec.token.as_str(),
+            arguments.confirm.as_deref(),
+            "the recovery",
+            output,
+        )?;
+
+        // The backup takes the locks itself.
+        let has_other_members = self.has_other_members();
+        drop(self);
+        if let Some(records) = discard_ahead(rebuild, output)?
+            && has_other_members
+            && let Err(error) = ahead::publish_decision(spec, &records)
+        {
+            let text = format!("the other hosts were not notified, so repeat this command there: {error}");
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+        }
+        output.line(RESTART_CLIENTS_AFTER_ROLLBACK);
+
+        let situation = Situation::of_host(spec, diagnosis::observe_in(spec, rebuild.member.dirs()));
+        Ok(show_result(&situation, None, output))
+    }
+
+    fn has_other_members(&self) -> bool {
+        self.situation.members.len() > 1
+    }
+
+    fn refuse_if_cluster_is_running(&self) -> Result<(), CommandError> {
+        // A single member is the whole cluster, and the rebuild stops it.
+        let serves_alone = self.situation.members[0].is_serving() && !self.has_other_members();
+        if self.decision.restores_ahead && serves_alone {
+            return Ok(());
+        }
+        self.rebuild.refuse_if_cluster_is_running(None)
     }
 
     /// The step of a rebuild. Fails if the cluster runs without this host.
     pub(super) fn describe_rebuild(&self) -> Result<String, CommandError> {
-        self.rebuild.refuse_if_cluster_is_running(None)?;
+        self.refuse_if_cluster_is_running()?;
         Ok(describe_rebuild(&self.decision))
     }
 
@@ -248,8 +340,7 @@ impl<'a> HostRecovery<'a> {
         } = self;
 
         decision.show(output);
-        let has_other_members = self.situation.members.len() > 1;
-        if decision.way == Way::Rebuild && has_other_members {
+        if decision.way == Way::Rebuild && self.has_other_members() {
             let text = format!(
                 "the data on the other hosts was not read. Make sure that their members stay down. To compare all \
                  hosts: {}",
@@ -270,14 +361,17 @@ impl<'a> HostRecovery<'a> {
 
     pub(super) fn rebuild(&mut self) -> Result<Rebuilt, CommandError> {
         // The other hosts may have returned while the operator was reading.
-        self.rebuild.refuse_if_cluster_is_running(None)?;
+        self.refuse_if_cluster_is_running()?;
 
         // Afterwards, the host is the only member.
         let had_others = self.rebuild.had_other_members();
         let agreed = self.decision.newest.source.position.revision;
-        let rebuilt = self
-            .rebuild
-            .continue_with_newest(self.found.take(), self.arguments.from_cluster, agreed)?;
+        let rebuilt = match self.found.take() {
+            Some(found) if self.decision.restores_ahead => self.rebuild.continue_with_ahead(found)?,
+            found => self
+                .rebuild
+                .continue_with_newest(found, self.arguments.from_cluster, agreed)?,
+        };
 
         if had_others {
             self.output
@@ -285,6 +379,26 @@ impl<'a> HostRecovery<'a> {
         }
         Ok(rebuilt)
     }
+}
+
+/// Records that the operator keeps the data of this host's member. Returns `None` if the host has no member.
+pub(super) fn discard_ahead(rebuild: &Rebuild<'_>, output: &Output) -> Result<Option<Records>, CommandError> {
+    let Some(mut records) = rebuild.records() else {
+        return Ok(None);
+    };
+    let had_finding = records.undecided().is_some();
+    records.keep(clock::unix_seconds())?;
+    output.log(StepStatus::Changed, PHASE, "kept the serving data", json!({}));
+    if let Err(error) = records.share(&rebuild.spec.backup) {
+        let text = format!("the bucket gets this decision with the next backup: {error}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
+
+    // A restore prefers the highest revision, until a backup records the decision.
+    if had_finding && rebuild.member.has_service() {
+        back_up(rebuild, output);
+    }
+    Ok(Some(records))
 }
 
 /// What happens on the host with the newest data.

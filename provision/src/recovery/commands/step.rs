@@ -3,7 +3,8 @@
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
-use super::recover::prepare_host;
+use super::recover::{discard_ahead, prepare_host};
+use crate::backup::ahead;
 use crate::backup::rebuild::{LocationArguments, Rebuild};
 use crate::command::CommandError;
 use crate::config::StoragePrefix;
@@ -24,6 +25,14 @@ pub(crate) enum RecoveryStep {
     Stop,
     /// Continue alone with the newest data
     Rebuild,
+    /// Verify the stored writes that the member lacks, and print their source
+    ReadAhead,
+    /// Continue alone with those writes
+    RestoreAhead,
+    /// Give those writes up
+    DiscardAhead,
+    /// Record that the store was created empty on purpose
+    KeepNewStore,
 }
 
 #[derive(Debug, Args)]
@@ -63,6 +72,17 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &StepArguments, output: &
             rebuild.refuse_if_cluster_is_running(None)?;
             rebuild.continue_with_newest(None, arguments.from_cluster, arguments.revision.unwrap_or(u64::MAX))?;
         }
+        RecoveryStep::ReadAhead => {
+            let _locks = prepare()?;
+            output.result(json!(rebuild.read_ahead()?.0));
+        }
+        RecoveryStep::RestoreAhead => {
+            let _locks = prepare()?;
+            rebuild.refuse_if_cluster_is_running(None)?;
+            rebuild.continue_with_ahead(rebuild.read_ahead()?.1)?;
+        }
+        RecoveryStep::DiscardAhead => drop(discard_ahead(&rebuild, output)?),
+        RecoveryStep::KeepNewStore => ahead::keep_new_store(&spec)?,
     }
     Ok(Exit::Done)
 }

@@ -4,6 +4,7 @@ use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::json;
 
+use crate::backup::ahead;
 use crate::checks::preflight;
 use crate::client::{self, MemberAddress, MemberClient};
 use crate::clock;
@@ -156,7 +157,19 @@ fn check_and_execute(
             .final_steps
             .retain(|step| *step != FinalStep::FinishFirstBoot);
     }
-    verify_serving(&mut ready.prepared, &ready.plan, output).map(Some)
+    let status = verify_serving(&mut ready.prepared, &ready.plan, output)?;
+
+    // `deploy` may know of a consent, and reports the finding itself.
+    let spec = &ready.prepared.configuration.spec;
+    if recreate.is_some() {
+        ahead::keep_new_store(spec)?;
+    } else if let Some(ahead) = ahead::check_new_store(spec)
+        && !arguments.checked
+    {
+        let text = format!("{ahead}. Next: provision recover");
+        output.log(StepStatus::Warning, "backup", &text, json!({}));
+    }
+    Ok(Some(status))
 }
 
 /// A change of settings on a serving host is the same as `apply`, and probes no disk.

@@ -6,6 +6,7 @@ use proto::holdfastpb::PastMoment;
 use serde_json::json;
 
 use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
+use crate::backup::ahead::{self, Ahead, Records};
 use crate::backup::archive::{self, ArchiveStore, Segment, SegmentChain, SegmentWriter};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
 use crate::backup::commands::create::base_for_archive;
@@ -109,8 +110,30 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             "the archive ends at entry {}, but {log_error}; times between then and the next backup cannot be restored",
             writer.head().last
         ));
+        let is_contradicted = !member_error(&log_error).is_some_and(MemberError::lacks_entries);
+        self.record_if_ahead(writer.head(), is_contradicted)?;
         let mut writer = self.start_chain(writer.head().end())?;
         self.follow(&local, &mut writer)
+    }
+
+    /// Records that the chain up to `head` has entries that the cluster has lost, unless the member has only discarded
+    /// them. This must precede the next chain, because no later run compares this one with the log.
+    fn record_if_ahead(&mut self, head: Segment, is_contradicted: bool) -> Result<(), BackupError> {
+        // After this read, a lagging follower has all committed entries.
+        self.member.check_linearizable_read()?;
+        let position = self.member.position()?;
+        self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
+        if !is_contradicted && position.applied_index >= head.last {
+            return Ok(());
+        }
+
+        let mut records = self.archiver.records(&position);
+        records.add(Ahead::of_archive(self.storage, head, &position))?;
+        records.share(&self.archiver.configuration.spec.backup)?;
+        if let Some(ahead) = records.undecided() {
+            self.archiver.warn(&format!("{ahead}. Next: provision recover"));
+        }
+        Ok(())
     }
 
     /// Starts a new chain. The chain starts at the oldest backup that was taken after the Unix time `end` and that the
@@ -393,6 +416,13 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             Some(own) => keep_segments_since(&repository, own, position.now)?,
             None => 0,
         };
+
+        // Another host may have found data that is ahead, or the operator may have given it up there.
+        let mut records = self.archiver.records(position);
+        records.fetch(&spec.backup)?;
+        ahead::adopt_decision(&mut self.member, &mut records)?;
+        let protected_until = Records::protected_until(directory, || position.incarnation);
+
         self.obsolete.clear();
         // In a bucket, a predecessor may be the source of a clone, which still runs and has its own retention.
         for incarnation in lineage
@@ -401,7 +431,10 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             .filter(|it| it.id == own || spec.backup.remote.is_none())
         {
             let all = repository.storage(incarnation.id)?.list()?;
-            let obsolete = incarnation.obsolete_segments(&all, since).into_iter();
+            let obsolete = incarnation
+                .obsolete_segments(&all, since)
+                .into_iter()
+                .filter(|segment| Some(segment.end()) > protected_until);
             self.obsolete.extend(obsolete.map(|it| (incarnation.id, it)));
         }
         self.obsolete.reverse();

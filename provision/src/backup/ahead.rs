@@ -1,0 +1,318 @@
+//! Stored writes that the serving cluster lacks, because its disks were rolled back or it has started empty.
+//!
+//! The evidence does not last: the archiver starts another chain, and the cluster's revision passes that of the backup.
+//! So the first process that sees it adds it to the [`Records`] of the serving incarnation. It stays undecided until the
+//! operator keeps the serving data, or replaces that incarnation.
+
+mod records;
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::records::Records;
+use super::archive::{ArchiveStore, Segment};
+use super::catalog::Incarnation;
+use super::local_member::OwnUrls;
+use super::newest::{Source, SourceKind};
+use super::{BackupError, BackupInfo, BackupMeta};
+use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
+use crate::clock;
+use crate::config::{Spec, StoragePrefix, cluster_id_from_flags};
+
+/// Carries a decision on one host to the others, which may share no bucket. Its value is [`Records::kept_at`].
+const DECISION_KEY: &str = "/provision/rollback/kept";
+/// The member has just responded to the caller.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
+const HASH_TIMEOUT: Duration = Duration::from_secs(600);
+/// By how many seconds clock skew may date an entry after a backup that contains it.
+const SKEW_MAX: u64 = 60;
+
+/// A backup, or the end of a chain of the log archive, with writes that the serving cluster lacks.
+///
+/// It is stored, and sent to the operator's machine. So a new key needs a default.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Ahead {
+    /// The incarnation that lacks the writes.
+    pub(crate) serving: StoragePrefix,
+    /// The incarnation that has stored them.
+    pub(crate) origin: StoragePrefix,
+    stored: Stored,
+    /// The index of the last entry.
+    index: u64,
+    /// Unknown for an archive that this host cannot decrypt.
+    revision: Option<u64>,
+    /// The Unix time of the backup, or of the last archived entry.
+    time: u64,
+    /// The Unix time of the discovery. No older backup or segment is pruned.
+    pub(crate) found_at: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Stored {
+    Backup { name: String },
+    Archive { last_segment: String },
+}
+
+impl fmt::Display for Ahead {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.stored {
+            Stored::Backup { name } => write!(formatter, "the backup {name}")?,
+            Stored::Archive { .. } => formatter.write_str("the log archive")?,
+        }
+        match self.revision {
+            Some(revision) => write!(formatter, " has writes up to revision {revision}")?,
+            None => write!(formatter, " has writes up to entry {}", self.index)?,
+        }
+        write!(
+            formatter,
+            " ({}) that the cluster lacks",
+            timespec::format_utc(self.time)
+        )
+    }
+}
+
+impl Ahead {
+    fn of_backup(meta: &BackupMeta, position: &LogPosition) -> Ahead {
+        Ahead {
+            serving: position.storage_prefix(),
+            origin: meta.storage_prefix(),
+            stored: Stored::Backup {
+                name: meta.name.clone(),
+            },
+            index: meta.log_index.unwrap_or(0),
+            revision: Some(meta.revision),
+            time: meta.unix_seconds(),
+            found_at: position.now.max(meta.unix_seconds()),
+        }
+    }
+
+    /// `head` ends a chain that the member's log does not continue.
+    pub(super) fn of_archive(storage: &ArchiveStore<'_>, head: Segment, position: &LogPosition) -> Ahead {
+        Ahead {
+            serving: position.storage_prefix(),
+            origin: position.storage_prefix(),
+            stored: Stored::Archive {
+                last_segment: head.to_string(),
+            },
+            index: head.last,
+            revision: storage.revision_at(head),
+            time: head.to,
+            found_at: position.now.max(head.end()),
+        }
+    }
+
+    /// Orders findings by how far they reach. An archive also has the backups before its end.
+    pub(crate) fn reach(&self) -> (u64, bool) {
+        (self.index, matches!(self.stored, Stored::Archive { .. }))
+    }
+
+    /// Whether `source` is this data. Two histories use the same indexes, so a higher one proves nothing.
+    pub(crate) fn is_in(&self, source: &Source) -> bool {
+        let is_same_end = source.position.index == self.index || Some(source.position.revision) == self.revision;
+        let has_one_history = self.origin != self.serving;
+        source.kind != SourceKind::Member && source.origin == self.origin && (is_same_end || has_one_history)
+    }
+
+    /// Whether `source`, which was read from [`Ahead::history`], reaches the end of this data.
+    pub(super) fn is_reached_by(&self, source: &Source) -> bool {
+        match self.stored {
+            Stored::Backup { .. } => Some(source.position.revision) >= self.revision,
+            Stored::Archive { .. } => source.position.index >= self.index,
+        }
+    }
+
+    /// The incarnation `origin`, without what was stored after the rollback.
+    pub(super) fn history(&self, mut origin: Incarnation) -> Incarnation {
+        if self.origin != self.serving {
+            return origin;
+        }
+
+        let last = match &self.stored {
+            Stored::Backup { .. } => None,
+            Stored::Archive { last_segment } => Segment::parse(last_segment),
+        };
+        let end = last.map_or(self.time, |last| last.end());
+        origin.bases.retain(|base| base.meta.unix_seconds() <= end);
+        origin.unusable.retain(|backup| backup.name.unix_seconds <= end);
+        origin.chains.retain(|chain| match last {
+            Some(last) => chain.segments().contains(&last),
+            // The archiver may not have run since the rollback.
+            None => chain.segments()[0].end() < end,
+        });
+        origin
+    }
+}
+
+/// What is ahead of this host's serving member, unless the operator has decided about it.
+///
+/// It reads only local files. If they show something, it confirms that with the member, and records it if it can.
+pub(crate) fn undecided(spec: &Spec, position: &LogPosition) -> Option<Ahead> {
+    let dir = spec.backup.dir.as_path();
+    let mut records = Records::read(dir, position.incarnation?);
+    let backups = local_backups(dir);
+    if records.undecided().is_none() && backup_ahead(spec, &backups, &records, position).is_none() {
+        return None;
+    }
+
+    // The records are updated in memory first, so a full disk hides nothing.
+    if let Ok(mut member) = connect(spec) {
+        let _ = compare_revisions(spec, &backups, &mut member, &mut records);
+    }
+    records.undecided().cloned()
+}
+
+/// Compares the member with the backups in `dir` and with those `in_bucket`, and records what is ahead of it. Unlike
+/// [`undecided`], this also finds a backup whose revision the cluster has passed.
+pub(super) fn check_backups(
+    spec: &Spec,
+    dir: &Path,
+    in_bucket: &[BackupMeta],
+    member: &mut MemberClient,
+    records: &mut Records,
+) -> Result<(), BackupError> {
+    let backups = [&local_backups(dir), in_bucket].concat();
+    if member.status()?.leader_id.is_none() {
+        return Ok(());
+    }
+    let position = compare_revisions(spec, &backups, member, records)?;
+
+    let is_open = |meta: &&BackupMeta| {
+        meta.storage_prefix() == position.storage_prefix() && !records.is_decided(meta.unix_seconds())
+    };
+    let last = backups.iter().filter(is_open).max_by_key(|meta| meta.unix_seconds());
+    if let Some(last) = last
+        && records.undecided().is_none()
+        && has_other_history(last, member)
+    {
+        records.add(Ahead::of_backup(last, &position))?;
+        adopt_decision(member, records)?;
+    }
+    Ok(())
+}
+
+/// Compares this host's backups with a store that `bootstrap` may have just created, before clients raise its revision.
+pub(crate) fn check_new_store(spec: &Spec) -> Option<Ahead> {
+    undecided(spec, &connect(spec).ok()?.position().ok()?)
+}
+
+/// Records that the operator wants the empty store of this host's member, whatever the backups have.
+pub(crate) fn keep_new_store(spec: &Spec) -> Result<(), BackupError> {
+    let dir = spec.backup.dir.as_path();
+    if !local_backups(dir).is_empty()
+        && let Some(incarnation) = connect(spec)?.position()?.incarnation
+    {
+        Records::read(dir, incarnation).keep(clock::unix_seconds())?;
+    }
+    Ok(())
+}
+
+/// Passes the decision in `records` to the other hosts of the cluster.
+pub(crate) fn publish_decision(spec: &Spec, records: &Records) -> Result<(), MemberError> {
+    let time = records.kept_at().unwrap_or_default();
+    connect(spec)?.put(DECISION_KEY, time.to_string().into_bytes())
+}
+
+/// Records a decision that another host has published.
+pub(super) fn adopt_decision(member: &mut MemberClient, records: &mut Records) -> Result<(), BackupError> {
+    if records.undecided().is_none() {
+        return Ok(());
+    }
+    // If the key cannot be read, the finding stays.
+    let value = member.get(DECISION_KEY).ok().flatten().unwrap_or_default();
+    match String::from_utf8_lossy(&value).parse() {
+        Ok(time) => records.add_decision(time),
+        Err(_) => Ok(()),
+    }
+}
+
+pub(super) fn connect(spec: &Spec) -> Result<MemberClient, MemberError> {
+    MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT)
+}
+
+fn local_backups(dir: &Path) -> Vec<BackupMeta> {
+    let backups = super::list(dir).unwrap_or_default();
+    backups.iter().filter_map(BackupInfo::verified_meta).cloned().collect()
+}
+
+fn compare_revisions(
+    spec: &Spec,
+    backups: &[BackupMeta],
+    member: &mut MemberClient,
+    records: &mut Records,
+) -> Result<LogPosition, BackupError> {
+    // The backups were listed before this read, so even a lagging follower then has all their writes.
+    member.check_linearizable_read()?;
+    let position = member.position()?;
+
+    let added = match backup_ahead(spec, backups, records, &position) {
+        Some(meta) => records.add(Ahead::of_backup(meta, &position)),
+        None => Ok(()),
+    };
+    adopt_decision(member, records).and(added)?;
+    Ok(position)
+}
+
+/// The undecided backup with a revision that the cluster should have, but has not.
+fn backup_ahead<'b>(
+    spec: &Spec,
+    backups: &'b [BackupMeta],
+    records: &Records,
+    position: &LogPosition,
+) -> Option<&'b BackupMeta> {
+    let is_own = |meta: &BackupMeta| meta.storage_prefix() == position.storage_prefix();
+    let is_ahead = |meta: &&BackupMeta| {
+        meta.revision > position.revision.cast_unsigned() && !records.is_decided(meta.unix_seconds())
+    };
+
+    // The first backup of an incarnation has made the comparison with the earlier ones.
+    if backups.iter().any(is_own) {
+        let own = backups.iter().filter(|meta| is_own(meta));
+        return own.filter(is_ahead).max_by_key(|meta| meta.revision);
+    }
+    if !has_started_empty(spec, position) {
+        return None;
+    }
+    backups
+        .iter()
+        .filter(|meta| !meta.is_empty() && meta.cluster_name.as_deref() == Some(spec.token.as_str()))
+        .max_by_key(|meta| meta.unix_seconds())
+        .filter(is_ahead)
+}
+
+/// A restore derives another token, so only a bootstrap gives the cluster ID of the configuration.
+fn has_started_empty(spec: &Spec, position: &LogPosition) -> bool {
+    let members = match spec.cluster.listed() {
+        [] => OwnUrls::from_spec(spec)
+            .map(|own| own.initial_cluster())
+            .unwrap_or_default(),
+        listed => Vec::from_iter(listed.iter().map(|member| format!("{}={}", member.name, member.peer))).join(","),
+    };
+    position.revision <= 1 || position.cluster_id == cluster_id_from_flags(&members, spec.token.as_str())
+}
+
+/// Whether the member has written the backup's last entry anew. That is unknown once its log no longer has the entry.
+fn has_other_history(meta: &BackupMeta, member: &mut MemberClient) -> bool {
+    let Some(index @ 1..) = meta.log_index else {
+        return false;
+    };
+    let message = member.log(index - 1, 0).and_then(|mut log| log.next(MEMBER_TIMEOUT));
+    let moments = message.map(|message| message.moments).unwrap_or_default();
+    let written_at = match moments.first() {
+        Some(moment) if moment.after_index < index => moment.second.cast_unsigned(),
+        _ => return false,
+    };
+    if written_at < meta.usable_from() {
+        return false;
+    }
+
+    // A clock may have been wrong, so the hashes decide unless a compaction has made them incomparable.
+    let saved = meta.key_hash;
+    match member.hash_kv(saved.revision.cast_signed(), HASH_TIMEOUT) {
+        Ok((hash, compacted)) if compacted == saved.compact_revision => hash != saved.hash,
+        _ => written_at > meta.usable_from() + SKEW_MAX,
+    }
+}

@@ -1,0 +1,198 @@
+//! A backup or a log archive that is ahead of the serving cluster stays a finding until the operator has decided.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+
+use crate::archive::next_second;
+use crate::disaster::{run, run_restore};
+use crate::host::{CommandOutput, Host, KEEP_ONE};
+use crate::member::{Member, cluster, single_member};
+use crate::s3_server::{S3Server, SECRET, credentials};
+
+const CONFIRM: &str = "--confirm=holdfast-cluster";
+const KEEP: &str = "--allow=discard:backups";
+
+/// Stops the members, changes each data directory, and starts them again.
+fn while_stopped(members: &mut [Member], change: impl Fn(&Path, PathBuf)) {
+    for member in &mut *members {
+        member.stop(Signal::SIGKILL);
+        change(&member.data, member.data.with_extension("copy"));
+    }
+    next_second();
+    members.iter_mut().for_each(Member::restart);
+    members.iter_mut().for_each(Member::wait_until_ready);
+}
+
+fn copy_disks(members: &mut [Member]) {
+    while_stopped(members, |data, copy| {
+        let copied = Command::new("cp")
+            .args(["-a", "--sparse=always"])
+            .arg(data)
+            .arg(copy)
+            .status();
+        assert!(copied.expect("cp runs").success());
+    });
+}
+
+fn roll_back(members: &mut [Member]) {
+    while_stopped(members, |data, copy| {
+        std::fs::remove_dir_all(data).expect("removed");
+        std::fs::rename(copy, data).expect("moved");
+    });
+}
+
+fn recover(host: &Host, member: &Member, arguments: &[&str]) -> CommandOutput {
+    run(host, "recover", &member.data, arguments)
+}
+
+#[track_caller]
+fn expect_finding(host: &Host, member: &Member, text: &str) {
+    recover(host, member, &[CONFIRM]).expect(8).expect_text(text);
+}
+
+#[track_caller]
+fn expect_no_finding(host: &Host, member: &Member) {
+    let output = recover(host, member, &[]);
+    assert!(output.result()["diagnosis"].is_object(), "{output:#?}");
+}
+
+/// Gives the consent that the refusal prints. Without a service, the test stops and starts the server.
+fn get_writes_back(host: &Host, member: &mut Member) {
+    let refusal = recover(host, member, &[]).expect(8).text();
+    let (_, rest) = refusal.rsplit_once("discard:").expect("a consent");
+    let cluster: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
+    let consent = format!("--allow=discard:{cluster}");
+    recover(host, member, &[&consent, KEEP, CONFIRM]).expect(3);
+    recover(host, member, &[&consent, "--plan"]).expect(4);
+
+    member.stop(Signal::SIGTERM);
+    recover(host, member, &[&consent, CONFIRM]).expect(0);
+    member.restart();
+    member.wait_until_ready();
+    expect_no_finding(host, member);
+}
+
+fn back_up_and_prune(host: &Host) {
+    host.backup("create", &[]).expect(0);
+    host.backup("prune", &[]).expect(0);
+}
+
+#[test]
+fn archived_writes_come_back_after_the_cluster_has_passed_them() {
+    let (dir, member) = single_member(1, 1);
+    let store = S3Server::plain();
+    let bucket = store.section(&credentials(dir.path(), SECRET), "");
+    // The other host learns of the rollback from the bucket, and would prune all that precedes it.
+    let [host, other] = ["1d", "1s"].map(|keep| {
+        let archive = format!("archive = {{ enabled = true, interval = \"1s\", keep = \"{keep}\" }}\n");
+        Host::for_member(&member, &format!("{KEEP_ONE}{archive}{bucket}"))
+    });
+    let archive = |host: &Host| host.backup("archive", &["--once"]).expect(0);
+    let mut members = [member];
+    copy_disks(&mut members);
+    archive(&host);
+    members[0].fill(5, 2);
+    members[0].put("lost", "x");
+    archive(&host);
+
+    roll_back(&mut members);
+    let [mut member] = members;
+    archive(&host);
+    member.fill(20, 3);
+    archive(&other);
+    back_up_and_prune(&other);
+    for host in [&host, &other] {
+        expect_finding(host, &member, "the log archive has writes up to revision 8");
+    }
+
+    get_writes_back(&other, &mut member);
+    assert!(member.get("lost").is_some() && member.get("key-19").is_none());
+    expect_no_finding(&host, &member);
+}
+
+#[test]
+fn next_backup_finds_and_keeps_a_backup_that_the_cluster_has_passed() {
+    let (_dir, member) = single_member(1, 1);
+    let host = Host::for_member(&member, KEEP_ONE);
+    let mut members = [member];
+    copy_disks(&mut members);
+    members[0].put("lost", "x");
+    back_up_and_prune(&host);
+    let name = host.names().remove(0);
+
+    roll_back(&mut members);
+    let [mut member] = members;
+    member.fill(20, 3);
+    back_up_and_prune(&host);
+    expect_finding(
+        &host,
+        &member,
+        &format!("the backup {name} has writes up to revision 3"),
+    );
+
+    // A rebuild would end the finding too.
+    member.stop(Signal::SIGTERM);
+    run(&host, "recover-quorum", &member.data, &[CONFIRM])
+        .expect(8)
+        .expect_text(&name);
+    member.restart();
+    member.wait_until_ready();
+
+    get_writes_back(&host, &mut member);
+    assert!(member.get("lost").is_some() && member.get("key-19").is_none());
+}
+
+#[test]
+fn decision_on_one_host_holds_for_the_others_and_for_later_restores() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut members = cluster(dir.path(), &[]);
+    let hosts = [Host::named(&members[0], "n1", ""), Host::named(&members[1], "n2", "")];
+    copy_disks(&mut members);
+    members[0].fill(20, 1);
+    hosts[0].backup("create", &[]).expect(0);
+    hosts[1].copy_backups_of(&hosts[0]);
+    expect_no_finding(&hosts[1], &members[1]);
+
+    roll_back(&mut members);
+    members[0].put("kept", "x");
+    recover(&hosts[0], &members[0], &[KEEP]).expect(3);
+    recover(&hosts[0], &members[0], &[KEEP, "--plan"]).expect(4);
+    for (host, member) in hosts.iter().zip(&members) {
+        expect_finding(host, member, "was rolled back");
+    }
+    recover(&hosts[0], &members[0], &[KEEP, CONFIRM]).expect_text("kept the serving data");
+    for (host, member) in hosts.iter().zip(&members) {
+        expect_no_finding(host, member);
+    }
+
+    hosts[1].backup("create", &[]).expect(0);
+    let preview = run_restore(&hosts[1], &members[1].data, &["--plan"]).expect(4);
+    assert_eq!(preview.result()["revision"], members[1].revision());
+}
+
+#[test]
+fn empty_store_beside_backups_is_a_finding_but_a_restore_is_not() {
+    let (_dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    let older = host.names().remove(0);
+    member.put("lost", "x");
+    host.backup("create", &[]).expect(0);
+
+    while_stopped(std::slice::from_mut(&mut member), |data, _| {
+        std::fs::remove_dir_all(data).expect("removed");
+    });
+    host.backup("create", &[]).expect(0);
+    member.fill(20, 3);
+    expect_finding(&host, &member, "has started empty");
+    get_writes_back(&host, &mut member);
+    assert!(member.get("lost").is_some());
+
+    member.stop(Signal::SIGTERM);
+    run_restore(&host, &member.data, &[&older, "--bump-revision=0"]).expect(0);
+    member.restart();
+    member.wait_until_ready();
+    expect_no_finding(&host, &member);
+}
