@@ -4,11 +4,18 @@ use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_tests::cluster::retry;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http::request;
 use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
+use nix::sys::signal::Signal;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{AlarmRequest, AlarmType};
 use serde_json::Value;
+
+use crate::quota_guard::fill;
 
 const FIXTURE: Fixture = PRODUCTION.single_member("the tests stop and restart one process");
 
@@ -44,6 +51,105 @@ async fn sd_notify_reports_status_ready_and_stopping() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unit_status_names_refusals_while_they_last() {
+    let dir = MemberDir::new();
+    let (socket, path) = service_manager(&dir);
+    let environment = [("NOTIFY_SOCKET", path.to_str().expect("text"))];
+    let flags = [
+        "--prefix-budgets=/a/=150000",
+        "--quota-guard",
+        "--quota-backend-bytes=33554432",
+    ];
+    let mut member = FIXTURE.spawn_in(Product::Holdfast, dir, &flags, &environment);
+    member.wait_until_ready().await;
+    let (client, member_id) = (member.client(), member.id().await);
+    let refusing = |reason: &str| format!("STATUS=refusing writes: {reason}");
+    let serving = "STATUS=serving clients on".to_owned();
+
+    for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
+        let raised = refusing(&format!("the {} alarm", alarm.as_str_name()));
+        for (action, status) in [(AlarmAction::Activate, &raised), (AlarmAction::Deactivate, &serving)] {
+            let request = AlarmRequest {
+                action: action.into(),
+                member_id,
+                alarm: alarm.into(),
+            };
+            MaintenanceClient::new(client.channel.clone())
+                .alarm(request)
+                .await
+                .expect("an alarm");
+            read_until(&socket, status);
+        }
+    }
+
+    fill(&member, |number| format!("/a/{number}")).await;
+    read_until(&socket, &refusing("the budget"));
+    client.delete("/a/0", "").await.expect("a deletion");
+    read_until(&socket, &serving);
+    fill(&member, |number| format!("/b/{number}")).await;
+    read_until(&socket, &refusing("the quota guard"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unit_status_names_a_missing_leader_and_a_rollback() {
+    let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &[]).await;
+    let mut member = cluster.members.remove(0);
+    let (socket, path) = service_manager(member.dir());
+    member.add_environment(&[("NOTIFY_SOCKET", path.display())]);
+    member.terminate();
+    let old = member.dir().copy();
+    member.launch();
+    read_until(&socket, "READY=1");
+
+    for (signal, status) in [
+        (Signal::SIGSTOP, "STATUS=refusing writes: there is no leader"),
+        (Signal::SIGCONT, "STATUS=serving clients on"),
+    ] {
+        cluster.members.iter().for_each(|other| other.signal(signal));
+        read_until(&socket, status);
+    }
+
+    // Only a leader that has received the member's acknowledgements notices their loss.
+    cluster.members.push(member);
+    cluster.make_leader(0).await;
+    let member = &mut cluster.members[2];
+    for _ in 0..5 {
+        retry(async || member.client().put("key", "value").await).await;
+    }
+    member.terminate();
+    std::fs::remove_dir_all(member.dir().data()).expect("removed");
+    std::fs::rename(old.data(), member.dir().data()).expect("moved");
+    member.launch();
+    read_until(&socket, "STATUS=rolled back: this member has lost entries");
+}
+
+#[test]
+fn fatal_exit_leaves_its_reason_in_the_unit() {
+    #[track_caller]
+    fn check(flags: &[&str], variables: &[(&str, &str)], reason: &str, errno: u8) {
+        let dir = MemberDir::new();
+        let (socket, path) = service_manager(&dir);
+        let environment = [&[("NOTIFY_SOCKET", path.to_str().expect("text"))], variables].concat();
+        let mut member = FIXTURE.spawn_in(Product::Holdfast, dir, flags, &environment);
+        assert!(!member.wait_for_exit(30).success());
+
+        socket.set_nonblocking(true).expect("a socket");
+        let status = read_until(&socket, &format!("ERRNO={errno}")).pop().expect("a status");
+        assert!(
+            status.starts_with("STATUS=failed: ") && status.contains(reason),
+            "{status}"
+        );
+    }
+
+    check(&["--no-such-flag"], &[], "no-such-flag", 0);
+    check(&["stray"], &[], "stray", 0);
+    check(&[], &[("ETCD_MAX_TXN_OPS", "many")], "ETCD_MAX_TXN_OPS=many", 0);
+    check(&["--client-crl-file=/dev/null/crl"], &[], "/dev/null/crl", 20);
+    check(&["--log-outputs=/dev/null/log"], &[], "/dev/null/log", 20);
+    check(&["--wal-dir=/dev/null/wal"], &[], "/dev/null/wal", 20);
+}
+
 /// After a power failure, an address may become available minutes after the server starts, so the server retries the
 /// bind. Without a service manager, the server exits instead of retrying.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,7 +167,9 @@ async fn bind_is_retried_under_a_service_manager() {
     let member = FIXTURE.spawn_in(Product::Holdfast, dir, &flags, &environment);
     let before = read_until(&socket, "STATUS=cannot listen on");
     assert!(!before.iter().any(|line| line == "READY=1"), "{before:?}");
+    read_until(&socket, "ERRNO=98");
     drop(taken);
+    read_until(&socket, "ERRNO=0");
     read_until(&socket, "READY=1");
     assert!(member.client().is_serving().await);
 }

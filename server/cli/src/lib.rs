@@ -73,7 +73,13 @@ impl<F: Into<CommandError>> From<F> for ToolExit {
 pub fn run_tool(arguments: Vec<OsString>) -> ControlFlow<ExitCode, Vec<OsString>> {
     let (name, result) = match command_line::parse(ProgramName::current(), arguments) {
         CommandLine::Server(flags) => return ControlFlow::Continue(flags),
-        CommandLine::Reply(result) => ("holdfast".to_owned(), result.map_err(ToolExit::Failed)),
+        CommandLine::Reply(result) => {
+            // A stray word in the command line of the server's unit reads as an unknown tool.
+            if let Err(failure) = &result {
+                holdfast_server::serve::report_failure(&failure.to_string());
+            }
+            ("holdfast".to_owned(), result.map_err(ToolExit::Failed))
+        }
         CommandLine::Tool { name, call } => {
             Signals::unblock();
             (format!("holdfast {name}"), call.and_then(|call| tools::run(*call)))

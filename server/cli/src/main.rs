@@ -37,14 +37,18 @@ fn main() -> ExitCode {
     let main = thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     match main.spawn(run).map(thread::JoinHandle::join) {
         Ok(Ok(code)) => code,
-        // The panic message has already been printed, so only the exit code is left to set.
-        Ok(Err(_)) => ExitCode::from(101),
+        // The panic message has already been printed.
+        Ok(Err(_)) => {
+            serve::report_failure("the main thread has panicked; the log shows where");
+            ExitCode::from(101)
+        }
         Err(error) => cannot_start_thread(&error),
     }
 }
 
 fn cannot_start_thread(error: &std::io::Error) -> ExitCode {
     print_error(&format!("holdfast: cannot start a thread: {error}"));
+    serve::report_failure(&format!("cannot start a thread: {error}"));
     ExitCode::FAILURE
 }
 
@@ -69,6 +73,7 @@ fn run() -> ExitCode {
         Ok((Invocation::Print(text), _)) => print(&format!("{text}\n")),
         Err(refusal) => {
             print_error(&format!("holdfast: {refusal}"));
+            serve::report_failure(&refusal.to_string());
             ExitCode::from(ConfigError::EXIT_CODE)
         }
     }

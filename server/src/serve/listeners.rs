@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::tls::{client_tls, peer_tls};
-use super::{ClientRuntimes, START_EXTENSION, ServeError};
+use super::{ClientRuntimes, START_EXTENSION, ServeError, unit_status};
 use crate::api::Api;
 use crate::api::member_pages::MemberPages;
 use crate::config::{Address, Config};
@@ -216,8 +216,7 @@ pub(super) async fn listen_and_publish(
         listeners.tasks.spawn_on(served, &runtimes.listeners);
         log_client_socket(&socket.urls, socket.is_local, protocols);
     }
-    let addresses: Vec<&str> = config.listen_client_urls.iter().map(|url| url.as_str()).collect();
-    notify.ready(&format!("serving clients on {}", addresses.join(", ")));
+    notify.ready(&unit_status::serving(config));
     tracing::info!(status = "SERVING", "ready to serve client requests");
     Ok(())
 }
@@ -337,14 +336,20 @@ async fn open_sockets<U: Deref<Target = Address>>(
     let mut pause = ADDRESS_PAUSE;
     loop {
         let (urls, error) = match sockets::open(&urls, options).await {
-            Ok(sockets) => return Ok(sockets),
+            Ok(sockets) => {
+                let has_retried = pause > ADDRESS_PAUSE;
+                if has_retried {
+                    notify.clear_errno();
+                }
+                return Ok(sockets);
+            }
             Err(failed) => failed,
         };
         let is_transient = matches!(error.kind(), AddrInUse | AddrNotAvailable);
         if !notify.has_manager() || !is_transient {
             return Err(ServeError::system(format!("listen on {urls}"))(error));
         }
-        notify.status(&format!("cannot listen on {urls} yet: {error}"));
+        notify.error(&format!("cannot listen on {urls} yet: {error}"));
         notify.extend_timeout(pause + START_EXTENSION);
         tracing::warn!(address = urls, %error, retry = ?pause, "cannot listen yet; trying again");
         tokio::time::sleep(pause).await;

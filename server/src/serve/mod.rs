@@ -6,6 +6,7 @@ mod listeners;
 mod reload;
 mod signals;
 mod tls;
+mod unit_status;
 
 use std::io;
 use std::process::ExitCode;
@@ -24,6 +25,7 @@ use self::guarded_disk::{GuardedDisk, LostFile};
 use self::listeners::{Listeners, listen_and_publish, listen_to_peers};
 use self::reload::Reloader;
 pub use self::signals::Signals;
+pub use self::unit_status::report_failure;
 use crate::config::{Config, ConfigSource, Notice};
 use crate::handle::local_member::LocalMember;
 use crate::http::ConnectionBudget;
@@ -130,6 +132,19 @@ impl ServeError {
         }
     }
 
+    /// Leaves the cause in the unit's status. The advice is only in the log.
+    fn report_to_unit(&self) {
+        match self {
+            _ if self.is_damage() => unit_status::report_exit("damaged", &self.to_string()),
+            ServeError::Failure(NodeFailure::LogLost(loss)) => {
+                let message = format!("this member has lost entries that it had acknowledged: {loss}");
+                unit_status::report_exit("rolled back", &message);
+            }
+            ServeError::LostFile(lost) => report_failure(&lost.without_advice()),
+            _ => report_failure(&self.to_string()),
+        }
+    }
+
     fn exit_code(&self) -> u8 {
         match self {
             _ if self.is_transient() => 1,
@@ -152,6 +167,7 @@ pub fn run(mut config: Config, source: ConfigSource, signals: &Signals) -> ExitC
         Err(error) => {
             let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
             crate::sys::console::print_error(&format!("holdfast: {error}{hint}"));
+            report_failure(&error.to_string());
             return ExitCode::from(crate::config::ConfigError::EXIT_CODE);
         }
     };
@@ -179,13 +195,7 @@ pub fn run(mut config: Config, source: ConfigSource, signals: &Signals) -> ExitC
         }
         Err(error) => {
             tracing::error!(error = %error.with_advice(), hint = unknown_keys, "the member has stopped");
-            if error.is_damage()
-                && let Ok(notify) = ServiceNotify::from_env()
-            {
-                // `provision repair` reads this: the exit code also stands for a failed sync, or data of a later version.
-                let text = error.to_string();
-                notify.status(&format!("damaged: {}", storage::without_advice(&text)));
-            }
+            error.report_to_unit();
             ExitCode::from(error.exit_code())
         }
     }
@@ -435,6 +445,7 @@ async fn run_background_tasks(
         () = alarm_disarm => unreachable!("it never ends"),
         () = compaction => unreachable!("compaction never ends"),
         () = lease_expiry::run(member.clone()) => unreachable!("expiring leases never ends"),
+        () = unit_status::follow(config, member, notify) => unreachable!("it never ends"),
         () = feed_watchdog(notify, member) => unreachable!("the watchdog never ends"),
     }
 }

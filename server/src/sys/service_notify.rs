@@ -8,8 +8,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// Maximum length of the status, which systemd shows on one line.
-const STATUS_CHARS_MAX: usize = 200;
+/// Maximum length of the status, which systemd shows on one line. It drops datagrams above 4,096 bytes.
+const STATUS_CHARS_MAX: usize = 800;
 
 /// The connection to systemd. Without a socket there is no service manager, and messages are silently dropped.
 #[derive(Debug)]
@@ -67,6 +67,20 @@ impl ServiceNotify {
         self.send(&format!("STATUS={}", one_line(status)));
     }
 
+    /// Reports an error, with the number of the operating system's error that its message names.
+    pub(crate) fn error(&self, message: &str) {
+        self.send(&format!(
+            "STATUS={}\nERRNO={}",
+            one_line(message),
+            errno_in(message).unwrap_or(0)
+        ));
+    }
+
+    /// Reports that the last [`ServiceNotify::error`] has ended.
+    pub(crate) fn clear_errno(&self) {
+        self.send("ERRNO=0");
+    }
+
     /// Reports that the server is stopping.
     pub(crate) fn stopping(&self, status: &str) {
         self.send(&format!("STOPPING=1\nSTATUS={}", one_line(status)));
@@ -96,6 +110,13 @@ impl ServiceNotify {
             tracing::warn!(what, %error, "failed to notify init daemon");
         }
     }
+}
+
+/// The number that [`io::Error`] prints. Errors of settings, TLS and other threads keep only the text of their cause, so
+/// their chain of sources lacks it.
+fn errno_in(message: &str) -> Option<u16> {
+    let (_, rest) = message.rsplit_once("(os error ")?;
+    rest.split_once(')')?.0.parse().ok()
 }
 
 fn one_line(text: &str) -> String {
@@ -133,6 +154,8 @@ mod tests {
         let notify = ServiceNotify::connect(Some(path.into()), None).expect("socket");
         notify.status("replays\nthe log");
         assert_eq!(received(&systemd), "STATUS=replays the log");
+        notify.error(&format!("cannot write: {}; retry", io::Error::from_raw_os_error(28)));
+        assert!(received(&systemd).ends_with("; retry\nERRNO=28"));
         notify.ready("serves");
         assert_eq!(received(&systemd), "READY=1\nSTATUS=serves");
         notify.extend_timeout(Duration::from_secs(2));

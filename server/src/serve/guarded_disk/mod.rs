@@ -42,6 +42,16 @@ impl LostFile {
         self.cause == Cause::Inaccessible
     }
 
+    /// The file and the cause, with the error of the operating system if the file is only inaccessible.
+    pub(super) fn without_advice(&self) -> String {
+        const EACCES: i32 = 13;
+        let path = self.path.display();
+        if self.is_in_place() {
+            return format!("{path} became inaccessible: {}", io::Error::from_raw_os_error(EACCES));
+        }
+        format!("{path} {} while the server was running", self.cause)
+    }
+
     fn advice(&self) -> String {
         if self.is_in_place() {
             return "Its data is intact. Give its directories back to the server's user".to_owned();
