@@ -146,7 +146,7 @@ fn fatal_exit_leaves_its_reason_in_the_unit() {
     check(&["stray"], &[], "stray", 0);
     check(&[], &[("ETCD_MAX_TXN_OPS", "many")], "ETCD_MAX_TXN_OPS=many", 0);
     check(&["--client-crl-file=/dev/null/crl"], &[], "/dev/null/crl", 20);
-    check(&["--log-outputs=/dev/null/log"], &[], "/dev/null/log", 20);
+    check(&["--log-outputs=/dev"], &[], "--log-outputs", 21);
     check(&["--wal-dir=/dev/null/wal"], &[], "/dev/null/wal", 20);
 }
 
