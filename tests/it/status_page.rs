@@ -7,6 +7,7 @@ use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::{EtcdVersion, checkout};
+use holdfast_tests::{http, pki};
 use prerequisites::{Need, require};
 
 use crate::quota_guard::{accepts, fill};
@@ -87,7 +88,7 @@ async fn headline_reports_a_full_budget() {
         .start_with(HOLDFAST, &["--status-page", "--prefix-budgets=/a/=150000"])
         .await;
     fill(&member, |number| format!("/a/{number}")).await;
-    browse(&member, &["--headline", "A full budget refuses writes"]);
+    browse(&member, &["--headline", "A full budget refuses writes below /a/."]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,7 +102,7 @@ async fn refusals_are_reported_while_they_last() {
     let member = FIXTURE.start_with(HOLDFAST, &flags).await;
     let client = member.client();
     let check = |guard: bool, budget: bool| {
-        let body = holdfast_tests::http::request("GET", &member.endpoint(), "/status/refusals").body;
+        let body = http::request("GET", &member.endpoint(), "/status/refusals").body;
         let refusals: serde_json::Value = serde_json::from_str(&body).expect("JSON");
         assert_eq!(refusals, serde_json::json!({ "guard": guard, "budget": budget }));
     };
@@ -130,6 +131,7 @@ async fn page_is_served_only_with_its_flag() {
         ("/status/page.css", 200),
         ("/status/", 200),
         ("/status/peers", 200),
+        ("/status/version", 200),
         ("/status/other", 404),
         ("/status/../metrics", 404),
     ] {
@@ -138,4 +140,31 @@ async fn page_is_served_only_with_its_flag() {
     }
     let posted = curl(&["--data", "{}", &format!("{}/status", member.url())]);
     assert_eq!(posted.status, 405);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificate_identifies_the_user_only_for_the_members_own_origin() {
+    require!("curl");
+    let fixture = PRODUCTION.single_member("each member checks its own requests");
+    let member = fixture.start_with(HOLDFAST, &["--status-page"]).await;
+    let (url, address) = (member.url(), member.address());
+    let file = |name: &str| pki::directory().join(name).display().to_string();
+    let (ca, certificate, key) = (file("ca.crt"), file("client.crt"), file("client.key"));
+
+    for (origin, expected) in [
+        (url.clone(), 200),
+        ("null".to_owned(), 400),
+        (format!("http://{address}"), 400),
+        ("https://127.0.0.1".to_owned(), 400),
+        (format!("{url}0"), 400),
+        (format!("{url}.page.example"), 400),
+        ("https://page.example".to_owned(), 400),
+    ] {
+        for version in ["--http1.1", "--http2"] {
+            let (header, users) = (format!("Origin: {origin}"), format!("{url}/v3/auth/user/list"));
+            let tls = ["--cacert", &ca, "--cert", &certificate, "--key", &key];
+            let response = curl(&[&tls[..], &[version, "--header", &header, "--data", "{}", &users]].concat());
+            assert_eq!(response.status, expected, "{origin} {version}: {}", response.text());
+        }
+    }
 }

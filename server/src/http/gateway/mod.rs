@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::header::{
-    AUTHORIZATION, CONTENT_TYPE, HeaderName, ORIGIN, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE,
+    AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, ORIGIN, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE,
 };
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
@@ -195,9 +195,9 @@ fn resolve_method(
     provider: &dyn StatusProvider,
     errors: ErrorFormat,
 ) -> Result<MethodDescriptor, Box<Response<BoxBody>>> {
-    // A browser shows its certificate for any page that sends a request, so that must not identify a user.
-    let is_from_browser = request.headers().contains_key(ORIGIN);
-    if provider.is_auth_enabled() && is_from_browser && named_certificate(request.extensions()).is_some() {
+    // A browser shows its certificate for any page that sends a request, so only the member's own page may use it.
+    let is_foreign = is_cross_origin(request.headers(), request.uri());
+    if provider.is_auth_enabled() && is_foreign && named_certificate(request.extensions()).is_some() {
         let text = "CommonName of client sending a request against gateway will be ignored and not \
                     used as expected";
         return Err(Box::new(text_response(StatusCode::BAD_REQUEST, text)));
@@ -260,7 +260,7 @@ impl GatewayCall {
                 .and_then(|value| parse_timeout(value.as_bytes())),
             remote: remote_address(&head.extensions),
             certificate: named_certificate(&head.extensions)
-                .filter(|_| !head.headers.contains_key(ORIGIN))
+                .filter(|_| !is_cross_origin(&head.headers, &head.uri))
                 .cloned(),
         }
     }
@@ -525,6 +525,23 @@ fn text_response(code: StatusCode, text: &str) -> Response<BoxBody> {
 fn named_certificate(extensions: &Extensions) -> Option<&ClientCertificate> {
     let certificate = extensions.get::<ClientCertificate>();
     certificate.filter(|certificate| !certificate.common_name.is_empty())
+}
+
+/// Whether a page of another origin (RFC 6454) has sent this request over TLS.
+///
+/// A page can set neither `Origin` nor the authority, and the browser has checked the latter against the server's
+/// certificate, which rules out DNS rebinding. Browsers omit the default port from both. The origin `null` never matches.
+fn is_cross_origin(headers: &HeaderMap, uri: &http::Uri) -> bool {
+    // RFC 9113, section 8.3.1: `:authority` takes precedence over `Host`.
+    let authority = match uri.authority() {
+        Some(authority) => Some(authority.as_str().as_bytes()),
+        None => headers.get(HOST).map(http::HeaderValue::as_bytes),
+    };
+    let is_own = |origin: &http::HeaderValue| {
+        let pair = origin.as_bytes().strip_prefix(b"https://").zip(authority);
+        pair.is_some_and(|(origin, own)| origin.eq_ignore_ascii_case(own))
+    };
+    !headers.get_all(ORIGIN).iter().all(is_own)
 }
 
 /// The gRPC metadata for the headers of a request.

@@ -1,7 +1,7 @@
 //! The status page: three static files for browsers. They read their data from the JSON gateway, with the permissions
 //! of the user who signs in, and never write. `/status/peers` lists the connected members, and `/status/settings` the
 //! settings in force. `/metrics` exposes both publicly as well. `/status/refusals` says which limits refuse writes. It
-//! is public too, so it names no prefix.
+//! is public too, so it names no prefix. `/status/version` has Holdfast's own version.
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
@@ -31,6 +31,10 @@ pub(super) fn handle(member: &dyn StatusProvider, method: &Method, path: &str) -
             let json = serde_json::json!({ "connected": ids });
             ("application/json", json.to_string().into())
         }
+        "/version" => {
+            let json = serde_json::json!({ "holdfast": crate::config::holdfast_version() });
+            ("application/json", json.to_string().into())
+        }
         "/refusals" => {
             let json = serde_json::json!({ "guard": member.is_guard_refusing(), "budget": member.has_full_budget() });
             ("application/json", json.to_string().into())
@@ -50,7 +54,8 @@ pub(super) fn handle(member: &dyn StatusProvider, method: &Method, path: &str) -
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     headers.insert(CONTENT_SECURITY_POLICY, CSP);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    // Under `no-referrer`, a browser may send `Origin: null`, for which the gateway refuses its certificate.
+    headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     Some(page)
 }

@@ -4,9 +4,12 @@ const REFRESH_MS = 2000;
 const STATUS_TIMEOUT_MS = 4000;
 /** For requests that read the whole database. */
 const SCAN_TIMEOUT_MS = 60_000;
+/** A member that requires a certificate refuses the page of another member, and logs each attempt. */
+const DETAILS_RETRY_MS = 60_000;
 const KEYS_MAX = 100;
 const VERSIONS_MAX = 100;
 const TEXT_MAX = 300;
+const NEXT_STEP = "Next: run provision status on a member's host. Without provision, see the server's log.";
 const PERMISSION_DENIED = 7;
 const UNAUTHENTICATED = 16;
 /** What etcd says to somebody who has not signed in. */
@@ -89,6 +92,11 @@ const number = (value) => [Number(value ?? 0).toLocaleString("en"), "number"];
 /** The details of other members by id, as far as this browser reaches them. They do not affect the headline. */
 const details = new Map();
 const pendingDetails = new Set();
+const wasReached = new Set();
+
+/** A status has only the version of etcd's API. */
+const versionOf = (status, base = "") => call("/status/version", null, { base, timeout: STATUS_TIMEOUT_MS })
+  .then(({ holdfast }) => holdfast, () => `API ${status.version}`);
 
 async function fetchDetails(member) {
   if (pendingDetails.has(member.ID)) return;
@@ -98,12 +106,13 @@ async function fetchDetails(member) {
     const status = await call("/v3/maintenance/status", {}, { base, timeout: STATUS_TIMEOUT_MS }).catch(() => null);
     // A URL such as localhost may lead this browser to another member.
     if (status?.header.member_id === member.ID) {
-      found = status;
+      found = { ...status, version: await versionOf(status, base) };
       break;
     }
   }
   details.set(member.ID, found);
-  pendingDetails.delete(member.ID);
+  setTimeout(() => pendingDetails.delete(member.ID), found || wasReached.has(member.ID) ? 0 : DETAILS_RETRY_MS);
+  if (found) wasReached.add(member.ID);
 }
 
 const nameOf = (member) => member.name || `${BigInt(member.ID).toString(16)} (not started)`;
@@ -161,6 +170,23 @@ function showSettings(settings) {
   at("settings").textContent = sentences.join(" ");
 }
 
+/** The sentences about the quota guard and the budgets. Only root may see their prefixes. */
+async function describeRefusals({ guard, budget }) {
+  if (!guard && !budget) return [];
+  const { filling = [], budgets = [] } = await call("/v3/holdfast/conditions", {}, { timeout: STATUS_TIMEOUT_MS })
+    .catch(() => ({}));
+  // The guard's empty prefix stands for all keys.
+  const below = (limits) => (limits.length > 0 && limits.every(({ prefix }) => prefix)
+    ? ` below ${limits.map(({ prefix }) => toText(toBytes(prefix))).join(", ")}`
+    : "");
+  const refused = below(filling.filter((prefix) => prefix.is_refused));
+  const full = below(budgets.filter((usage) => usage.is_full)) || " below its prefix";
+  return [
+    ...(guard ? [`The store is nearly full, and the quota guard refuses writes${refused}.`] : []),
+    ...(budget ? [`A full budget refuses writes${full}.`] : []),
+  ];
+}
+
 /** The arguments of the last `showMembers`, for details that arrive later. */
 let latest = null;
 
@@ -174,6 +200,7 @@ async function showCluster() {
     call("/status/settings", null, quick),
     call("/status/refusals", null, quick),
   ]);
+  own.version = await versionOf(own);
   members.sort((left, right) => nameOf(left).localeCompare(nameOf(right), "en", { numeric: true }));
   const others = members.filter((member) => member.ID !== own.header.member_id);
   const down = others.filter((member) => !connected.includes(member.ID));
@@ -188,8 +215,7 @@ async function showCluster() {
     if (alarm) problems.push(`Alarm ${alarm}${member ? ` on ${nameOf(member)}` : ""}.`);
     else if (!error.endsWith("no leader")) problems.push(`${error}.`);
   }
-  if (refusals.guard) problems.push("The store is nearly full, and the quota guard refuses writes.");
-  if (refusals.budget) problems.push("A full budget refuses writes below its prefix.");
+  problems.push(...await describeRefusals(refusals));
   if (problems.length === 0) {
     // A member whose disk hangs, or whose leader has just frozen, still reports a leader.
     await call("/v3/cluster/member/list", { linearizable: true }, quick).catch(() => {
@@ -198,7 +224,7 @@ async function showCluster() {
   }
 
   at("title").textContent = document.title = `Holdfast ${name}`.trim();
-  showState(problems.join(" ") || "All is well.", problems.length > 0);
+  showState(problems.join(" ") || "All is well.", problems.length > 0, problems.length > 0 ? NEXT_STEP : "");
   at("updated").textContent = `Last update: ${utc(new Date())} UTC`;
   showSpace(own);
   showSettings(settings);
@@ -338,9 +364,10 @@ async function showHistory(key) {
 
 // What the user does
 
-function showState(text, isBad) {
+function showState(text, isBad, next = "") {
   // Screen readers announce every assignment.
   if (at("state").textContent !== text) at("state").textContent = text;
+  at("next").textContent = next;
   at("state").className = isBad ? "bad" : "";
 }
 
@@ -390,7 +417,7 @@ let isRefreshing = false;
 async function refresh() {
   if (isRefreshing || document.hidden || !at("sign-in").hidden) return;
   isRefreshing = true;
-  const isCurrent = await attempt(showCluster, (error) => showState(describe(error), true));
+  const isCurrent = await attempt(showCluster, (error) => showState(describe(error), true, NEXT_STEP));
   isRefreshing = false;
   at("content").classList.toggle("stale", !isCurrent);
   if (isCurrent && at("content").hidden && at("sign-in").hidden) {
