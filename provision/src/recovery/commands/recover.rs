@@ -134,7 +134,8 @@ pub(crate) fn run(
         start_other_units(global, output)?;
     }
     if rebuilt.is_some() {
-        back_up(&rebuild, output);
+        // Until the new cluster has a backup, another loss would go back to the old one.
+        back_up(&rebuild, "the first backup", output);
         output.line(RESTART_CLIENTS);
     }
 
@@ -396,7 +397,7 @@ pub(super) fn discard_ahead(rebuild: &Rebuild<'_>, output: &Output) -> Result<Op
 
     // A restore prefers the highest revision, until a backup records the decision.
     if had_finding && rebuild.member.has_service() {
-        back_up(rebuild, output);
+        back_up(rebuild, "a backup of the kept data", output);
     }
     Ok(Some(records))
 }
@@ -432,8 +433,7 @@ fn start_other_units(global: &GlobalArguments, output: &Output) -> Result<(), Co
     )))
 }
 
-/// Until the new cluster has a backup, another loss would go back to the old one.
-fn back_up(rebuild: &Rebuild<'_>, output: &Output) {
+fn back_up(rebuild: &Rebuild<'_>, description: &str, output: &Output) {
     let backup = &rebuild.spec.backup;
     if !backup.enabled {
         return;
@@ -441,13 +441,13 @@ fn back_up(rebuild: &Rebuild<'_>, output: &Output) {
 
     let unit = Subprocess::new("systemctl").args(["start", "holdfast-backup.service"]);
     let (status, text) = match unit.timeout(backup.timeout.as_duration()).run() {
-        Ok(_) => (StepStatus::Changed, "made the first backup"),
+        Ok(_) => (StepStatus::Changed, format!("made {description}")),
         Err(_) => (
             StepStatus::Warning,
-            "the first backup failed; see: journalctl -u holdfast-backup",
+            format!("{description} failed; see: journalctl -u holdfast-backup"),
         ),
     };
-    output.log(status, "backup", text, json!({}));
+    output.log(status, "backup", &text, json!({}));
 }
 
 fn show_result(situation: &Situation, rebuilt: Option<&Rebuilt>, output: &Output) -> Exit {
