@@ -108,6 +108,19 @@ impl ClusterView {
             .collect()
     }
 
+    /// The other members that have a leader, if the alarm CORRUPT is raised for the member `name` alone. That alarm makes
+    /// all members unhealthy, but they can still agree on its removal.
+    pub(crate) fn voting_beside_corrupt(&self, name: &str) -> Option<BTreeSet<MemberId>> {
+        let id = self.members.iter().find(|member| member.listed.name == name)?.listed.id;
+        let raised = self.alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
+        let has_leader = |member: &&MemberView| member.status.as_ref().is_ok_and(|status| status.leader_id.is_some());
+        let voting = self.members.iter().filter(has_leader).map(|member| member.listed.id);
+        raised
+            .map(|(member, _)| *member)
+            .eq([id])
+            .then(|| voting.filter(|other| *other != id).collect())
+    }
+
     pub(crate) fn member(&self, id: MemberId) -> Option<&MemberView> {
         self.members.iter().find(|member| member.listed.id == id)
     }

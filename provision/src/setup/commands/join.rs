@@ -10,8 +10,8 @@ use crate::backup::commands as backup;
 use crate::checks::{DataState, data_state, has_data, preflight};
 use crate::client::contact::{ClusterContact, contact, contact_any, own_peer};
 use crate::client::{
-    ClusterLock, MemberAddress, MemberClient, MemberError, MembershipClient, acquire_lock_unless_full, ensure_held,
-    health,
+    Alarm, ClusterLock, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient,
+    acquire_lock_unless_full, ensure_held, health,
 };
 use crate::clock;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
@@ -34,6 +34,8 @@ use crate::setup::{first_boot_state, planning};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Pause between two attempts to promote a learner.
 const PROMOTE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the members may take to clear the alarm of a removed member, including an election.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of all commands that change the membership of the cluster.
 #[derive(Debug, Default, Args)]
@@ -252,6 +254,8 @@ struct HostJoinEnvironment<'a> {
     cluster_id: Option<ClusterId>,
     checked: bool,
     has_backup: bool,
+    /// Whether the last `observe` found the alarm CORRUPT raised for this host's member.
+    is_corrupt: bool,
     /// The cluster's lock, taken before the first step. `Some(None)` means that the cluster is out of space and cannot
     /// grant a lock.
     lock: Option<Option<ClusterLock>>,
@@ -285,6 +289,7 @@ impl<'a> HostJoinEnvironment<'a> {
             cluster_id: None,
             checked: membership.checked,
             has_backup: membership.no_backup,
+            is_corrupt: false,
             lock: None,
             output,
         })
@@ -386,6 +391,18 @@ impl<'a> HostJoinEnvironment<'a> {
     fn start(&mut self) -> Result<(), CommandError> {
         planning::apply(&mut self.prepared, Goal::Serving, self.output)?;
         self.prepared.refresh()
+    }
+
+    fn remove(&mut self, id: MemberId) -> Result<(), CommandError> {
+        self.cluster()?.remove(id)?;
+        if self.is_corrupt {
+            // The members clear the alarm of a removed member. If they do not, the next step fails to take the lock.
+            let is_cleared = |status: &MemberStatus| !status.alarms().contains(&Alarm::Corrupt);
+            clock::wait_for(ALARM_TIMEOUT, || {
+                MemberClient::status_at(self.via()).ok().filter(is_cleared)
+            });
+        }
+        Ok(())
     }
 
     fn move_data_aside(&mut self) -> Result<(), CommandError> {
@@ -535,7 +552,9 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         let own = own.filter(|own| own.cluster_id == cluster_id);
         // An unhealthy member does not count as serving, whatever its status says.
         let own = own.filter(|own| own.is_learner || health(&url).is_ok_and(|health| health.is_serving()));
-        let healthy = contact.view.serving();
+        let beside_corrupt = contact.view.voting_beside_corrupt(&self.name);
+        self.is_corrupt = beside_corrupt.is_some();
+        let healthy = beside_corrupt.unwrap_or_else(|| contact.view.serving());
         self.via = Some(contact.via);
         Ok(JoinState {
             name: self.name.clone(),
@@ -566,14 +585,17 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
             }
             self.checked = true;
         }
-        self.hold_cluster_lock()?;
+        // Under that alarm the cluster grants no lock, so no other host can begin a change either.
+        if !self.is_corrupt {
+            self.hold_cluster_lock()?;
+        }
         if next.changes_membership() && !self.has_backup {
             // The backup may take long, so observe the state again before the next step.
             return self.back_up();
         }
         let start_time = clock::now();
         match next {
-            JoinStep::Remove { id } => self.cluster()?.remove(*id)?,
+            JoinStep::Remove { id } => self.remove(*id)?,
             JoinStep::MoveDataAside => self.move_data_aside()?,
             JoinStep::Add => {
                 let id = self.cluster()?.add_learner(&self.peer)?;
