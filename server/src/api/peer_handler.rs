@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use consensus::{DeathEvidence, Envelope, NodeId};
-use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, SERVER};
+use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, DATE, SERVER};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use mvcc::{LeaseId, Revision};
 use prost::Message;
@@ -19,6 +19,7 @@ use crate::config::ETCD_VERSION;
 use crate::handle::local_member::LocalMember;
 use crate::http::SERVER_HEADER;
 use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler, is_grpc};
+use crate::sys::clock;
 use crate::tasks::change_times;
 use crate::tasks::scrub::votes;
 use crate::threads::failure::NodeFailure;
@@ -63,11 +64,11 @@ impl PeerHandler {
         match path.as_str() {
             "/version" => {
                 require_get()?;
-                Ok(version(&member))
+                Ok(with_date(version(&member)))
             }
             "/members" => {
                 require_get()?;
-                Ok(json_response(member.members_json()))
+                Ok(with_date(json_response(member.members_json())))
             }
             "/downgrade/enabled" => {
                 require_get()?;
@@ -226,6 +227,13 @@ fn ok_response(content_type: &'static str, body: Bytes) -> Response<Bytes> {
 
 fn protobuf_response(message: &impl Message) -> Response<Bytes> {
     ok_response("application/protobuf", message.encode_to_vec().into())
+}
+
+/// `provision` compares the clocks by this header. The date that hyper caches stands still after the clock was set back.
+fn with_date(mut response: Response<Bytes>) -> Response<Bytes> {
+    let date = HeaderValue::try_from(httpdate::fmt_http_date(clock::wall())).expect("a date is text");
+    response.headers_mut().insert(DATE, date);
+    response
 }
 
 fn json_response(body: Vec<u8>) -> Response<Bytes> {
