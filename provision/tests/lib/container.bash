@@ -411,7 +411,8 @@ power_off() {
 
 wait_until_stopped() {
     local deadline=$((SECONDS + STOP_SECONDS))
-    while kill -0 "${NSPAWN[$1]}" 2>/dev/null; do
+    # A zombie has no exe. A container that a subshell has booted becomes one, unless PID 1 reaps orphans.
+    while [ -e "/proc/${NSPAWN[$1]}/exe" ]; do
         [ "$SECONDS" -lt "$deadline" ] || return 1
         sleep 0.2
     done

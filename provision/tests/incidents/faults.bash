@@ -1,0 +1,333 @@
+# shellcheck shell=bash
+# The functions that the table calls: faults, the actions of a person, and further checks.
+
+DROP_IN=/etc/systemd/system/holdfast.service.d/tuning.conf
+LAYER=/etc/holdfast/provision.d/site.toml
+PKI=/etc/holdfast/pki
+
+# on_all COMMAND...
+on_all() {
+    local node
+    for node in "${NODES[@]}"; do
+        on "$node" "$@"
+    done
+}
+
+# write_lines NODE PATH LINE...
+write_lines() {
+    install -D -m 0644 <(printf '%s\n' "${@:3}") "$WORK/$1$2"
+}
+
+# ---- The server
+
+# stop_server NODE...
+stop_server() {
+    local node
+    for node; do
+        on "$node" systemctl stop holdfast
+    done
+}
+
+# restart_server NODE: does not wait for the start, which the fault may prevent.
+restart_server() {
+    stop_server "$1"
+    on "$1" systemctl start --no-block holdfast
+}
+
+# signal_server NODE SIGNAL
+signal_server() {
+    on "$1" systemctl kill --kill-who=main --signal="$2" holdfast
+}
+
+server_pid() {
+    on "$1" systemctl show --property=MainPID --value holdfast
+}
+
+take_client_port() {
+    stop_server "$1"
+    on "$1" systemd-run --quiet --collect --unit=squatter systemd-socket-activate --accept --listen=0.0.0.0:2379 /bin/true
+    wait_for "00000000:094B 00000000:0000 0A" "$1" cat /proc/net/tcp
+    restart_server "$1"
+}
+
+# ---- Settings
+
+add_bad_drop_in() {
+    write_lines "$1" "$DROP_IN" '[Service]' 'Environment=ETCD_MAX_WALS=many'
+    on "$1" systemctl daemon-reload
+    restart_server "$1"
+}
+
+remove_drop_in() {
+    on "$1" rm "$DROP_IN"
+}
+
+# set_in_layer NODE KEY VALUE
+set_in_layer() {
+    write_lines "$1" "$LAYER" "$2 = \"$3\""
+}
+
+remove_layer() {
+    on "$1" rm "$LAYER"
+}
+
+# reload_quota NODE SIZE
+reload_quota() {
+    on "$1" sh -c "sed -i s/$QUOTA/$2/ /etc/holdfast/provision.toml && systemctl reload holdfast"
+}
+
+edit_file_without_deploying() {
+    edit '1a storage.compaction = { mode = "revision", revisions = 1234 }'
+    SERVER_PIDS=$(server_pid db-1 && server_pid db-2)
+}
+
+edit_is_not_deployed() {
+    ! grep '=.\?1234\>' "$WORK"/db-?/etc/holdfast/holdfast.env || fail "the advice has deployed the edit"
+    [ "$SERVER_PIDS" = "$(server_pid db-1 && server_pid db-2)" ] || fail "the advice has restarted healthy members"
+}
+
+# ---- Disks and data
+
+# fill_disk NODE FREE-MIB
+fill_disk() {
+    local free
+    free=$(df --output=avail --block-size=1M "$WORK/$1$DATA" | tail -n 1)
+    fallocate --length $((free - $2 - 2))M "$WORK/$1$DATA/filler"
+    [ "$2" != 0 ] || cat /dev/zero >>"$WORK/$1$DATA/filler" 2>/dev/null || true
+}
+
+free_disk() {
+    rm "$WORK/$1$DATA/filler"
+}
+
+# put_bytes NODE KEY COUNT
+put_bytes() {
+    head -c "$3" /dev/zero | tr '\0' x | client "$1" put "$2" >"$WORK/put.log" 2>&1
+}
+
+# The server's files have room for some more writes.
+write_until_server_fails() {
+    local number pid
+    pid=$(server_pid "$1")
+    for number in {1..20}; do
+        REQUEST_SECONDS=5 put_bytes "$1" "/bulk/$number" 1000000 || true
+        [ "$(server_pid "$1")" = "$pid" ] || return 0
+        sleep 0.5
+    done
+    fail "the server on $1 has survived the full disk"
+}
+
+# remount_disk NODE ro|rw
+remount_disk() {
+    mount -o "remount,$2" "$WORK/$1$DATA"
+}
+
+# set_owner NODE USER
+set_owner() {
+    on "$1" chown -R "$2:" "$DATA/member"
+}
+
+erase_meta_pages() {
+    on "$1" dd if=/dev/zero of="$DATA/member/snap/db" bs=4096 count=2 conv=notrunc status=none
+}
+
+does_not_restart() {
+    wait_for_state failed "$1" holdfast
+    expect 0 ExecMainStatus=3 "$1" systemctl show --property=ExecMainStatus holdfast
+    expect 0 NRestarts=0 "$1" systemctl show --property=NRestarts holdfast
+}
+
+# Sends the request of etcd's corruption check. The gateway accepts no certificate as a login.
+raise_corrupt_alarm() {
+    local id
+    id=$(client db-1 member list | sed -n "s/^\([0-9a-f]*\), started, $1,.*/\1/p")
+    client db-1 auth disable
+    curl --silent --show-error --fail --output /dev/null \
+        --cacert "$CLIENT_PKI/ca.crt" --cert "$CLIENT_PKI/client.crt" --key "$CLIENT_PKI/client.key" \
+        --data "$(printf '{"action":"ACTIVATE","alarm":"CORRUPT","memberID":"%u"}' "0x$id")" \
+        "https://$(address db-1):2379/v3/maintenance/alarm"
+    client db-1 auth enable
+}
+
+# ---- Quota and budgets
+
+# fill_store KEY BYTES: writes values of this size until one is refused. An N in the key stands for a counter.
+fill_store() {
+    local number
+    for number in {1..300}; do
+        if ! put_bytes "${NODES[0]}" "${1/N/$number}" "$2"; then
+            grep 'space exceeded' "$WORK/put.log" || fail "a write has failed: $(cat "$WORK/put.log")"
+            return
+        fi
+    done
+    fail "no write was refused"
+}
+
+delete_keys() {
+    client "${NODES[0]}" del --prefix "$1"
+}
+
+watch_and_unit_report_refusal() {
+    expect 6 "" "$1" provision status --watch --times 1
+    STATE_SECONDS=$HEADLINE_SECONDS wait_for refus "$1" systemctl show --property=StatusText holdfast
+}
+
+# ---- The network
+
+# firewall NODE RULE: filters the packets that reach the host, also those of established connections.
+firewall() {
+    in_network "$1" nft "add table inet incident
+        add chain inet incident input { type filter hook input priority 0; }
+        add rule inet incident input iifname host0 $2"
+}
+
+# block_port PORT drop|reject NODE...
+block_port() {
+    local node
+    for node in "${@:3}"; do
+        firewall "$node" "tcp dport $1 ${2/reject/reject with tcp reset}"
+    done
+}
+
+# block_peer_traffic NODE: in both directions, since a member can work over the connections that it opens itself.
+block_peer_traffic() {
+    block_port 2380 drop "$1"
+    firewall "$1" "tcp sport 2380 drop"
+}
+
+# cut_off NODE: only the operator and the writer still reach it.
+cut_off() {
+    firewall "$1" "ip saddr $(address db-1)-$(address db-3) drop"
+}
+
+# open_firewall NODE...
+open_firewall() {
+    local node
+    for node; do
+        in_network "$node" nft delete table inet incident
+    done
+}
+
+# set_address NODE LAST-BYTE
+set_address() {
+    in_network "$1" sh -c 'ip -4 addr flush dev host0 && ip addr add "$0/24" dev host0' "$NETWORK.$2"
+}
+
+# ---- Certificates and clocks
+
+faketime_library() {
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' || fail "install the Debian package libfaketime"
+}
+
+# expire_certificates SECONDS NODE...: signs them again in the past, so that their 90 days end that long from now.
+# The signer has no record of the new certificates, so it refuses to renew them.
+expire_certificates() {
+    local node file library ca_key=$HOME_DIR/cluster.secrets/ca.key
+    library=$(faketime_library)
+    [ "$KIND" = cluster ] || ca_key=$(find "$WORK"/db-3/{etc,var/lib} -name ca.key)
+    for node in "${@:2}"; do
+        for file in "$WORK/$node$PKI"/{server,peer,client}.crt; do
+            openssl x509 -in "$file" -key "${file%.crt}.key" -x509toreq -copy_extensions copyall -out "$WORK/request"
+            LD_PRELOAD=$library FAKETIME=-$((90 * 86400 - $1)) FAKETIME_DISABLE_SHM=1 openssl req -in "$WORK/request" \
+                -config /dev/null -copy_extensions copyall -days 90 -CA "$WORK/$node$PKI/ca.crt" -CAkey "$ca_key" -out "$WORK/expiring.crt"
+            cat "$WORK/expiring.crt" >"$file"
+        done
+    done
+}
+
+# shift_clock NODE OFFSET: containers share the kernel's clock, so the units and the commands under sudo get a fake one.
+shift_clock() {
+    local variables=(LD_PRELOAD=/usr/lib/libfaketimeMT.so.1 FAKETIME_{NO_CACHE,DONT_FAKE_MONOTONIC,DISABLE_SHM}'=1')
+    install "$(faketime_library)" "$WORK/$1/usr/lib"
+    set_clock "$1" "$2"
+    write_lines "$1" /etc/sudo.env "${variables[@]}"
+    write_lines "$1" /etc/sudoers.d/clock 'Defaults env_file=/etc/sudo.env'
+    on "$1" systemctl set-environment "${variables[@]}"
+    on "$1" systemctl restart holdfast holdfast-archive
+}
+
+set_clock() {
+    echo "$2" >"$WORK/$1/etc/faketimerc"
+}
+
+# ---- Backups
+
+# fail_unit NODE UNIT: starts it as its timer would.
+fail_unit() {
+    expect 1 "" "$1" systemctl start "$2"
+}
+
+# Both its local copy and that in the bucket.
+truncate_newest_backup() {
+    local name
+    expect 0 "" "$1" systemctl start holdfast-backup
+    name=$(find "$WORK/$1/var/backups/holdfast" -maxdepth 1 -name 'holdfast-*' -printf '%f\n' | sort | tail -n 1)
+    find "$WORK/$1/var/backups/holdfast" "$WORK/operator/srv/s3/backups" -type f -path "*/$name*" -not -name '*.json' \
+        -print -exec truncate --size=100 {} +
+}
+
+# archive_reaches SECOND
+archive_reaches() {
+    local end
+    end=$(on db-3 provision backup list 2>&1 | sed -nE 's/.*any second from .* to ([0-9TZ:-]+).*/\1/p' | tail -n 1)
+    [ -n "$end" ] && [ "$(date +%s -d "$end")" -gt "$1" ]
+}
+
+# once_archived COMMAND...: runs a fault that destroys the newest data, at a moment when the archive has every
+# acknowledged write.
+once_archived() {
+    local second
+    pause_writer
+    second=$EPOCHSECONDS
+    sleep 2
+    client db-3 put /marker x >/dev/null
+    wait_until archive_reaches "$second"
+    "$@"
+    resume_writer
+}
+
+# ---- Lost hosts and snapshots
+
+# lose NODE...: they come back with a fresh system.
+lose() {
+    destroy "$@"
+    reinstall "$@"
+}
+
+# kill_recovery PATTERN: kills `recover` and its connections after such a line of its output.
+kill_recovery() {
+    : >"$HOME_DIR/recover.out"
+    on operator systemd-run --quiet --collect --unit=recover --working-directory=/root \
+        sh -c "exec provision recover --cluster cluster.toml --confirm $CLUSTER_NAME >>recover.out 2>&1"
+    wait_until grep -qE "$1|^error" "$HOME_DIR/recover.out"
+    ! grep ^error "$HOME_DIR/recover.out" || fail "recover has failed"
+    on operator systemctl kill --signal=KILL recover
+    wait_for_state inactive operator recover
+    ok "recover was killed at: $(tail -n 1 "$HOME_DIR/recover.out")"
+}
+
+# chose PATTERN: the chosen source in the comparison that `recover` has printed.
+chose() {
+    matches "$(grep chosen "$WORK/operator.advised")" "$1" || fail "recover did not choose '$1'"
+}
+
+start_dependent_unit() {
+    write_lines "$1" /etc/systemd/system/application.service \
+        '[Unit]' Requires=holdfast.service After=holdfast.service '[Service]' 'ExecStart=sleep infinity'
+    on "$1" systemctl start application
+}
+
+# snapshot_and_write NODE...: the snapshot `earlier`, and writes that it lacks.
+snapshot_and_write() {
+    snapshot earlier "$@"
+    wait_for_writes 15
+}
+
+# boot_clone NODE: a copy of it runs at the address of db-4.
+boot_clone() {
+    snapshot clone "$1"
+    mv "$WORK/snapshots/clone/"{"$1",db-4}
+    revert clone db-4
+    power_on db-4
+    wait_for_writes 10
+}

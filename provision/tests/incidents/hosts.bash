@@ -1,0 +1,323 @@
+# The hosts of the incidents, to be sourced: their creation, snapshots and reset, the writer, and `status`.
+#
+# The cluster is deployed to db-1, db-2 and db-3, with addresses instead of DNS names, because a changed address is one
+# of the faults. The single host is bootstrapped, and is called db-3, so that one row fits both. Both have mutual TLS,
+# authentication, a bucket, a log archive, and a small file system for the data.
+
+# shellcheck source=provision/tests/lib/operator.bash
+. "$(dirname "${BASH_SOURCE[0]}")/../lib/operator.bash"
+
+CLUSTER_NAME=incidents
+DATA=/var/lib/holdfast
+# Small, so that rows fill them quickly.
+DISK_SIZE=1g
+QUOTA=32MiB
+NODES=()
+WRITER=
+
+# Restarts the script in its own namespaces, and creates the network, the operator's machine and the bucket.
+make_lab() {
+    require ip iproute2 dnsmasq dnsmasq-base ssh-keygen openssh-client nft nftables openssl openssl curl curl
+    make_tar
+    [ -n "${WORK_IN_MEMORY:-}" ] || WORK_IN_MEMORY=yes exec unshare --net --mount --propagation private "$0"
+    make_work_dir
+    make_ssh_template
+    make_network db-{1..4}
+    trap remove_lab EXIT
+    make_operator
+    make_bucket
+}
+
+remove_lab() {
+    stop_writer
+    kill "$NAME_SERVER" || true
+    clean_up
+}
+
+adapt_tree() {
+    [ "$1" = operator ] || mount_data_disk "$1"
+}
+
+mount_data_disk() {
+    mkdir -p "$WORK/$1$DATA"
+    mount -t tmpfs -o "size=$DISK_SIZE,mode=0700" tmpfs "$WORK/$1$DATA"
+}
+
+# power_cut NODE...
+power_cut() {
+    local node
+    for node; do
+        [ -z "${NSPAWN[$node]:-}" ] || kill_container "$node"
+    done
+}
+
+# power_on NODE...: waits only for sshd, because the boot may wait for a quorum, or end with a failed unit.
+power_on() {
+    local node
+    for node; do
+        boot_without_quorum "$node"
+    done
+    for node; do
+        wait_for_state active "$node" ssh
+    done
+}
+
+# destroy NODE...
+destroy() {
+    local node
+    power_cut "$@"
+    for node; do
+        [ ! -d "$WORK/$node" ] || umount --lazy "$WORK/$node$DATA"
+        discard "$node"
+    done
+}
+
+# make_hosts single|cluster
+make_hosts() {
+    KIND=$1
+    destroy db-{1..4}
+    rm -rf "$WORK"/operator/srv/s3/backups/*
+    restart_bucket secret
+    if [ "$KIND" = single ]; then
+        NODES=(db-3) WHOLE_VIEW=db-3 CLIENT_PKI=$WORK/db-3/etc/holdfast/pki
+        bootstrap_single_host
+    else
+        NODES=(db-1 db-2 db-3) WHOLE_VIEW=operator CLIENT_PKI=$HOME_DIR/cluster.secrets/client
+        deploy_cluster
+    fi
+    enable_authentication "https://$(address db-3):2379"
+    wait_until_healthy
+    : >"$WORK/acknowledged"
+    echo "figure: the hosts ($KIND) were ready after $SECONDS s"
+}
+
+common_settings() {
+    cat <<SETTINGS
+profile = "dev"
+cluster.token = "$CLUSTER_NAME"
+storage.quota = "$QUOTA"
+storage.budgets = { "/budgeted/" = "1MiB" }
+backup.archive = { enabled = true, interval = "2s" }
+backup.remote = $(bucket_setting credential:s3)
+defrag.settle = "1s"
+rolling.pause = "1s"
+preflight.skip = $(skipped_checks)
+SETTINGS
+}
+
+bootstrap_single_host() {
+    reinstall db-3
+    ln "$HOME_DIR"/holdfast_*.deb "$WORK/db-3/root/holdfast.deb"
+    expect 0 "" db-3 dpkg --install /root/holdfast.deb
+    rm "$WORK/db-3/root/holdfast.deb"
+    install -D -m 0600 "$HOME_DIR/s3.keys" "$WORK/db-3/etc/credstore/s3"
+    cat >"$WORK/db-3/etc/holdfast/provision.toml" <<SETTINGS
+$(common_settings)
+listen = { client = ["https://0.0.0.0:2379"], peer = ["https://127.0.0.1:2380"] }
+tls = { mode = "cluster-ca", names = ["$(address db-3)"] }
+SETTINGS
+    expect 0 "" db-3 provision bootstrap
+    expect 0 "" db-3 systemctl start holdfast-backup
+}
+
+deploy_cluster() {
+    local node
+    reinstall "${NODES[@]}"
+    {
+        common_settings
+        printf '[deploy]\npackages = ["%s"]\nbackup_credentials = "s3.keys"\n' "$(basename "$HOME_DIR"/holdfast_*.deb)"
+        for node in "${NODES[@]}"; do
+            printf '[[hosts]]\nname = "%s"\naddress = "%s"\nssh = "admin@%s"\n' "$node" "$(address "$node")" "$(address "$node")"
+        done
+    } >"$HOME_DIR/cluster.toml"
+    operate 0 "" "provision deploy cluster.toml"
+}
+
+# restart_bucket SECRET
+restart_bucket() {
+    on operator systemctl stop bucket
+    start_bucket "$1"
+}
+
+# ---- Snapshots
+
+# copy_tree FROM TO
+copy_tree() {
+    mkdir -p "$2"
+    cp --archive --link "$1/usr" "$2"
+    find "$1" -mindepth 1 -maxdepth 1 -not -name usr -exec cp --archive --target-directory "$2" {} +
+}
+
+# signal_hosts SIGNAL NODE...: sends it to all their processes but PID 1.
+signal_hosts() {
+    local node pids
+    for node in "${@:2}"; do
+        mapfile -t pids < <(descendants "$(current_leader "$node")")
+        kill -s "$1" "${pids[@]}" 2>/dev/null || true
+    done
+}
+
+# copy_hosts NAME NODE...
+copy_hosts() {
+    local node
+    rm -rf "$WORK/snapshots/$1"
+    for node in "${@:2}"; do
+        copy_tree "$WORK/$node" "$WORK/snapshots/$1/$node"
+    done
+}
+
+# snapshot NAME NODE...: pauses and copies the hosts, as a hypervisor does.
+snapshot() {
+    signal_hosts STOP "${@:2}"
+    copy_hosts "$@"
+    signal_hosts CONT "${@:2}"
+}
+
+# revert NAME NODE...: the hosts go back to the snapshot, and stay off.
+revert() {
+    local node
+    destroy "${@:2}"
+    for node in "${@:2}"; do
+        mount_data_disk "$node"
+        copy_tree "$WORK/snapshots/$1/$node" "$WORK/$node"
+    done
+}
+
+# The bucket is copied in the same pause, or its archive would be ahead of the hosts.
+save_hosts() {
+    signal_hosts STOP "${NODES[@]}"
+    copy_hosts healthy "${NODES[@]}"
+    cp --archive "$WORK/operator/srv/s3" "$WORK/snapshots/healthy"
+    signal_hosts CONT "${NODES[@]}"
+    cp --archive "$HOME_DIR" "$WORK/snapshots/healthy/home"
+}
+
+reset_hosts() {
+    destroy db-4
+    revert healthy "${NODES[@]}"
+    rm -r "$HOME_DIR" "$WORK/operator/srv/s3"
+    cp --archive "$WORK/snapshots/healthy/home" "$HOME_DIR"
+    cp --archive "$WORK/snapshots/healthy/s3" "$WORK/operator/srv"
+    restart_bucket secret
+    : >"$WORK/acknowledged"
+    power_on "${NODES[@]}"
+    wait_until_healthy
+}
+
+# ---- The writer
+
+# client NODE ARGUMENT...: runs holdfast outside the hosts, against that member.
+client() {
+    STATE_SECONDS=${REQUEST_SECONDS:-30} as_client "https://$(address "$1"):2379" "$HOLDFAST" "${@:2}"
+}
+
+# Writes through each member in turn, so that both sides of a split get writes.
+start_writer() {
+    rm -f "$WORK"/writer.*
+    touch "$WORK/writer.runs"
+    (
+        for ((number = 0; ; number++)); do
+            [ -e "$WORK/writer.runs" ] || break
+            key=/load/$EPOCHSECONDS-$number
+            if [ -e "$WORK/writer.pause" ]; then
+                touch "$WORK/writer.paused"
+            elif REQUEST_SECONDS=2 client "${NODES[number % ${#NODES[@]}]}" put "$key" x >"$WORK/writer.log" 2>&1; then
+                echo "$key" >>"$WORK/acknowledged"
+            fi
+            sleep 0.3
+        done
+    ) &
+    WRITER=$!
+}
+
+stop_writer() {
+    rm -f "$WORK/writer.runs"
+    [ -z "$WRITER" ] || wait "$WRITER" || true
+    WRITER=
+}
+
+pause_writer() {
+    touch "$WORK/writer.pause"
+    wait_until test -e "$WORK/writer.paused"
+}
+
+resume_writer() {
+    rm "$WORK"/writer.pause{,d}
+}
+
+# wait_until COMMAND...
+wait_until() {
+    local deadline=$((SECONDS + STATE_SECONDS))
+    until "$@"; do
+        [ "$SECONDS" -lt "$deadline" ] || fail "this never held: $*"
+        sleep 0.2
+    done
+}
+
+has_acknowledged() {
+    [ "$(wc -l <"$WORK/acknowledged")" -ge "$1" ]
+}
+
+# wait_for_writes [COUNT]
+wait_for_writes() {
+    wait_until has_acknowledged $(($(wc -l <"$WORK/acknowledged") + ${1:-2}))
+}
+
+# Every member must have all writes that were acknowledged since the last reset.
+verify_writes() {
+    local node expected keys lost
+    expected=$(sort "$WORK/acknowledged")
+    for node in "${NODES[@]}"; do
+        keys=$(client "$node" get --prefix --keys-only /load/ | sort) || fail "$node serves no client"
+        lost=$(comm -23 <(echo "$expected") <(echo "$keys") | wc -l)
+        [ "$lost" = 0 ] || fail "$node lacks $lost of $(wc -l <<<"$expected") acknowledged writes"
+    done
+    ok "every member has the $(wc -l <<<"$expected") acknowledged writes"
+}
+
+# ---- Status
+
+# read_status VIEW: runs `status` on that host, or with --cluster on the operator's machine.
+# shellcheck disable=SC2034 # EXIT_CODE is for the callers.
+read_status() {
+    local command=(provision status)
+    [ "$1" != operator ] || command=(env --chdir=/root provision status --cluster cluster.toml)
+    VIEW=$1 EXIT_CODE=0
+    OUTPUT=$(on "$VIEW" "${command[@]}" 2>"$WORK/status.stderr") || EXIT_CODE=$?
+    HEADLINE=$(sed '/^\.\.\. /d' <<<"$OUTPUT" | sed -n 1p)
+    ADVICE=$(sed '/^\.\.\. /d' <<<"$OUTPUT" | sed -n '2{/^Next/p}')
+    OUTPUT+=$'\n'$(<"$WORK/status.stderr")
+}
+
+print_status() {
+    echo "$VIEW> $HEADLINE"
+    [ -z "$ADVICE" ] || echo "$VIEW> $ADVICE"
+}
+
+# matches TEXT PATTERNS: the table describes their form.
+matches() {
+    local pattern
+    while read -r pattern; do
+        if [[ $pattern == '!'* ]]; then
+            ! grep -qiE -- "${pattern#!}" <<<"$1" || return 1
+        else
+            grep -qiE -- "$pattern" <<<"$1" || return 1
+        fi
+    done <<<"${2// & /$'\n'}"
+}
+
+# wait_for_headline VIEW PATTERNS SECONDS
+wait_for_headline() {
+    local deadline=$((SECONDS + $3))
+    read_status "$1"
+    until matches "$HEADLINE" "$2" || [ "$SECONDS" -ge "$deadline" ]; do
+        sleep 1
+        read_status "$1"
+    done
+    print_status
+    matches "$HEADLINE" "$2"
+}
+
+wait_until_healthy() {
+    wait_for_headline "$WHOLE_VIEW" ^Healthy: "$STATE_SECONDS" || fail "the hosts are not healthy:"$'\n'"$OUTPUT"
+}
