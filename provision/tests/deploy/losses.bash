@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The scenarios of deploy/chains in which hosts are lost under a writer. Each takes two commands: `status`, and the
-# one that it names.
+# The scenarios of deploy/chains in which hosts lose their data or return. The plain losses of one, two and all hosts
+# are rows of incidents/table.
 
 # follow_status WORDS [DIR]: the diagnosis must have the words. Its command runs on a terminal, and may ask one question.
 follow_status() {
@@ -9,11 +9,6 @@ follow_status() {
     command=$(sed -n 's/^Next[^:]*: //p' <<<"$OUTPUT")
     operate 0 "is healthy" "cd ${2:-.} && echo $CLUSTER_NAME | NO_COLOR=1 script --quiet --return --command '$command 2>stderr' /dev/null || { cat stderr; false; }"
     [ "$(grep -c "Type the cluster's name" "$HOME_DIR/${2:-.}/stderr")" -le 1 ] || fail "$command asked twice"
-}
-
-# chose WORDS: the row of the chosen source has the words.
-chose() {
-    grep chosen <<<"$OUTPUT" | grep -qE "$1" || fail "the command did not choose '$1':"$'\n'"$OUTPUT"
 }
 
 wait_for_writes() {
@@ -29,23 +24,6 @@ wait_until_archived() {
         "[ \$(date +%s -d \"\$(provision status | sed -n 's/.* to \(.*\) can be restored/\1/p')\") -gt $second ] && echo archived"
 }
 
-# count_lost_writes NAME SAFE: prints how many acknowledged writes are lost. None of those in the file SAFE may be.
-count_lost_writes() {
-    local lost
-    touch "$HOME_DIR/stop"
-    wait_for_state inactive operator writer
-    lost=$(comm -23 <(sort "$HOME_DIR/acknowledged") <(on db-3 holdfast get --prefix --keys-only /load/ | sort))
-    echo "figure: $1 lost $(wc -w <<<"$lost") of $(wc -l <"$HOME_DIR/acknowledged") acknowledged writes"
-    ! grep -xFf "$2" <<<"$lost" || fail "these writes could have been kept"
-    wait_for "Healthy: 3 of 3 members serving." operator provision status --cluster /root/cluster.toml
-
-    expect 0 "" db-3 holdfast del --prefix /load/
-    rm "$HOME_DIR/stop"
-    : >"$HOME_DIR/acknowledged"
-    start_writer
-    wait_for_writes
-}
-
 cluster_with_archive_serves_a_writer() {
     write_file_with_bucket credential:s3
     edit 's/^archive = .*/archive = { enabled = true, interval = "2s" }/'
@@ -53,59 +31,6 @@ cluster_with_archive_serves_a_writer() {
     deploy_and_start_writer
     CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")
     wait_for_writes
-}
-
-# A scenario belongs to one chain.
-cluster_for_returning_hosts_serves() {
-    cluster_with_archive_serves_a_writer
-}
-
-# The colleague has neither the package nor the credentials of the bucket.
-one_lost_host_needs_only_the_file() {
-    check_out colleague
-    reinstall db-3
-    follow_status "db-3 has no data" colleague
-    said "copied its package"
-    count_lost_writes "one lost host" "$HOME_DIR/acknowledged"
-}
-
-two_lost_hosts_with_the_archive_ahead() {
-    expect 0 "" db-1 systemctl stop holdfast
-    wait_for_writes
-    wait_until_archived db-2
-    discard db-2
-    reinstall db-3 db-2
-    follow_status "the quorum is lost"
-    chose "db-1 +its member and the log archive"
-    count_lost_writes "two lost hosts with the archive ahead" "$WORK/safe"
-}
-
-two_lost_hosts_with_the_survivor_ahead() {
-    local node
-    for node in "${NODES[@]}"; do
-        expect 0 "" "$node" systemctl stop holdfast-archive
-    done
-    printf '[Unit]\nRequires=holdfast.service\nAfter=holdfast.service\n[Service]\nExecStart=sleep infinity\n' \
-        >"$WORK/db-2/etc/systemd/system/application.service"
-    expect 0 "" db-2 systemctl start application
-
-    # From here on, db-2 is part of every quorum.
-    discard db-1
-    wait_for_writes
-    reinstall db-3 db-1
-    operate 8 "--allow discard:db-2" "provision deploy cluster.toml --restore latest --confirm $CLUSTER_NAME"
-    follow_status "the quorum is lost"
-    chose "db-2 +its member  "
-    wait_for_state active db-2 application
-    count_lost_writes "two lost hosts with the survivor ahead" "$HOME_DIR/acknowledged"
-}
-
-all_hosts_are_lost() {
-    wait_until_archived db-2
-    reinstall "${NODES[@]}"
-    follow_status "no host that responds has usable data"
-    chose "backup .* and the log archive"
-    count_lost_writes "a total loss" "$WORK/safe"
 }
 
 former_members_return_as_a_second_cluster() {

@@ -108,5 +108,6 @@ operations_need_no_login() {
     operate 6 "the server is stopped on db-1, db-2 and db-3" "provision status --cluster cluster.toml"
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
     operate 0 "is healthy" "provision deploy cluster.toml"
+    said "db-3: start the member"
     wait_for "is valid until" db-2 provision pki renew --all
 }
