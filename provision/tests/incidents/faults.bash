@@ -60,6 +60,7 @@ add_bad_drop_in() {
 
 remove_drop_in() {
     on "$1" rm "$DROP_IN"
+    [[ $ACTION != *daemon-reload* ]] || on "$1" systemctl daemon-reload
 }
 
 # set_in_layer NODE KEY VALUE
@@ -257,13 +258,13 @@ fail_unit() {
     expect 1 "" "$1" systemctl start "$2"
 }
 
-# Both its local copy and that in the bucket.
-truncate_newest_backup() {
+# damage_new_backup NODE COMMAND...: runs the command on its local copy and on that in the bucket, and then the drill.
+damage_new_backup() {
     local name
     expect 0 "" "$1" systemctl start holdfast-backup
     name=$(find "$WORK/$1/var/backups/holdfast" -maxdepth 1 -name 'holdfast-*' -printf '%f\n' | sort | tail -n 1)
-    find "$WORK/$1/var/backups/holdfast" "$WORK/operator/srv/s3/backups" -type f -path "*/$name*" -not -name '*.json' \
-        -print -exec truncate --size=100 {} +
+    "${@:2}" "$WORK/$1/var/backups/holdfast/$name/snapshot.db" "$WORK"/operator/srv/s3/backups/*/"$name/snapshot.db"
+    on "$1" systemctl start holdfast-backup-drill || true
 }
 
 # archive_reaches SECOND
@@ -320,7 +321,7 @@ start_dependent_unit() {
 # snapshot_and_write NODE...: the snapshot `earlier`, and writes that it lacks.
 snapshot_and_write() {
     snapshot earlier "$@"
-    wait_for_writes 15
+    wait_for_writes 10
 }
 
 # boot_clone NODE: a copy of it runs at the address of db-4.

@@ -224,7 +224,7 @@ start_writer() {
             elif REQUEST_SECONDS=2 client "${NODES[number % ${#NODES[@]}]}" put "$key" x >"$WORK/writer.log" 2>&1; then
                 echo "$key" >>"$WORK/acknowledged"
             fi
-            sleep 0.3
+            sleep 0.5
         done
     ) &
     WRITER=$!
@@ -311,7 +311,7 @@ wait_for_headline() {
     local deadline=$((SECONDS + $3))
     read_status "$1"
     until matches "$HEADLINE" "$2" || [ "$SECONDS" -ge "$deadline" ]; do
-        sleep 1
+        sleep 2
         read_status "$1"
     done
     print_status
