@@ -94,7 +94,7 @@ single_host_loses_its_disk() {
 
     on db-4 sh -c 'systemctl kill --signal=KILL holdfast-archive holdfast; rm -r /var/lib/holdfast/member'
     wait_for_state failed db-4 holdfast
-    expect 6 $'the member has lost its data.\nNext: provision recover' db-4 provision status
+    expect 6 $'only a backup can bring the store back.\nNext: provision recover' db-4 provision status
     expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster
     on db-4 systemctl stop writer
     lost=$(comm -23 <(sort "$WORK/db-4/root/acknowledged") <(on db-4 holdfast get --prefix --keys-only /load/ | sort))
