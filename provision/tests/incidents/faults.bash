@@ -320,8 +320,13 @@ start_dependent_unit() {
 
 # snapshot_and_write NODE...: the snapshot `earlier`, and writes that it lacks.
 snapshot_and_write() {
+    cp "$WORK/acknowledged" "$WORK/acknowledged.earlier"
     snapshot earlier "$@"
     wait_for_writes 10
+}
+
+give_up_writes_since_snapshot() {
+    cp "$WORK/acknowledged.earlier" "$WORK/acknowledged"
 }
 
 # boot_clone NODE: a copy of it runs at the address of db-4.
