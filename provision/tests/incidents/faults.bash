@@ -50,6 +50,17 @@ take_client_port() {
     restart_server "$1"
 }
 
+start_another_store() {
+    stop_server "$1"
+    on "$1" systemd-run --quiet --collect --unit=squatter --service-type=notify holdfast --data-dir /root/another-store
+    restart_server "$1"
+}
+
+# The job must run while the server is starting, or monitoring would miss the finding.
+metrics_job_is_not_blocked() {
+    expect 0 "" "$1" timeout "$HEADLINE_SECONDS" systemctl start holdfast-metrics
+}
+
 # ---- Settings
 
 add_bad_drop_in() {
