@@ -277,6 +277,7 @@ impl HelpCache {
             "make" => check_make(arguments),
             "cargo" => check_cargo(arguments),
             "holdfast" | "provision" | "etcdctl" => self.check_flags(program, arguments),
+            script if script.contains("tests/") && checkout().join(script).is_file() => Ok(()),
             other if SYSTEM_PROGRAMS.contains(&other) => Ok(()),
             other => Err(format!("{other} is an unknown program")),
         }

@@ -294,10 +294,8 @@ struct ClockSample {
 
 fn sample_clock(peer: &MemberAddress) -> Option<ClockSample> {
     let before = clock::unix_time();
-    let date = reported_date(peer, HTTP_TIMEOUT)?;
+    let seconds = reported_date(peer, HTTP_TIMEOUT)?;
     let after = clock::unix_time();
-    let date = httpdate::parse_http_date(&date).ok()?;
-    let seconds = date.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs();
     Some(ClockSample { before, seconds, after })
 }
 

@@ -1,9 +1,11 @@
-//! Gathers the state of a cluster from its members. All commands use this module, so that they agree about it.
+//! Connects to members, and gathers the linearizable view of a cluster that a command needs before it changes one.
 
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use super::grpc::READ_TIMEOUT;
+use super::net::{NoResponse, Reason};
 use super::slow_disk::slow_disk;
 use super::view::{ClusterView, MemberView};
 use super::{MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, parallel_map};
@@ -25,6 +27,30 @@ pub(crate) struct ReachedMember {
     pub(crate) latency: Duration,
 }
 
+impl ReachedMember {
+    /// Connects to whichever member responds at `address`.
+    pub(crate) fn at(address: MemberAddress, timeout: Duration) -> Result<ReachedMember, MemberError> {
+        let mut client = MemberClient::connect_for_probe(&address, timeout)?;
+        let started = clock::now();
+        let status = client.status()?;
+        Ok(ReachedMember {
+            address,
+            client,
+            status,
+            latency: started.elapsed(),
+        })
+    }
+
+    /// Why a linearizable read through the member fails.
+    pub(crate) fn read_error(&mut self, timeout: Duration) -> Option<String> {
+        // A learner refuses such reads, and a member without a leader would let them time out.
+        if self.status.is_learner || self.status.leader_id.is_none() {
+            return None;
+        }
+        Some(self.client.check_linearizable_read_within(timeout).err()?.to_string())
+    }
+}
+
 /// Why a member has not responded at a URL.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReachError {
@@ -41,6 +67,18 @@ pub(crate) enum ReachError {
     /// One error for each of several URLs.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     AllUrls(Vec<ReachError>),
+}
+
+impl From<ReachError> for NoResponse {
+    fn from(error: ReachError) -> NoResponse {
+        let message = error.to_string();
+        let reason = match error {
+            ReachError::Member(error) => NoResponse::from(error).reason,
+            ReachError::AllUrls(mut errors) => NoResponse::from(errors.remove(0)).reason,
+            _ => Reason::Unresponsive,
+        };
+        reason.with(message)
+    }
 }
 
 /// Connects to a member at the first of its client URLs that responds. This host may reach only some of them.
@@ -96,19 +134,12 @@ pub(crate) fn client_urls(member: &PeerMember) -> Vec<HttpUrl> {
 }
 
 fn reach_at(address: MemberAddress, id: MemberId, timeout: Duration) -> Result<ReachedMember, ReachError> {
-    let mut client = MemberClient::connect_for_probe(&address, timeout)?;
-    let started = clock::now();
-    let status = client.status()?;
+    let reached = ReachedMember::at(address, timeout)?;
     // Another member may have taken over the address, and a URL such as localhost reaches this host's own.
-    if status.member_id != id {
-        return Err(ReachError::OtherMember(address.to_string()));
+    if reached.status.member_id != id {
+        return Err(ReachError::OtherMember(reached.address.to_string()));
     }
-    Ok(ReachedMember {
-        address,
-        client,
-        status,
-        latency: started.elapsed(),
-    })
+    Ok(reached)
 }
 
 /// Gathers the state of all members that the member at `endpoint` lists.
@@ -137,31 +168,20 @@ pub(crate) fn inspect_cluster(spec: &Spec, endpoint: &MemberAddress) -> Result<C
 }
 
 fn inspect_member(listed: PeerMember, reached: Result<ReachedMember, ReachError>, cluster_id: ClusterId) -> MemberView {
-    let ReachedMember {
-        address,
-        mut client,
-        status,
-        ..
-    } = match reached {
+    let mut reached = match reached {
         Ok(reached) => reached,
         Err(error) => return MemberView::unreachable(listed, error),
     };
     // A member keeps its ID when it is restored into another cluster.
-    if status.cluster_id != cluster_id {
-        return MemberView::unreachable(listed, ReachError::OtherCluster(address.to_string()));
+    if reached.status.cluster_id != cluster_id {
+        return MemberView::unreachable(listed, ReachError::OtherCluster(reached.address.to_string()));
     }
-    // A learner refuses linearizable reads, and a member without a leader would let them time out.
-    let read_error = if status.is_learner || status.leader_id.is_none() {
-        None
-    } else {
-        client.check_linearizable_read().err()
-    };
     MemberView {
         listed,
-        slow_disk: slow_disk(&address),
-        address: Some(address),
-        status: Ok(status),
-        read_error: read_error.map(|error| error.to_string()),
+        read_error: reached.read_error(READ_TIMEOUT),
+        slow_disk: slow_disk(&reached.address),
+        address: Some(reached.address),
+        status: Ok(reached.status),
     }
 }
 

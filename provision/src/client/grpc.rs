@@ -6,10 +6,11 @@ use bytes::Bytes;
 use dialer::Connector;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest, SnapshotRequest, StatusRequest, alarm_request};
+use serde::{Deserialize, Serialize};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{MemberAddress, TlsError};
-use crate::client::net::root_cause;
+use crate::client::net::{NoResponse, Reason, root_cause};
 use crate::command::{ErrorKind, Failure};
 use crate::config::{ByteSize, ClusterId, MemberId};
 
@@ -26,7 +27,7 @@ pub(crate) use log::LogPosition;
 /// all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for read-only calls; the server responds from memory.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to one member.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ pub(crate) struct MemberClient {
 }
 
 /// The status that a member reports.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberStatus {
     pub(crate) version: String,
     pub(crate) cluster_id: ClusterId,
@@ -76,7 +77,7 @@ pub(crate) enum MemberError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("no member responds at {url}: {cause}")]
-    Unreachable { url: String, cause: String },
+    Unreachable { url: String, cause: String, reason: Reason },
     #[error("{call} at {url} was rejected: {message} ({code})")]
     Refused {
         call: &'static str,
@@ -106,7 +107,37 @@ impl Failure for MemberError {
     }
 }
 
+impl From<MemberError> for NoResponse {
+    fn from(error: MemberError) -> NoResponse {
+        use tonic::Code::{InvalidArgument, PermissionDenied, Unauthenticated};
+
+        let reason = match &error {
+            MemberError::Unreachable { reason, .. } => *reason,
+            MemberError::Tls(_) => Reason::Certificate,
+            MemberError::Refused {
+                code: Unauthenticated | PermissionDenied | InvalidArgument,
+                ..
+            } => Reason::Unauthorized,
+            _ => Reason::Unresponsive,
+        };
+        reason.with(error)
+    }
+}
+
 impl MemberStatus {
+    pub(crate) fn is_leader(&self) -> bool {
+        self.leader_id == Some(self.member_id)
+    }
+
+    /// `None` without a leader.
+    pub(crate) fn role(&self) -> Option<&'static str> {
+        match self.leader_id? {
+            leader if leader == self.member_id => Some("leader"),
+            _ if self.is_learner => Some("learner"),
+            _ => Some("follower"),
+        }
+    }
+
     /// The alarms of the cluster, each with the member for which it was raised. A member reports them among the errors
     /// in its status, in the form `memberID:1 alarm:NOSPACE `. An ID of 0 is omitted.
     pub(crate) fn raised_alarms(&self) -> Vec<(MemberId, Alarm)> {
@@ -175,11 +206,12 @@ impl MemberClient {
             .enable_all()
             .build()
             .map_err(MemberError::Runtime)?;
-        let unreachable = |cause: String| MemberError::Unreachable {
+        let unreachable = |error: tonic::transport::Error| MemberError::Unreachable {
             url: url.clone(),
-            cause,
+            cause: root_cause(&error),
+            reason: Reason::of(&error),
         };
-        let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| unreachable(root_cause(&error)))?;
+        let endpoint = Endpoint::from_shared(url.clone()).map_err(unreachable)?;
         // A member closes the connection when its CA is replaced, and the next one needs the new files.
         let first = address.client_config()?;
         let address = address.clone();
@@ -189,7 +221,7 @@ impl MemberClient {
         );
         let channel = runtime
             .block_on(endpoint.connect_with_connector(connector))
-            .map_err(|error| unreachable(root_cause(&error)))?;
+            .map_err(unreachable)?;
         Ok(MemberClient {
             runtime,
             maintenance: MaintenanceClient::new(channel.clone()),

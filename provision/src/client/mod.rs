@@ -28,7 +28,7 @@ mod write_refusal;
 pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
 pub(crate) use dns::listed_by_dns;
 pub(crate) use gather::{
-    MEMBER_TIMEOUT, ReachError, advertised_client_urls, client_urls, inspect_cluster, reach_member,
+    MEMBER_TIMEOUT, ReachError, ReachedMember, advertised_client_urls, client_urls, inspect_cluster, reach_member,
 };
 pub(crate) use grpc::{Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, access, usage};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
@@ -38,7 +38,10 @@ pub(crate) use lock::{
 };
 pub(crate) use membership::MembershipClient;
 pub(crate) use parallel::parallel_map;
-pub(crate) use peers::{BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date};
+pub(crate) use peers::{
+    BootstrapReady, PeerListing, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date,
+    request_listing,
+};
 pub(crate) use slow_disk::{SlowDisk, slow_disk};
 pub(crate) use view::{ClusterView, MemberHealth, MemberView, no_space_advice};
 pub(crate) use write_refusal::{WriteRefusal, write_refusals};

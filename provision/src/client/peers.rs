@@ -1,13 +1,13 @@
 //! Queries a host on its peer URL. A host with a running server reports the members. Before its server runs, a host
 //! reports whether it is ready to be one of the initial members.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
 use super::http_get::{HttpGetError, http_get};
 use super::{MemberAddress, TlsFiles};
-use crate::client::net::HttpError;
+use crate::client::net::{HttpError, HttpResponse, NoResponse, Reason};
 use crate::config::{ClusterId, HttpUrl, LeafRole, MEMBERS_MAX, MemberId, Spec};
 
 /// The HTTP path that a host serves when it is ready to start.
@@ -15,10 +15,11 @@ pub(crate) const READY_PATH: &str = "/provision/ready";
 /// The HTTP path at which a running member lists the members.
 const MEMBERS_PATH: &str = "/members";
 const VERSION_PATH: &str = "/version";
+const NOT_A_MEMBER: &str = "the server there is neither holdfast nor etcd";
 const CLUSTER_ID: &str = "X-Etcd-Cluster-Id";
 
 /// A member, as listed by the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerMember {
     #[serde(with = "etcd_types::as_number")]
     pub(crate) id: MemberId,
@@ -32,6 +33,27 @@ pub(crate) struct PeerMember {
     pub(crate) client_urls: Vec<String>,
     #[serde(rename = "isLearner", default)]
     pub(crate) is_learner: bool,
+}
+
+impl PeerMember {
+    /// The name, or the ID of a member that has never started.
+    pub(crate) fn label(&self) -> String {
+        if self.name.is_empty() {
+            self.id.to_string()
+        } else {
+            self.name.clone()
+        }
+    }
+}
+
+/// The response of a running server at its peer URL.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerListing {
+    pub(crate) cluster_id: ClusterId,
+    /// Empty until the server has applied the start of its log.
+    pub(crate) members: Vec<PeerMember>,
+    /// The time on the server's clock.
+    pub(crate) unix_seconds: Option<u64>,
 }
 
 /// The response of a host that has no data and is running a bootstrap.
@@ -71,10 +93,9 @@ pub(crate) fn peer_address(spec: &Spec, url: HttpUrl) -> MemberAddress {
     MemberAddress::at(url, tls)
 }
 
-/// The current time according to the member at a peer URL, as an HTTP date.
-pub(crate) fn reported_date(peer: &MemberAddress, timeout: Duration) -> Option<String> {
-    let response = http_get(peer, VERSION_PATH, timeout).ok()?;
-    response.header("date").map(str::to_owned)
+/// The current time according to the member at a peer URL, in Unix seconds.
+pub(crate) fn reported_date(peer: &MemberAddress, timeout: Duration) -> Option<u64> {
+    date(&http_get(peer, VERSION_PATH, timeout).ok()?)
 }
 
 /// Requests the state of the host at a peer URL.
@@ -93,16 +114,35 @@ fn probe_members(peer: &MemberAddress, timeout: Duration) -> Result<Option<Probe
     if response.status != 200 {
         return Ok(None);
     }
-    let unrecognized = || ProbeResult::Unrecognized("the server there is neither holdfast nor etcd".to_owned());
-    let id = response.header(CLUSTER_ID).ok_or_else(unrecognized)?;
-    let cluster_id = id.parse::<ClusterId>().map_err(|_| unrecognized())?;
-    // A server that has not read its log yet sends `null`.
-    let members: Option<Vec<PeerMember>> = serde_json::from_str(&response.body).map_err(|_| unrecognized())?;
-    let members = members.unwrap_or_default();
-    if members.len() > MEMBERS_MAX {
-        return Err(unrecognized());
-    }
+    let PeerListing {
+        cluster_id, members, ..
+    } = parse_listing(&response).ok_or_else(|| ProbeResult::Unrecognized(NOT_A_MEMBER.to_owned()))?;
     Ok(Some(ProbeResult::Member { cluster_id, members }))
+}
+
+/// Requests the members from the server at a peer URL.
+pub(crate) fn request_listing(peer: &MemberAddress, timeout: Duration) -> Result<PeerListing, NoResponse> {
+    match http_get(peer, MEMBERS_PATH, timeout) {
+        Ok(response) => parse_listing(&response).ok_or_else(|| Reason::Unresponsive.with(NOT_A_MEMBER)),
+        Err(HttpGetError::Tls(error)) => Err(Reason::Certificate.with(error)),
+        Err(HttpGetError::NoResponse(error)) => Err(error.into()),
+    }
+}
+
+fn parse_listing(response: &HttpResponse) -> Option<PeerListing> {
+    // A server that has not read its log yet sends `null`.
+    let members: Option<Vec<PeerMember>> = serde_json::from_str(&response.body).ok()?;
+    let listing = PeerListing {
+        cluster_id: response.header(CLUSTER_ID)?.parse().ok()?,
+        members: members.unwrap_or_default(),
+        unix_seconds: date(response),
+    };
+    (listing.members.len() <= MEMBERS_MAX).then_some(listing)
+}
+
+fn date(response: &HttpResponse) -> Option<u64> {
+    let date = httpdate::parse_http_date(response.header("date")?).ok()?;
+    Some(date.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }
 
 fn probe_ready(peer: &MemberAddress, timeout: Duration) -> Result<ProbeResult, ProbeResult> {
@@ -116,7 +156,7 @@ fn probe_ready(peer: &MemberAddress, timeout: Duration) -> Result<ProbeResult, P
 
 fn probe_failure(error: HttpGetError) -> ProbeResult {
     match error {
-        HttpGetError::NoResponse(HttpError::Unreachable(why)) => ProbeResult::Unreachable(why),
+        HttpGetError::NoResponse(HttpError::Unreachable(why)) => ProbeResult::Unreachable(why.to_string()),
         other => ProbeResult::Unrecognized(other.to_string()),
     }
 }

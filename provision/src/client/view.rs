@@ -42,6 +42,21 @@ pub(crate) enum MemberHealth {
 }
 
 impl MemberHealth {
+    /// The verdict that the member's `/health` would give, with the same reasons for an alarm or a missing leader.
+    pub(crate) fn of(status: &MemberStatus, read_error: Option<&str>) -> MemberHealth {
+        if status.alarms().contains(&Alarm::Corrupt) {
+            MemberHealth::Unhealthy("ALARM CORRUPT".to_owned())
+        } else if status.leader_id.is_none() {
+            MemberHealth::Unhealthy("RAFT NO LEADER".to_owned())
+        } else if let Some(error) = read_error {
+            MemberHealth::Unhealthy(error.to_owned())
+        } else if status.alarms().contains(&Alarm::NoSpace) {
+            MemberHealth::OutOfSpace
+        } else {
+            MemberHealth::Healthy
+        }
+    }
+
     /// Whether the member counts towards a quorum.
     pub(crate) fn is_serving(&self) -> bool {
         matches!(self, MemberHealth::Healthy | MemberHealth::OutOfSpace)
@@ -59,32 +74,15 @@ impl MemberView {
         }
     }
 
-    /// The verdict that the member's `/health` would give, with the same reasons for an alarm or a missing leader.
     pub(crate) fn health(&self) -> MemberHealth {
-        let status = match &self.status {
-            Ok(status) => status,
-            Err(why) => return MemberHealth::Unreachable(why.to_string()),
-        };
-        if status.alarms().contains(&Alarm::Corrupt) {
-            MemberHealth::Unhealthy("ALARM CORRUPT".to_owned())
-        } else if status.leader_id.is_none() {
-            MemberHealth::Unhealthy("RAFT NO LEADER".to_owned())
-        } else if let Some(error) = &self.read_error {
-            MemberHealth::Unhealthy(error.clone())
-        } else if status.alarms().contains(&Alarm::NoSpace) {
-            MemberHealth::OutOfSpace
-        } else {
-            MemberHealth::Healthy
+        match &self.status {
+            Ok(status) => MemberHealth::of(status, self.read_error.as_deref()),
+            Err(why) => MemberHealth::Unreachable(why.to_string()),
         }
     }
 
-    /// The name, or the id if the member has no name yet.
     pub(crate) fn name(&self) -> String {
-        if self.listed.name.is_empty() {
-            self.listed.id.to_string()
-        } else {
-            self.listed.name.clone()
-        }
+        self.listed.label()
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -140,15 +138,6 @@ impl ClusterView {
 
     pub(crate) fn has_alarm(&self, alarm: Alarm) -> bool {
         self.alarms.iter().any(|(_, raised)| *raised == alarm)
-    }
-
-    /// The names of the members for which the alarm is raised.
-    pub(crate) fn raised_for(&self, alarm: Alarm) -> Vec<String> {
-        let raised = self.alarms.iter().filter(|(_, other)| *other == alarm);
-        let name = |id: &MemberId| self.member(*id).map(MemberView::name);
-        raised
-            .map(|(id, _)| name(id).unwrap_or_else(|| id.to_string()))
-            .collect()
     }
 
     /// The raised alarms, without their members.

@@ -440,5 +440,8 @@ pub(crate) fn member_without_report(remote: &Remote, error: &DeployError) -> Mem
         Presence::Unreachable => Condition::Unreachable,
         Presence::Unknown | Presence::Unsuitable | Presence::Usable => Condition::Unknown(error.problems.join("; ")),
     };
-    Member::unobserved(remote.name(), condition, Some(remote.login()))
+    Member {
+        host_error: Some((Exit::Unhealthy, error.problems.join("; "))),
+        ..Member::unobserved(remote.name(), condition, Some(remote.login()))
+    }
 }

@@ -26,6 +26,4 @@ mod starter;
 
 pub(crate) use error::DeployError;
 pub(crate) use file::{ClusterFile, HostEntry};
-#[cfg(test)]
-pub(crate) use remote::Reply;
 pub(crate) use remote::{LONG_LIMIT, SHORT_LIMIT};

@@ -1,18 +1,25 @@
 //! The result of a diagnosis, as text and as JSON.
 
-use serde::{Deserialize, Serialize};
+use provision_base::text::list_words;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
 use crate::exit_code::Exit;
 
-/// From the most urgent to the least. Scripts read the names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// A cause precedes its consequences, and otherwise the more urgent state comes first. Scripts read the names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum State {
     TwoClusters,
     /// A member has committed entries that its leader lacked. Only the operator can choose between the two histories.
     Diverged,
+    /// The archive or a backup has writes that the serving cluster lacks, and the operator has not decided yet.
+    RolledBack,
+    DiskFull,
+    CertificateExpired,
+    /// The server has failed, cannot start, or hangs.
+    ServerFailed,
     /// No member is seen to serve, but some cannot be observed.
     Unknown,
     NotSetUp,
@@ -20,6 +27,8 @@ pub(crate) enum State {
     QuorumLost,
     Stopped,
     NoLeader,
+    /// A member that keeps running may have wrong data.
+    Corrupt,
     WritesRefused,
     /// The data of a member is damaged, or is that of a former cluster.
     MemberUnusable,
@@ -29,74 +38,248 @@ pub(crate) enum State {
     DeploymentUnfinished,
     MemberDown,
     HostUnobserved,
+    /// A member serves, but another host cannot connect to one of its ports.
+    Network,
+    /// It can make the archive seem old, and a bucket reject requests.
+    ClockSkew,
     /// Any other failure, such as that of a timer or of the log archive.
     Degraded,
     ChangesPending,
     /// The member is alone, although its configuration lists others.
     MembersMissing,
+    CertificateExpiring,
+    DiskFilling,
+    StoreFilling,
+    SlowDisk,
     MixedVersions,
     BackupFailed,
+    DrillFailed,
     NoRecentBackup,
+    /// Another scheduled job has failed.
+    JobFailed,
     FileChanged,
+    /// Something that the operator may have intended, such as a drop-in.
+    Notice,
 }
 
 impl State {
-    pub(crate) fn exit(self) -> Exit {
+    fn exit(self) -> Exit {
         match self {
-            State::FileOutdated
-            | State::FileChanged
-            | State::MembersMissing
-            | State::BackupFailed
-            | State::MixedVersions
-            | State::NoRecentBackup => Exit::Done,
+            State::FileOutdated | State::ClockSkew => Exit::Done,
             State::DeploymentUnfinished | State::ChangesPending => Exit::ChangesPending,
-            _ => Exit::Unhealthy,
+            _ if self <= State::Degraded => Exit::Unhealthy,
+            _ => Exit::Done,
         }
+    }
+
+    /// Whether clients or the redundancy are affected, as opposed to the maintenance.
+    pub(crate) fn affects_service(self) -> bool {
+        self.exit() == Exit::Unhealthy && self != State::Degraded
+    }
+
+    pub(crate) fn name(self) -> String {
+        json!(self).as_str().expect("a state is a string").to_owned()
     }
 }
 
-/// One thing that is wrong, and its command.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Finding {
-    pub(crate) state: State,
-    /// A sentence without its capital and its full stop.
-    pub(crate) summary: String,
+/// The least drastic way to end a finding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Remedy {
     pub(crate) command: ShellCommand,
-    /// Where or when to run the command, such as "on db-3".
-    pub(crate) when: Option<String>,
+    /// The hosts on each of which the command must run. Empty for the place where the diagnosis was made.
+    pub(crate) run_on: Vec<String>,
+    /// What a person must do first, such as "free some space".
+    pub(crate) action: Option<String>,
+    /// Any other qualification, such as "to see what it lacks".
+    pub(super) note: Option<String>,
+    /// For the cases in which the command is not the right one.
+    pub(crate) alternatives: Vec<Hint>,
 }
 
-impl Finding {
-    pub(crate) fn new(state: State, summary: impl Into<String>, command: ShellCommand) -> Finding {
-        Finding {
-            state,
-            summary: summary.into(),
+impl Remedy {
+    pub(super) fn run(command: ShellCommand) -> Remedy {
+        Remedy {
             command,
-            when: None,
+            run_on: Vec::new(),
+            action: None,
+            note: None,
+            alternatives: Vec::new(),
         }
     }
 
-    pub(crate) fn when(self, when: impl Into<String>) -> Finding {
-        Finding {
-            when: Some(when.into()),
-            ..self
-        }
+    pub(super) fn on(mut self, hosts: &[impl AsRef<str>]) -> Remedy {
+        self.run_on = hosts.iter().map(|host| host.as_ref().to_owned()).collect();
+        self
+    }
+
+    pub(super) fn after(mut self, action: impl Into<String>) -> Remedy {
+        self.action = Some(action.into());
+        self
+    }
+
+    pub(super) fn note(mut self, note: &str) -> Remedy {
+        self.note = Some(note.to_owned());
+        self
+    }
+
+    pub(super) fn or(mut self, alternative: Hint) -> Remedy {
+        self.alternatives.push(alternative);
+        self
+    }
+
+    /// Where or when to run the command, such as "on db-3".
+    pub(crate) fn when(&self) -> Option<String> {
+        let place = (!self.run_on.is_empty()).then(|| format!("on {}", list_words(&self.run_on)));
+        let action = self.action.as_ref().map(|action| format!("after you {action}"));
+        let parts: Vec<String> = [place, action, self.note.clone()].into_iter().flatten().collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
     }
 
     pub(crate) fn next_line(&self) -> String {
-        match &self.when {
+        match self.when() {
             Some(when) => format!("Next, {when}: {}", self.command),
             None => format!("Next: {}", self.command),
         }
     }
+}
 
-    pub(crate) fn hint(&self) -> Hint {
-        Hint::run(self.when.as_deref().unwrap_or("next"), self.command.clone())
+/// One thing that is wrong. It reads "CAUSE (DETAIL), so EFFECT".
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) state: State,
+    pub(crate) exit: Exit,
+    pub(crate) hosts: Vec<String>,
+    cause: Cause,
+    /// The evidence from the first host, such as an error message.
+    detail: Option<String>,
+    effect: String,
+    pub(crate) remedy: Remedy,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Cause {
+    /// It is followed by "on HOSTS", so that one finding can stand for several hosts.
+    OnHosts(String),
+    /// It names the hosts itself, or concerns all of them.
+    Clause(String),
+}
+
+impl Finding {
+    /// A finding whose cause is on one host, such as "the disk is full".
+    pub(super) fn on(host: &str, state: State, cause: &str, effect: &str, remedy: Remedy) -> Finding {
+        Finding {
+            cause: Cause::OnHosts(cause.to_owned()),
+            ..Finding::about(&[host], state, cause, effect, remedy)
+        }
+    }
+
+    /// A finding whose cause is a whole clause, such as "a cannot reach b and c".
+    pub(super) fn about(hosts: &[impl AsRef<str>], state: State, cause: &str, effect: &str, remedy: Remedy) -> Finding {
+        Finding {
+            state,
+            exit: state.exit(),
+            hosts: hosts.iter().map(|host| host.as_ref().to_owned()).collect(),
+            cause: Cause::Clause(cause.to_owned()),
+            detail: None,
+            effect: effect.to_owned(),
+            remedy,
+        }
+    }
+
+    pub(super) fn detail(mut self, detail: impl std::fmt::Display) -> Finding {
+        // The headline is one line, also if an error has several.
+        let line = detail.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+        self.detail = Some(line).filter(|line| !line.is_empty());
+        self
+    }
+
+    pub(super) fn with_exit(self, exit: Exit) -> Finding {
+        Finding { exit, ..self }
+    }
+
+    /// Adds the hosts of `other` if it says the same about them. Returns whether it does.
+    pub(super) fn merge(&mut self, other: &Finding) -> bool {
+        let has_same_remedy = self.remedy.command == other.remedy.command && self.remedy.action == other.remedy.action;
+        if (self.state, &self.cause, &self.effect) != (other.state, &other.cause, &other.effect) || !has_same_remedy {
+            return false;
+        }
+        for (own, further) in [
+            (&mut self.hosts, &other.hosts),
+            (&mut self.remedy.run_on, &other.remedy.run_on),
+        ] {
+            own.extend(further.iter().cloned());
+            own.sort();
+            own.dedup();
+        }
+        true
+    }
+
+    /// The cause with its hosts, but without the detail, which may change from one moment to the next.
+    pub(crate) fn short_cause(&self) -> String {
+        match &self.cause {
+            Cause::OnHosts(cause) => format!("{cause} on {}", list_words(&self.hosts)),
+            Cause::Clause(clause) => clause.clone(),
+        }
+    }
+
+    fn cause(&self) -> String {
+        match &self.detail {
+            Some(detail) => format!("{} ({detail})", self.short_cause()),
+            None => self.short_cause(),
+        }
+    }
+
+    /// A sentence without its capital and its full stop.
+    pub(crate) fn summary(&self) -> String {
+        format!("{}, so {}", self.cause(), self.effect)
+    }
+
+    /// The lines for a finding that is not in the headline.
+    pub(crate) fn as_further(&self) -> String {
+        format!("Also, {}.\n  {}", self.summary(), self.remedy.next_line())
     }
 
     /// The error of a command that cannot continue because of this finding.
     pub(crate) fn error(&self, kind: ErrorKind) -> CommandError {
-        CommandError::new(kind, self.summary.clone()).hint(self.hint())
+        let next = Hint::run(
+            self.remedy.when().as_deref().unwrap_or("next"),
+            self.remedy.command.clone(),
+        );
+        CommandError::new(kind, self.summary())
+            .hint(next)
+            .with_hints(self.remedy.alternatives.clone())
+    }
+}
+
+#[derive(Serialize)]
+struct FindingJson<'a> {
+    state: State,
+    summary: String,
+    hosts: &'a [String],
+    cause: String,
+    effect: &'a str,
+    command: &'a ShellCommand,
+    when: Option<String>,
+    run_on: &'a [String],
+    action: Option<&'a str>,
+    alternatives: &'a [Hint],
+}
+
+impl Serialize for Finding {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let json = FindingJson {
+            state: self.state,
+            summary: self.summary(),
+            hosts: &self.hosts,
+            cause: self.cause(),
+            effect: &self.effect,
+            command: &self.remedy.command,
+            when: self.remedy.when(),
+            run_on: &self.remedy.run_on,
+            action: self.remedy.action.as_deref(),
+            alternatives: &self.remedy.alternatives,
+        };
+        json.serialize(serializer)
     }
 }
 
@@ -104,40 +287,61 @@ impl Finding {
 pub(crate) struct Diagnosis {
     /// The state of the members if they are healthy, such as "3 of 3 members serving".
     pub(crate) serving: String,
-    /// The most urgent first.
+    /// The most causal first.
     pub(crate) findings: Vec<Finding>,
 }
 
 impl Diagnosis {
+    /// Any failure outweighs pending changes.
     pub(crate) fn exit(&self) -> Exit {
-        let exits = self.findings.iter().map(|finding| finding.state.exit());
-        exits.max_by_key(|exit| exit.code()).unwrap_or(Exit::Done)
-    }
-
-    /// The most urgent finding that affects clients or the redundancy.
-    pub(crate) fn failure(&self) -> Option<&Finding> {
+        let rank = |exit: &Exit| {
+            (
+                *exit == Exit::Unhealthy,
+                *exit != Exit::Done,
+                *exit != Exit::ChangesPending,
+            )
+        };
         self.findings
             .iter()
-            .find(|finding| finding.state.exit() == Exit::Unhealthy)
+            .map(|finding| finding.exit)
+            .max_by_key(rank)
+            .unwrap_or(Exit::Done)
+    }
+
+    /// The first finding that is more than a warning or a pending change.
+    pub(crate) fn failure(&self) -> Option<&Finding> {
+        self.findings.iter().find(|finding| finding.exit == Exit::Unhealthy)
+    }
+
+    pub(crate) fn find(&self, state: State) -> Option<&Finding> {
+        self.findings.iter().find(|finding| finding.state == state)
     }
 
     pub(crate) fn sentence(&self) -> String {
-        let Some(first) = self.findings.first() else {
+        let Some(first) = self.findings.first().map(Finding::summary) else {
             return format!("Healthy: {}.", self.serving);
         };
         match self.exit() {
-            Exit::Done => format!("Healthy, with warnings: {}, but {}.", self.serving, first.summary),
-            Exit::Unhealthy => format!("Needs attention: {}.", first.summary),
-            _ => format!("Needs attention: {}, but {}.", self.serving, first.summary),
+            Exit::Done => format!("Healthy, with warnings: {}, but {first}.", self.serving),
+            Exit::Unhealthy => format!("Needs attention: {first}."),
+            _ => format!("Needs attention: {}, but {first}.", self.serving),
         }
     }
 
-    /// One sentence, and one command unless all is well.
+    /// One sentence, and the remedy unless all is well.
     pub(crate) fn headline(&self) -> String {
-        match self.findings.first() {
-            Some(first) => format!("{}\n{}", self.sentence(), first.next_line()),
-            None => self.sentence(),
+        let mut lines = vec![self.sentence()];
+        if let Some(Finding { remedy, .. }) = self.findings.first() {
+            lines.push(remedy.next_line());
+            lines.extend(remedy.alternatives.iter().map(|hint| format!("  {hint}")));
         }
+        lines.join("\n")
+    }
+
+    /// The findings that are not in the headline.
+    pub(crate) fn further(&self) -> Option<String> {
+        let further: Vec<String> = self.findings.iter().skip(1).map(Finding::as_further).collect();
+        (!further.is_empty()).then(|| further.join("\n"))
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -145,7 +349,7 @@ impl Diagnosis {
         json!({
             "state": first.map_or(json!("healthy"), |first| json!(first.state)),
             "sentence": self.sentence(),
-            "command": first.map(|first| &first.command),
+            "command": first.map(|first| &first.remedy.command),
             "findings": self.findings,
         })
     }

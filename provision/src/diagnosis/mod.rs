@@ -1,19 +1,19 @@
-//! What is wrong with a cluster, and the one command that helps. `status`, `members`, the login greeting, `deploy` and
-//! `recover` all use this module, so that they agree.
+//! What is wrong with a cluster, and the one command that helps. `status` in all its forms, `members`, the login
+//! greeting, `metrics`, `deploy` and `recover` only render the results of this module, so they agree.
 //!
-//! 1. [`observe`] gathers what one host knows.
-//! 2. A [`Situation`] combines the observations of one host or of all.
-//! 3. [`Situation::diagnose`] applies the rules, without I/O.
+//! 1. [`Observer::observe`] gathers the report of one host.
+//! 2. A [`Situation`] combines the reports of one host or of all.
+//! 3. [`Situation::diagnose`] turns them into findings, without I/O.
 
 mod finding;
 mod gather;
-mod observation;
+pub(crate) mod observation;
 mod rules;
 mod situation;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
-pub(crate) use finding::{Diagnosis, Finding, State};
-pub(crate) use gather::{observe, observe_in};
+pub(crate) use finding::{Diagnosis, Finding, Remedy, State};
+pub(crate) use gather::{Observer, Scope};
 pub(crate) use observation::{BackupAge, Condition, MemberState, Observation, Peer};
 pub(crate) use situation::{Deployed, Member, Situation};

@@ -1,12 +1,28 @@
-//! What one host knows about its member and its cluster.
+//! The report of one host: everything that it knows about itself, its member and its cluster.
 //!
-//! Hosts send it to the operator's machine, which may run another release. So keys and values keep their names.
+//! Hosts send it to the operator's machine, which may run another release. So keys and values keep their names, and
+//! a part that release 0.3.0 does not send is empty.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
+use provision_base::image_release::ImageRelease;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::backup::ahead::Ahead;
-use crate::client::WriteRefusal;
-use crate::config::{ClusterId, MemberId};
+use crate::client::net::NoResponse;
+use crate::client::{MemberHealth, MemberStatus, PeerMember, WriteRefusal};
+use crate::command::Hint;
+use crate::config::{ByteSize, ClusterId, MemberId};
+use crate::host::maintenance::LastDefrag;
+use crate::host::systemd::UnitReport;
+use crate::paths::SERVER_UNIT;
+use crate::setup::repair::LastRepair;
+use crate::setup::unit_overrides::Override;
+
+/// A part of the report, or what is wrong with it. That text travels to other machines, and needs no kind and no hints,
+/// because the rules choose the exit code and the remedy.
+pub(crate) type Observed<T> = Result<T, String>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -29,6 +45,25 @@ pub(crate) struct Observation {
     pub(crate) problem: Option<String>,
     /// `None` if backups are disabled, or cannot be listed.
     pub(crate) backup: Option<BackupAge>,
+
+    /// The time on the host's clock.
+    pub(crate) unix_seconds: u64,
+    pub(crate) settings: Settings,
+    /// The requests to its own member.
+    pub(crate) probe: Option<Probe>,
+    /// `None` on a host without systemd.
+    pub(crate) units: Option<Observed<Vec<Unit>>>,
+    pub(crate) obstacles: Obstacles,
+    /// The file systems of the data and of the log.
+    pub(crate) disks: Vec<Disk>,
+    pub(crate) certificates: Vec<Certificate>,
+    /// `None` if backups are disabled.
+    pub(crate) backups: Option<Backups>,
+    pub(crate) last_defrag: Option<Observed<LastDefrag>>,
+    pub(crate) last_repair: Option<LastRepair>,
+    pub(crate) image: Option<ImageRelease>,
+    pub(crate) kernel_problem: Option<String>,
+    pub(crate) extended: Extended,
     /// The stored writes that its serving member lacks, unless the operator has given them up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ahead: Option<Ahead>,
@@ -72,6 +107,209 @@ pub(crate) struct Peer {
     pub(crate) condition: Condition,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) revision: Option<u64>,
+    pub(crate) probe: Option<Probe>,
+}
+
+/// The results of the requests to one member.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    /// Its entry in the cluster's list of members.
+    pub(crate) listed: Option<PeerMember>,
+    pub(crate) client: Result<Response, NoResponse>,
+    /// Why its peer port has not responded.
+    pub(crate) peer_error: Option<NoResponse>,
+    /// By how many seconds its clock is at least ahead of the observer's. Negative if it is behind.
+    pub(crate) clock_offset: Option<i64>,
+}
+
+/// What a member reports on its client port.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Response {
+    pub(crate) url: String,
+    pub(crate) status: MemberStatus,
+    pub(crate) latency: Duration,
+    /// Why a linearizable read through it has failed.
+    pub(crate) read_error: Option<String>,
+    /// The bytes that wait for its disk, if that is slow.
+    pub(crate) slow_disk_bytes: Option<u64>,
+    pub(crate) conditions: Conditions,
+}
+
+/// What only Holdfast's server reports. The fields mean the same as those of `ConditionsResponse`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Conditions {
+    /// Why they are unknown.
+    pub(crate) error: Option<String>,
+    pub(crate) refusals: Vec<WriteRefusal>,
+    pub(crate) damage: Option<String>,
+    pub(crate) scrubbed: Option<u64>,
+    pub(crate) filling: Vec<FillingPrefix>,
+    pub(crate) budgets: Vec<Budget>,
+    /// The certificates of its clients, with a description of each. The first expires first.
+    pub(crate) clients: Vec<(String, Validity)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct FillingPrefix {
+    pub(crate) prefix: String,
+    pub(crate) is_history: bool,
+    pub(crate) bytes: u64,
+    pub(crate) bytes_per_hour: u64,
+    pub(crate) is_refused: bool,
+    pub(crate) seconds_left: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Budget {
+    pub(crate) prefix: String,
+    pub(crate) bytes: u64,
+    pub(crate) limit: u64,
+}
+
+/// The settings of the host on which the rules depend.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Settings {
+    pub(crate) data_dir: String,
+    pub(crate) quota_bytes: u64,
+    pub(crate) database_warning: Option<ByteSize>,
+    pub(crate) certificate_warning: Duration,
+    /// The names in `cluster.members`.
+    pub(crate) members: Vec<String>,
+    /// The risk, if clients and members share a CA.
+    pub(crate) shared_ca: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Unit {
+    /// Whether it should be enabled and active.
+    pub(crate) is_wanted: bool,
+    pub(crate) state: UnitReport,
+    /// For a timer: how the last run of its service has failed.
+    pub(crate) job_failure: Option<String>,
+}
+
+/// What may keep the server from serving.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Obstacles {
+    /// One of the server's ports, and the other process that listens on it.
+    pub(crate) taken_port: Option<String>,
+    /// An address that the server listens on, but that the host does not have.
+    pub(crate) missing_listen_address: Option<IpAddr>,
+    /// Likewise for the address of its peer URL, which may also be that of a NAT gateway.
+    pub(crate) missing_peer_address: Option<IpAddr>,
+    /// The server's directories with files that its user does not own.
+    pub(crate) dirs_with_wrong_owner: Vec<String>,
+    /// The certificates and keys that its user cannot read.
+    pub(crate) unreadable_files: Vec<String>,
+    /// Whether a signal has suspended the server's process.
+    pub(crate) is_suspended: bool,
+    pub(crate) is_disk_unmounted: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Disk {
+    pub(crate) dir: String,
+    pub(crate) size: ByteSize,
+    pub(crate) available: ByteSize,
+    pub(crate) has_free_inodes: bool,
+}
+
+/// A certificate file of the host.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Certificate {
+    pub(crate) role: String,
+    pub(crate) path: String,
+    /// The error says why the file or its key is unusable.
+    pub(crate) validity: Observed<Validity>,
+    /// Any other problem, such as a missing name.
+    pub(crate) problem: Option<String>,
+    /// Whether connections to the member depend on it.
+    pub(crate) is_essential: bool,
+    pub(crate) renewal: Renewal,
+}
+
+/// In Unix seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Validity {
+    pub(crate) not_before: i64,
+    pub(crate) not_after: i64,
+}
+
+/// How a certificate is replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Renewal {
+    Operator,
+    ThisHost,
+    /// Another host signs, for as long as this host's certificates are valid.
+    Signer,
+    /// It is the certificate of the cluster's CA.
+    Rotation,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Backups {
+    pub(crate) count: usize,
+    /// The error says why the backups cannot be listed.
+    pub(crate) newest: Observed<Option<Backup>>,
+    pub(crate) has_last_run_failed: bool,
+    /// When and why the last drill has failed.
+    pub(crate) failed_drill: Option<(u64, String)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Backup {
+    pub(crate) unix_seconds: u64,
+    pub(crate) size: ByteSize,
+    pub(crate) revision: u64,
+    pub(crate) is_verified: bool,
+}
+
+/// The parts that take longer to gather. Each is empty if it is outside the [`Scope`](super::Scope), or not configured.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Extended {
+    pub(crate) server_version: Option<String>,
+    /// The installed version, if the server does not run it yet.
+    pub(crate) pending_version: Option<String>,
+    pub(crate) drift: Option<Result<Drift, InvalidConfiguration>>,
+    pub(crate) overrides: Vec<Override>,
+    /// Why the host has no store, and the ways to continue.
+    pub(crate) missing_store: Option<(String, Vec<Hint>)>,
+    /// Whether the signing host would renew this host's certificates.
+    pub(crate) signer: Option<Observed<()>>,
+    /// The signing host's address, if the request to it has timed out.
+    pub(crate) silent_signer: Option<String>,
+    /// The state of an unfinished replacement of the CA.
+    pub(crate) rotation: Option<String>,
+    /// The URL of the bucket, or why it cannot be used.
+    pub(crate) bucket: Option<Observed<String>>,
+    /// What the log archive can restore, or why it is not current.
+    pub(crate) archive: Option<Observed<String>>,
+}
+
+/// The differences between the host and its configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Drift {
+    /// The number of steps that `provision apply` would execute.
+    pub(crate) steps: usize,
+    /// The number of files that were edited by hand or conflict with the configuration.
+    pub(crate) conflicts: usize,
+    pub(crate) is_reloadable: bool,
+    /// The first conflict, or else the first step.
+    pub(crate) first: String,
+    /// Whether the operator has edited the configuration since it was applied.
+    pub(crate) has_edits: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct InvalidConfiguration {
+    pub(crate) error: String,
+    /// That of `provision plan`.
+    pub(crate) exit_code: u8,
 }
 
 /// The newest backup of a host. A greater value is better.
@@ -88,6 +326,72 @@ impl Observation {
     /// A later release may report a condition that this one lacks. The rest of its report is still useful.
     pub(crate) fn if_understood<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Observation>, D::Error> {
         Ok(serde_json::from_value(serde_json::Value::deserialize(deserializer)?).ok())
+    }
+
+    /// The response of the host's own member.
+    pub(crate) fn response(&self) -> Option<&Response> {
+        self.probe.as_ref()?.client.as_ref().ok()
+    }
+
+    /// The probes of all members, with their names. The host's own member is `own_name`.
+    pub(crate) fn probes<'a>(&'a self, own_name: &'a str) -> Vec<(&'a str, &'a Probe)> {
+        let own = self.probe.iter().map(|probe| (own_name, probe));
+        let others = self
+            .peers
+            .iter()
+            .filter_map(|peer| Some((peer.name.as_str(), peer.probe.as_ref()?)));
+        let mut probes: Vec<_> = own.chain(others).collect();
+        probes.sort_by_key(|(name, _)| *name);
+        probes
+    }
+
+    pub(crate) fn units(&self) -> impl Iterator<Item = &Unit> {
+        self.units.iter().flatten().flatten()
+    }
+
+    pub(crate) fn unit(&self, name: &str) -> Option<&Unit> {
+        self.units().find(|unit| unit.state.name == name)
+    }
+
+    pub(crate) fn server(&self) -> Option<&UnitReport> {
+        Some(&self.unit(SERVER_UNIT)?.state)
+    }
+
+    /// The damage that has stopped the server, until its repair has finished.
+    pub(crate) fn damage_to_repair(&self) -> Option<&str> {
+        let in_progress = self
+            .last_repair
+            .as_ref()
+            .filter(|last| last.is_in_progress(self.unix_seconds));
+        self.server()
+            .and_then(|server| server.damage.as_deref())
+            .or(in_progress.map(|last| last.damage.as_str()))
+    }
+
+    /// etcd before 3.6 does not report its quota, so that of this host is assumed.
+    pub(crate) fn quota_of(&self, status: &MemberStatus) -> ByteSize {
+        status.quota.unwrap_or(ByteSize::from_bytes(self.settings.quota_bytes))
+    }
+
+    pub(crate) fn percent_of_quota(&self, status: &MemberStatus) -> f64 {
+        status.size.bytes() as f64 / self.quota_of(status).bytes().max(1) as f64 * 100.0
+    }
+}
+
+impl Peer {
+    /// Whether it was added to a running cluster, and nothing has happened since. Its name is then its ID.
+    pub(crate) fn has_never_started(&self) -> bool {
+        let listed = self.probe.as_ref().and_then(|probe| probe.listed.as_ref());
+        self.condition == Condition::Unreachable && listed.is_some_and(|listed| listed.name.is_empty())
+    }
+}
+
+impl Probe {
+    pub(crate) fn health(&self) -> MemberHealth {
+        match &self.client {
+            Ok(response) => MemberHealth::of(&response.status, response.read_error.as_deref()),
+            Err(error) => MemberHealth::Unreachable(error.message.clone()),
+        }
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Condition, Finding, Observation, Peer, State};
-use crate::command::{ShellCommand, shell_command};
+use super::observation::{Probe, Response};
+use super::{Condition, Observation, Peer};
+use crate::command::ShellCommand;
 use crate::config::{ClusterId, Spec, quorum};
+use crate::exit_code::Exit;
 use crate::pki;
 
 #[derive(Clone, Debug)]
@@ -13,8 +15,6 @@ pub(crate) struct Situation {
     pub(crate) file: Option<String>,
     pub(crate) members: Vec<Member>,
     pub(crate) deployed: Deployed,
-    /// What the caller has found besides, such as a failed timer.
-    pub(crate) symptoms: Vec<Finding>,
 }
 
 #[derive(Clone, Debug)]
@@ -27,6 +27,8 @@ pub(crate) struct Member {
     pub(crate) observation: Option<Observation>,
     /// The command that shows why its host cannot be observed.
     pub(crate) login: Option<ShellCommand>,
+    /// The exit code and the message of its host, if that has sent no complete report.
+    pub(crate) host_error: Option<(Exit, String)>,
 }
 
 /// How the cluster's file relates to the recorded deployments. Each is described as "by WHOM at WHEN".
@@ -43,6 +45,12 @@ pub(crate) struct Deployed {
     pub(crate) new_hosts: Vec<String>,
 }
 
+impl AsRef<str> for Member {
+    fn as_ref(&self) -> &str {
+        &self.name
+    }
+}
+
 impl Member {
     pub(crate) fn observed(name: &str, observation: Observation) -> Member {
         Member {
@@ -52,6 +60,7 @@ impl Member {
             revision: observation.member.as_ref().and_then(|member| member.revision),
             observation: Some(observation),
             login: None,
+            host_error: None,
         }
     }
 
@@ -63,6 +72,7 @@ impl Member {
             revision: None,
             observation: None,
             login,
+            host_error: None,
         }
     }
 
@@ -82,17 +92,7 @@ impl Situation {
     /// The cluster as the host with this configuration sees it.
     pub(crate) fn of_host(spec: &Spec, observation: Observation) -> Situation {
         let name = spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
-        let mut situation = Situation::new(None, vec![Member::observed(&name, observation)]);
-
-        // That is how a recovery on one host ends.
-        let configured = spec.cluster.listed().iter().map(|member| member.name.as_str());
-        let missing = configured.filter(|other| *other != name).collect::<Vec<_>>().join(", ");
-        if situation.members.len() == 1 && !missing.is_empty() {
-            let summary = format!("the configuration also lists {missing}");
-            let finding = Finding::new(State::MembersMissing, summary, shell_command!["provision", "recover"]);
-            situation.symptoms.push(finding.when(format!("on {missing}")));
-        }
-        situation
+        Situation::new(None, vec![Member::observed(&name, observation)])
     }
 
     /// Completes `members` with what the observed hosts know about the others.
@@ -116,7 +116,6 @@ impl Situation {
             file,
             members,
             deployed: Deployed::default(),
-            symptoms: Vec::new(),
         }
     }
 
@@ -130,6 +129,34 @@ impl Situation {
 
     pub(crate) fn observations(&self) -> impl Iterator<Item = &Observation> {
         self.members.iter().flat_map(|member| &member.observation)
+    }
+
+    /// The members whose hosts have reported.
+    pub(crate) fn observed(&self) -> impl Iterator<Item = (&Member, &Observation)> {
+        self.members
+            .iter()
+            .filter_map(|member| Some((member, member.observation.as_ref()?)))
+    }
+
+    /// How `member` has responded to each other host.
+    pub(crate) fn probes_of<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = (&'a Member, &'a Probe)> {
+        self.observed().filter_map(|(observer, observation)| {
+            let peer = observation.peers.iter().find(|peer| peer.name == member.name)?;
+            Some((observer, peer.probe.as_ref()?))
+        })
+    }
+
+    /// The response of `member` to its own host, or else to another.
+    pub(crate) fn response_of<'a>(&'a self, member: &'a Member) -> Option<&'a Response> {
+        let own = member.observation.as_ref().and_then(Observation::response);
+        own.or_else(|| self.probes_of(member).find_map(|(_, probe)| probe.client.as_ref().ok()))
+    }
+
+    /// The members that have responded.
+    pub(crate) fn responses(&self) -> impl Iterator<Item = (&Member, &Response)> {
+        self.members
+            .iter()
+            .filter_map(|member| Some((member, self.response_of(member)?)))
     }
 
     /// The clusters that have a quorum, with their serving members.

@@ -1,156 +1,361 @@
-//! The sentence and the command for each state.
+//! The headline for reports that no container can produce quickly. `tests/incidents` has the real faults.
 
+use std::time::Duration;
+
+use super::observation::{Conditions, Drift, Probe, Response, Settings, Unit};
 use super::*;
-use crate::client::WriteRefusal;
+use crate::client::net::Reason;
+use crate::client::{MemberStatus, PeerMember};
 use crate::command::shell_command;
-use crate::config::ClusterId;
+use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::exit_code::Exit;
+use crate::host::systemd::UnitReport;
 
-use Condition::{Empty, NoLeader, Serving, Stopped, Unreachable};
+const NAMES: [&str; 3] = ["a", "b", "c"];
+pub(crate) const NOW: u64 = 1_800_000_000;
 
-const RECOVER: &str = "Next: provision recover --cluster c.toml";
-
-/// The hosts a, b and c, of a cluster that has been deployed.
-fn cluster(conditions: [Condition; 3]) -> Situation {
-    let member = |(name, condition): (&str, Condition)| match condition {
-        Unreachable | Condition::Unknown(_) => Member::unobserved(name, condition, Some(shell_command!["ssh", name])),
-        _ => Member::observed(
-            name,
-            Observation {
-                condition,
-                cluster: Some(ClusterId(1)),
-                has_served: true,
-                ..Observation::default()
-            },
-        ),
+fn healthy_probe(index: usize) -> Probe {
+    let id = MemberId(index as u64 + 1);
+    let status = MemberStatus {
+        version: "3.7.0".to_owned(),
+        cluster_id: ClusterId(1),
+        member_id: id,
+        revision: 5,
+        size: ByteSize::from_mib(100),
+        in_use: ByteSize::from_mib(60),
+        quota: Some(ByteSize::from_mib(1000)),
+        leader_id: Some(MemberId(1)),
+        is_learner: false,
+        term: 2,
+        applied_index: 20,
+        errors: Vec::new(),
     };
-    Situation::new(
-        Some("c.toml".to_owned()),
-        ["a", "b", "c"].into_iter().zip(conditions).map(member).collect(),
-    )
+    let response = Response {
+        url: "http://127.0.0.1:2379".to_owned(),
+        status,
+        latency: Duration::from_micros(1500),
+        read_error: None,
+        slow_disk_bytes: None,
+        conditions: Conditions::default(),
+    };
+    let listed = PeerMember {
+        id,
+        name: NAMES[index].to_owned(),
+        peer_urls: vec![format!("http://{}:2380", NAMES[index])],
+        ..PeerMember::default()
+    };
+    Probe {
+        listed: Some(listed),
+        client: Ok(response),
+        peer_error: None,
+        clock_offset: Some(0),
+    }
 }
 
-fn healthy() -> Situation {
-    cluster([Serving, Serving, Serving])
+/// The report of a single host.
+pub(crate) fn healthy_host() -> Observation {
+    let state = UnitReport {
+        name: "holdfast.service".to_owned(),
+        is_active: true,
+        is_enabled: true,
+        sub_state: "running".to_owned(),
+        ..UnitReport::default()
+    };
+    let mut observation = Observation {
+        condition: Condition::Serving,
+        has_served: true,
+        cluster: Some(ClusterId(1)),
+        member: Some(MemberState::default()),
+        unix_seconds: NOW,
+        settings: Settings {
+            quota_bytes: 1000 << 20,
+            certificate_warning: Duration::from_secs(86_400),
+            ..Settings::default()
+        },
+        probe: Some(healthy_probe(0)),
+        units: Some(Ok(vec![Unit {
+            is_wanted: true,
+            state,
+            job_failure: None,
+        }])),
+        ..Observation::default()
+    };
+    observation.extended.drift = Some(Ok(Drift::default()));
+    observation
 }
 
-fn first_host(situation: &mut Situation) -> &mut Observation {
-    situation.members[0].observation.as_mut().expect("it is observed")
+pub(crate) fn response_of(observation: &mut Observation) -> &mut Response {
+    observation
+        .probe
+        .as_mut()
+        .and_then(|probe| probe.client.as_mut().ok())
+        .expect("a response")
+}
+
+pub(crate) fn server_of(observation: &mut Observation) -> &mut UnitReport {
+    &mut observation
+        .units
+        .iter_mut()
+        .flatten()
+        .flatten()
+        .next()
+        .expect("a unit")
+        .state
+}
+
+pub(crate) fn stop(observation: &mut Observation) {
+    (observation.condition, observation.member) = (Condition::Stopped, None);
+    observation.probe.as_mut().expect("a probe").client = Err(Reason::Refused.with("refused"));
+    let server = server_of(observation);
+    (server.is_active, server.sub_state) = (false, "dead".to_owned());
+}
+
+/// The reports of the hosts a, b and c.
+struct Hosts([Observation; 3]);
+
+impl Hosts {
+    fn healthy() -> Hosts {
+        let peer = |index: usize| Peer {
+            name: NAMES[index].to_owned(),
+            url: String::new(),
+            condition: Condition::Serving,
+            cluster: Some(ClusterId(1)),
+            revision: Some(5),
+            probe: Some(healthy_probe(index)),
+        };
+        Hosts([0, 1, 2].map(|own| Observation {
+            probe: Some(healthy_probe(own)),
+            voters: NAMES.map(str::to_owned).into(),
+            peers: (0..3).filter(|other| *other != own).map(peer).collect(),
+            ..healthy_host()
+        }))
+    }
+
+    fn peer(&mut self, source: usize, target: usize) -> &mut Peer {
+        self.0[source]
+            .peers
+            .iter_mut()
+            .find(|peer| peer.name == NAMES[target])
+            .expect("another host")
+    }
+
+    fn disconnect(&mut self, source: usize, target: usize, reason: Reason) {
+        let error = reason.with("an error");
+        let peer = self.peer(source, target);
+        peer.condition = Condition::Unreachable;
+        peer.probe = Some(Probe {
+            client: Err(error.clone()),
+            peer_error: Some(error),
+            clock_offset: None,
+            ..healthy_probe(target)
+        });
+    }
+
+    fn seen_from(&self, index: usize) -> Situation {
+        Situation::new(None, vec![Member::observed(NAMES[index], self.0[index].clone())])
+    }
+
+    /// SSH reaches only the first `reached` hosts.
+    fn seen_with_file(&self, reached: usize) -> Situation {
+        let member = |(index, name): (usize, &str)| {
+            if index < reached {
+                Member::observed(name, self.0[index].clone())
+            } else {
+                Member::unobserved(name, Condition::Unreachable, Some(shell_command!["ssh", name]))
+            }
+        };
+        Situation::new(
+            Some("c.toml".to_owned()),
+            NAMES.into_iter().enumerate().map(member).collect(),
+        )
+    }
 }
 
 #[track_caller]
-fn check(situation: &Situation, exit: Exit, lines: &[&str]) {
+fn check(situation: &Situation, exit: Exit, words: &str, next: &str) {
     let diagnosis = situation.diagnose();
-    assert_eq!((diagnosis.headline(), diagnosis.exit()), (lines.join("\n"), exit));
+    assert!(diagnosis.sentence().contains(words), "{}", diagnosis.headline());
+    assert_eq!(
+        (diagnosis.findings[0].remedy.next_line().as_str(), diagnosis.exit()),
+        (next, exit)
+    );
 }
 
 #[test]
-fn every_loss_names_recover() {
-    check(&healthy(), Exit::Done, &["Healthy: 3 of 3 members serving."]);
-    for (conditions, summary) in [
-        ([Serving, Serving, Empty], "the cluster serves, but c has no data"),
-        (
-            [NoLeader, Empty, Empty],
-            "the quorum is lost, and usable data is left only on a",
-        ),
-        ([Empty, Empty, Empty], "no host that responds has usable data"),
-        (
-            [NoLeader, Stopped, Empty],
-            "the cluster has no quorum, because the server is stopped on b",
-        ),
-    ] {
+fn silence_is_neither_a_loss_nor_health() {
+    use Reason::{Certificate, Dns, NoRoute, Refused, TimedOut, Unresponsive};
+    for reason in [Refused, TimedOut, NoRoute, Dns, Certificate, Unresponsive] {
+        for own in [
+            Condition::NoLeader,
+            Condition::Empty,
+            Condition::Damaged("page 2".to_owned()),
+        ] {
+            let mut hosts = Hosts::healthy();
+            hosts.0[0].condition = own;
+            hosts.disconnect(0, 1, reason);
+            hosts.disconnect(0, 2, reason);
+            for situation in [hosts.seen_from(0), hosts.seen_with_file(1)] {
+                let first = situation.diagnose().findings.remove(0);
+                assert_eq!((first.state, first.hosts.join(" ")), (State::Unknown, "b c".to_owned()));
+                assert!(
+                    first.summary().contains(&reason.with("an error").to_string()),
+                    "{first:?}"
+                );
+                assert_eq!(first.remedy.command.words()[1], "status");
+            }
+        }
+    }
+}
+
+#[test]
+fn host_that_is_cut_off_is_one_finding() {
+    let mut hosts = Hosts::healthy();
+    hosts.0[2].condition = Condition::NoLeader;
+    for other in [0, 1] {
+        hosts.disconnect(other, 2, Reason::TimedOut);
+        hosts.disconnect(2, other, Reason::TimedOut);
+    }
+    let summaries: Vec<String> = hosts
+        .seen_with_file(3)
+        .diagnose()
+        .findings
+        .iter()
+        .map(Finding::summary)
+        .collect();
+    let expected = "the other hosts cannot reach the peer port 2380 of c (connection timed out), so the cluster serves with only 2 of 3 members";
+    assert_eq!(summaries, [expected]);
+}
+
+#[test]
+fn stopped_members_start_unless_one_was_disabled() {
+    let mut hosts = Hosts::healthy();
+    hosts.0.iter_mut().for_each(stop);
+    let words = "the server is stopped on a, b and c, so the cluster has no quorum";
+    check(
+        &hosts.seen_with_file(3),
+        Exit::Unhealthy,
+        words,
+        "Next, on a, b and c: systemctl start --no-block holdfast",
+    );
+
+    server_of(&mut hosts.0[1]).is_enabled = false;
+    check(
+        &hosts.seen_with_file(3),
+        Exit::Unhealthy,
+        words,
+        "Next: provision recover --cluster c.toml",
+    );
+}
+
+#[test]
+fn clock_that_differs_from_the_majority_is_named_on_its_own_host_too() {
+    let mut hosts = Hosts::healthy();
+    for other in [1, 2] {
+        hosts.peer(0, other).probe.as_mut().expect("a probe").clock_offset = Some(-600);
+    }
+    let next = "Next, after you set the clock, and check the time service: provision status";
+    check(
+        &hosts.seen_from(0),
+        Exit::Done,
+        "the clock differs on a (10m ahead of c)",
+        next,
+    );
+}
+
+#[test]
+fn learner_that_never_started_is_a_finding_in_both_views() {
+    let mut hosts = Hosts::healthy();
+    hosts.0[0].peers.push(Peer {
+        name: "9".to_owned(),
+        url: "http://d:2380".to_owned(),
+        condition: Condition::Unreachable,
+        cluster: None,
+        revision: None,
+        probe: Some(Probe {
+            listed: Some(PeerMember::default()),
+            client: Err(Reason::NoRoute.with("")),
+            ..healthy_probe(0)
+        }),
+    });
+    for situation in [hosts.seen_from(0), hosts.seen_with_file(3)] {
         check(
-            &cluster(conditions),
+            &situation,
             Exit::Unhealthy,
-            &[&format!("Needs attention: {summary}."), RECOVER],
+            "member 9 at http://d:2380 was added, but has never started",
+            "Next, on that host: provision join",
         );
+        assert_eq!(situation.diagnose().findings.len(), 1);
     }
 }
 
 #[test]
 fn two_serving_clusters_are_named_with_their_hosts() {
-    let mut split = healthy();
+    let mut split = Hosts::healthy().seen_with_file(3);
     (split.members[0].cluster, split.members[0].revision) = (Some(ClusterId(2)), Some(1_000_000));
-    let sentence =
-        "Needs attention: two clusters are serving different data, the newer one on a and a former one on b and c.";
-    check(&split, Exit::Unhealthy, &[sentence, RECOVER]);
-}
-
-#[test]
-fn host_that_cannot_be_observed_is_not_lost() {
-    let unknown =
-        |hosts| format!("Needs attention: {hosts} cannot be observed, so it is unknown whether the cluster serves.");
-    let throttled = cluster([Stopped, Condition::Unknown(String::new()), Empty]);
-    check(&throttled, Exit::Unhealthy, &[&unknown("b"), "Next: ssh b"]);
+    let words = "two clusters are serving, the newer one on a and a former one on b and c";
     check(
-        &cluster([Unreachable, Unreachable, Unreachable]),
+        &split,
         Exit::Unhealthy,
-        &[&unknown("a, b and c"), "Next: ssh a"],
+        words,
+        "Next: provision recover --cluster c.toml",
     );
+}
 
-    let mut filtered = cluster([Serving, Serving, Unreachable]);
-    first_host(&mut filtered).peers.push(Peer {
-        name: "c".to_owned(),
-        url: String::new(),
-        condition: Serving,
-        cluster: Some(ClusterId(1)),
-        revision: None,
-    });
-    let sentence = "Needs attention: c cannot be observed, although its member serves.";
+#[test]
+fn host_without_ssh_is_not_lost() {
+    let words = "c cannot be observed, so it is only known that its member serves";
     check(
-        &Situation::new(filtered.file, filtered.members),
+        &Hosts::healthy().seen_with_file(2),
         Exit::Unhealthy,
-        &[sentence, "Next: ssh c"],
+        words,
+        "Next, after you restore the access over SSH: ssh c",
     );
-}
-
-#[test]
-fn every_refusal_of_writes_names_the_same_command() {
-    let prefix = || "/web/".to_owned();
-    for refusal in [
-        WriteRefusal::NoSpace,
-        WriteRefusal::Guard { prefix: prefix() },
-        WriteRefusal::Budget { prefix: prefix() },
-    ] {
-        let mut full = healthy();
-        first_host(&mut full).refusals.push(refusal.clone());
-        check(
-            &full,
-            Exit::Unhealthy,
-            &[
-                &format!("Needs attention: {refusal}."),
-                "Next: provision defrag --recover-space --cluster c.toml",
-            ],
-        );
-    }
-}
-
-#[test]
-fn serving_cluster_can_need_a_deployment_a_current_file_or_a_backup() {
-    let mut situation = healthy();
-    first_host(&mut situation).backup = Some(BackupAge::Old(0));
-    let sentence = "Healthy, with warnings: 3 of 3 members serving, but there is no backup since 1970-01-01T00:00:00Z.";
+    let words = "a, b and c cannot be observed, so it is unknown whether the cluster serves";
     check(
-        &situation,
-        Exit::Done,
-        &[sentence, "Next: provision backup create --cluster c.toml"],
+        &Hosts::healthy().seen_with_file(0),
+        Exit::Unhealthy,
+        words,
+        "Next, after you restore the access over SSH: ssh a",
     );
+}
+
+#[test]
+fn unfinished_deployment_needs_the_current_file() {
+    let mut situation = Hosts::healthy().seen_with_file(3);
+    assert_eq!(situation.diagnose().headline(), "Healthy: 3 of 3 members serving.");
 
     situation.deployed.unfinished = Some("by ann".to_owned());
-    let sentence = "Needs attention: 3 of 3 members serving, but the deployment by ann was interrupted, has failed, or still runs.";
     check(
         &situation,
         Exit::ChangesPending,
-        &[sentence, "Next: provision deploy c.toml"],
+        "the deployment by ann was interrupted",
+        "Next: provision deploy c.toml",
     );
 
-    // A colleague must not finish it with an earlier file.
     situation.deployed.undone = Some("by ann".to_owned());
-    let sentence =
-        "Needs attention: 3 of 3 members serving, but c.toml is outdated, and would undo the deployment by ann.";
     check(
         &situation,
         Exit::ChangesPending,
-        &[sentence, "Next, to see what it lacks: provision deploy c.toml --plan"],
+        "c.toml is outdated",
+        "Next, to see what it lacks: provision deploy c.toml --plan",
+    );
+}
+
+#[test]
+fn report_and_verdict_of_release_0_3_0_count() {
+    let sent = r#"{"condition": "serving", "has_served": true, "cluster": "1", "voters": ["a", "b", "c"], "refusals": [],
+        "peers": [{"name": "b", "url": "http://b:2380", "condition": "serving", "cluster": "1", "revision": 5}],
+        "problem": null, "backup": "recent"}"#;
+    let mut hosts = Hosts::healthy();
+    hosts.0[0] = serde_json::from_str(sent).expect("a report");
+    let mut situation = hosts.seen_with_file(3);
+    assert_eq!(situation.diagnose().findings, []);
+
+    situation.members[0].host_error = Some((Exit::Unhealthy, "the archive has stalled".to_owned()));
+    check(
+        &situation,
+        Exit::Unhealthy,
+        "on a (the archive has stalled)",
+        "Next, on a: provision status",
     );
 }

@@ -41,13 +41,18 @@ impl ServerBinary {
     /// When the binary cannot be read or does not report its version.
     pub(crate) fn from_path(path: &Path) -> Result<ServerBinary, HostError> {
         let content = std::fs::read(path).map_err(file_error("read", path.display()))?;
-        let child = Subprocess::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
-        let output = child.arg("--version").run()?.stdout_text();
         Ok(ServerBinary {
             path: path.to_owned(),
             hash: Sha256Hex::of(&content),
-            version: version::from_output(&output).to_owned(),
+            version: ServerBinary::version_at(path)?,
         })
+    }
+
+    /// Only the version, which takes much less time than the hash.
+    pub(crate) fn version_at(path: &Path) -> Result<String, HostError> {
+        let child = Subprocess::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
+        let output = child.arg("--version").run()?.stdout_text();
+        Ok(version::from_output(&output).to_owned())
     }
 
     /// The binary of the running server, even if its file has been replaced since; `None` if the service does not run.

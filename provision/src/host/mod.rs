@@ -52,7 +52,7 @@ pub(crate) use server_tool::{
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
 pub(crate) use signals::{catch_termination, ignore_hangup};
-pub(crate) use systemd::{main_pid, server_damage, unit_failure, unit_state};
+pub(crate) use systemd::{main_pid, server_damage, unit_state};
 pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
 
 use provision_base::builder;

@@ -1,5 +1,7 @@
 //! Access to systemd through its command line tools.
 
+mod report;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -7,6 +9,8 @@ use provision_base::subprocess::Subprocess;
 
 use super::{HostError, Target, UnitAction, UnitFacts, dependents, file_error};
 use crate::clock;
+
+pub(crate) use report::{UnitReport, unit_reports};
 
 /// This directory exists if the machine was booted with systemd.
 const RUNNING_MARKER: &str = "/run/systemd/system";
@@ -19,9 +23,10 @@ const DESCRIPTION_DROP_IN: &str = "/run/systemd/system.control/holdfast.service.
 /// Longer than `TimeoutStopSec` of the server's unit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
+const STATE_PROPERTIES: &str = "--property=ActiveState,Result,ExecMainStatus,StatusText,NRestarts";
 const UNIT_PROPERTIES: &str = "--property=ActiveState,UnitFileState,NeedDaemonReload,MainPID";
 
-pub(super) fn is_running() -> bool {
+pub(crate) fn is_running() -> bool {
     Path::new(RUNNING_MARKER).is_dir()
 }
 
@@ -254,16 +259,18 @@ impl StartWatch {
 }
 
 pub(crate) fn server_state(name: &str) -> Result<ServerState, HostError> {
-    let properties = "--property=ActiveState,Result,ExecMainStatus,StatusText,NRestarts";
-    let output = show(name, properties)?;
-    let value = |key| property(&output, key).to_owned();
-    Ok(ServerState {
+    Ok(parse_state(&show(name, STATE_PROPERTIES)?))
+}
+
+fn parse_state(output: &str) -> ServerState {
+    let value = |key| property(output, key).to_owned();
+    ServerState {
         active_state: value("ActiveState"),
         result: value("Result"),
         exit_code: value("ExecMainStatus").parse().ok(),
         status_text: value("StatusText"),
         restarts: value("NRestarts").parse().unwrap_or(0),
-    })
+    }
 }
 
 /// The `ActiveState` of a unit; `None` if systemd does not report it.
@@ -273,20 +280,16 @@ pub(crate) fn unit_state(name: &str) -> Option<String> {
 
 /// The damage that has stopped the server. The server leaves it in the status text of its unit.
 pub(crate) fn server_damage() -> Option<String> {
-    let state = server_state(crate::paths::SERVER_UNIT)
-        .ok()
-        .filter(|state| state.active_state == "failed")?;
-    state.status_text.strip_prefix("damaged: ").map(str::to_owned)
+    let state = server_state(crate::paths::SERVER_UNIT).ok()?;
+    state.stopped_by("damaged: ")
 }
 
-/// How a unit failed, with the last log line of its program; `None` if it did not fail.
-pub(crate) fn unit_failure(name: &str) -> Option<String> {
-    let state = server_state(name).ok()?;
-    let how = describe_failure(&state)?;
-    Some(match last_line(name) {
-        Some(line) => format!("{how}; last log line: {line}"),
-        None => how,
-    })
+impl ServerState {
+    /// The rest of the status text of a failed server, if it begins with `prefix`.
+    fn stopped_by(&self, prefix: &str) -> Option<String> {
+        let reason = self.status_text.strip_prefix(prefix)?;
+        (self.active_state == "failed").then(|| reason.to_owned())
+    }
 }
 
 /// Describes how a unit failed; `None` if it did not fail. A unit that is already restarting after a failure also
@@ -305,31 +308,6 @@ pub(super) fn describe_failure(state: &ServerState) -> Option<String> {
         (result, _) => result.to_owned(),
     };
     Some(format!("{word} ({why})"))
-}
-
-/// The last log line of the program itself, without systemd's own messages about the unit.
-fn last_line(name: &str) -> Option<String> {
-    let child = Subprocess::new("journalctl")
-        .args(["--no-pager", "-q", "-o", "cat", "-n", "1"])
-        .arg(format!("_SYSTEMD_UNIT={name}"));
-    let output = child.run().ok()?.stdout_text();
-    let line = output.trim();
-    (!line.is_empty()).then(|| message(line))
-}
-
-/// Extracts the message from a JSON log line.
-fn message(line: &str) -> String {
-    let parsed = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
-    let words: Vec<&str> = ["msg", "message", "error"]
-        .map(|key| parsed[key].as_str())
-        .into_iter()
-        .flatten()
-        .collect();
-    if words.is_empty() {
-        line.to_owned()
-    } else {
-        words.join(": ")
-    }
 }
 
 /// Whether systemd has yet to start or restart one of our timers.
@@ -438,9 +416,6 @@ mod tests {
         );
         assert_eq!(how("failed", "signal", Some(9)), some("failed (killed by signal 9)"));
         assert_eq!(how("failed", "timeout", Some(0)), some("failed (timeout)"));
-        let line = r#"{"level":"error","msg":"cannot listen","error":"address in use"}"#;
-        assert_eq!(message(line), "cannot listen: address in use");
-        assert_eq!(message("holdfast: no"), "holdfast: no");
     }
 
     #[test]

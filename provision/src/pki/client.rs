@@ -256,6 +256,11 @@ pub(crate) fn check_signer(spec: &Spec) -> Option<Result<(), PkiError>> {
     }))
 }
 
+/// The address of the host that signs this host's certificates.
+pub(crate) fn signer_address(spec: &Spec) -> Option<String> {
+    Some(SignerRecord::read(&CertDir::for_host(&spec.tls)).ok()??.address)
+}
+
 fn peer_port(spec: &Spec) -> Option<u16> {
     spec.listen.advertise_peer.first().map(|url| match url {
         AdvertisedUrl::HostName { port, .. } => *port,

@@ -17,6 +17,7 @@ mod client;
 #[cfg(test)]
 mod cluster_tests;
 pub(crate) mod commands;
+pub(crate) mod expiry;
 mod hosts;
 mod inventory;
 mod kubeadm;
@@ -41,7 +42,7 @@ pub(crate) use applications::Applications;
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use certificate_error::CertificateError;
-pub(crate) use client::{JoinTarget, can_renew, check_signer, join};
+pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_address};
 pub(crate) use inventory::{PkiInventory, newest_ca};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use missing::{MissingCertificates, missing_certificates};

@@ -174,7 +174,12 @@ fn find_problems(
     let mut problems = Vec::new();
     if !dir.pair_matches(role) {
         let key = dir.key_path(role);
-        problems.push(ProblemKind::File.with_reason(format!("{} does not match it", key.display())));
+        let problem = if key.exists() {
+            "does not match it"
+        } else {
+            "is missing"
+        };
+        problems.push(ProblemKind::File.with_reason(format!("{} {problem}", key.display())));
     } else if let Err(why) = check_key_mode(dir, role, leaf) {
         problems.push(ProblemKind::KeyExposed.with_reason(why.to_string()));
     }

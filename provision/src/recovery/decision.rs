@@ -58,20 +58,28 @@ impl Decision {
 /// # Errors
 /// When the cluster may be serving, although that cannot be seen, or when members have different histories.
 pub(crate) fn required_reading(situation: &Situation) -> Result<Reading, CommandError> {
-    match situation.diagnose().findings.first() {
-        Some(finding) if finding.state == State::Unknown => {
-            let refusal = finding.error(ErrorKind::RefusedForSafety);
-            let delete = |file| {
-                Hint::text(format!(
-                    "if such a host is lost for good, switch it off or delete it from {file}"
-                ))
-            };
-            Err(refusal.with_hints(situation.file.as_ref().map(delete)))
-        }
-        Some(finding) if finding.state == State::Diverged => Err(finding.error(ErrorKind::RefusedForSafety)),
-        _ if situation.serving_clusters().is_empty() => Ok(Reading::Everything),
-        _ => Ok(Reading::Members),
+    let diagnosis = situation.diagnose();
+    if let Some(diverged) = diagnosis.find(State::Diverged) {
+        return Err(diverged.error(ErrorKind::RefusedForSafety));
     }
+    if let Some(hidden) = situation.hidden_members() {
+        // The diagnosis may know why, as with expired certificates.
+        let refusal = diagnosis
+            .failure()
+            .unwrap_or(&hidden)
+            .error(ErrorKind::RefusedForSafety);
+        let delete = |file| {
+            Hint::text(format!(
+                "if such a host is lost for good, switch it off or delete it from {file}"
+            ))
+        };
+        return Err(refusal.with_hints(situation.file.as_ref().map(delete)));
+    }
+    Ok(if situation.serving_clusters().is_empty() {
+        Reading::Everything
+    } else {
+        Reading::Members
+    })
 }
 
 /// With `must_rebuild`, a new cluster is made even if a quorum could start.

@@ -423,6 +423,7 @@ impl World {
             responds.then(|| Peer {
                 name: index.to_string(),
                 url: String::new(),
+                probe: None,
                 condition,
                 cluster,
                 revision: member.and_then(|member| member.revision),
@@ -661,11 +662,11 @@ impl World {
 
     /// Runs the commands that the diagnosis names. The hosts return at the latest after the first one.
     fn follow_diagnosis(&mut self) {
-        for _ in 0..2 {
+        for _ in 0..3 {
             let diagnosis = self.situation().diagnose();
             if let Some(finding) = diagnosis.findings.first() {
                 self.seen.insert(format!("{:?}", finding.state));
-                if finding.command.to_string() == "provision recover --cluster c.toml" {
+                if finding.remedy.command.to_string() == "provision recover --cluster c.toml" {
                     self.recover(usize::MAX);
                 }
             }

@@ -8,10 +8,10 @@ use std::time::Duration;
 use provision_base::subprocess::SubprocessError;
 use serde_json::json;
 
+use super::unit_overrides::{DROP_IN_PHASE, Override};
 use crate::config::{flag_of_variable, setting_of_flag};
 use crate::host::prepare::PreparedTarget;
 use crate::host::{DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
-use crate::output::{Output, StepStatus};
 use crate::paths::{CLUSTER_FILE, CONFIG_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
 
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -24,9 +24,9 @@ struct Variable {
     overrides_provision: bool,
 }
 
-/// Prints warnings. They have no values, which may be secrets.
-pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
-    let warn = |text: &str, facts| output.log(StepStatus::Warning, super::unit_overrides::DROP_IN_PHASE, text, facts);
+pub(super) fn ineffective(prepared: &PreparedTarget) -> Vec<Override> {
+    let mut overrides = Vec::new();
+    let mut warn = |text: &str, facts| overrides.push(Override::new(DROP_IN_PHASE, text, facts));
     let settings = server_drop_ins(&prepared.facts.target);
     let ours: BTreeMap<_, _> = prepared
         .desired
@@ -69,7 +69,7 @@ pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
         .map(|it| it.value.clone())
         .collect();
     if !prepared.facts.is_live() || theirs.is_empty() && arguments.is_empty() {
-        return;
+        return overrides;
     }
     let names = theirs.iter().map(|it| (it.name.clone(), it.value.clone()));
     let process = EtcdProcess {
@@ -95,6 +95,7 @@ pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
         // A missing or hanging binary is reported elsewhere.
         Err(_) => {}
     }
+    overrides
 }
 
 fn variables(prepared: &PreparedTarget, settings: &[DropInSetting]) -> Vec<Variable> {

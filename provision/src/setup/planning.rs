@@ -19,8 +19,7 @@ use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::phase_summary::PhaseSummary;
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Goal, Plan, PlanOptions, Step, plan};
 use crate::setup::{
-    drop_ins, final_steps, hidden_files, lowered_quota, overridden_edits, retention, sandbox, schedules, store,
-    unit_overrides,
+    final_steps, hidden_files, lowered_quota, overridden_edits, retention, sandbox, schedules, store, unit_overrides,
 };
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
@@ -45,7 +44,6 @@ pub(crate) fn show_pending_upgrade(output: &Output) -> bool {
 
 /// Prints what the operator should know about the configuration. A plan and its run print the same.
 pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
-    drop_ins::show_ineffective(prepared, output);
     unit_overrides::warn(prepared, output);
     overridden_edits::warn(prepared, output);
     hidden_files::warn(prepared, output);

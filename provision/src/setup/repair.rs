@@ -19,7 +19,7 @@ const PAUSE_SECONDS: u64 = 24 * 3600;
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Times are in seconds since 1970.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LastRepair {
     pub(crate) damage: String,
     /// The damaged member.

@@ -1,7 +1,8 @@
 //! Reports where `systemctl disable` or a drop-in overrides a setting, and names the key to use instead. The variables of
 //! the server are in [`super::drop_ins`].
 
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::host::facts::unit_name;
 use crate::host::prepare::PreparedTarget;
@@ -48,7 +49,33 @@ const DIRECTIVES: [(&str, &str, &str); 15] = [
 pub(crate) const DISABLED_PHASE: &str = "disabled";
 pub(crate) const DROP_IN_PHASE: &str = "drop-in";
 
+/// Something outside the configuration that changes a setting, or seems to. It has no values, which may be secrets.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Override {
+    pub(crate) phase: String,
+    pub(crate) text: String,
+    pub(crate) facts: Value,
+}
+
+impl Override {
+    pub(super) fn new(phase: &str, text: &str, facts: Value) -> Override {
+        Override {
+            phase: phase.to_owned(),
+            text: text.to_owned(),
+            facts,
+        }
+    }
+}
+
 pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
+    for Override { phase, text, facts } in find(prepared) {
+        output.log(StepStatus::Warning, &phase, &text, facts);
+    }
+}
+
+pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
+    let mut overrides = super::drop_ins::ineffective(prepared);
+
     // The events have no key `unit`, which `deploy` takes for a step.
     for unit in disabled_by_operator(&prepared.desired, &prepared.facts) {
         let setting = SWITCHES.iter().find(|(name, _)| *name == unit).map(|(_, key)| *key);
@@ -57,12 +84,11 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
             "{unit} was disabled with systemctl, and stays so. {}To undo it: systemctl enable --now {unit}",
             record.unwrap_or_default()
         );
-        output.log(
-            StepStatus::Warning,
+        overrides.push(Override::new(
             DISABLED_PHASE,
             &text,
             json!({ "disabled": unit, "setting": setting }),
-        );
+        ));
     }
 
     let is_installed = |unit| {
@@ -81,12 +107,12 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
             let text = format!(
                 "{directive} in {file} overrides the configuration; remove it there, and set {setting} instead"
             );
-            output.log(
-                StepStatus::Warning,
+            overrides.push(Override::new(
                 DROP_IN_PHASE,
                 &text,
                 json!({ "path": file, "setting": setting }),
-            );
+            ));
         }
     }
+    overrides
 }

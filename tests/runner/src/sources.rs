@@ -15,6 +15,7 @@ const VARIABLE_PREFIXES: &[&str] = &[
     "TEST_",
     "SIM_",
     "SCENARIO",
+    "HOSTS",
     "ETCD_RELEASE",
     "SUITE",
     "SHARD",

@@ -43,6 +43,15 @@ impl Exit {
         Exit::VerificationFailed,
     ];
 
+    /// The meaning of another process's exit code. An unknown one is a failure.
+    #[must_use]
+    pub fn from_code(code: i32) -> Exit {
+        Exit::ALL
+            .into_iter()
+            .find(|exit| i32::from(exit.code()) == code)
+            .unwrap_or(Exit::Failed)
+    }
+
     /// The numeric exit code.
     #[must_use]
     pub fn code(self) -> u8 {

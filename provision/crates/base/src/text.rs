@@ -77,3 +77,12 @@ pub fn align_columns<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String
     };
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
+
+/// Lists words as in a sentence: "a", "a and b", or "a, b and c".
+pub fn list_words(words: &[impl AsRef<str>]) -> String {
+    let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+    match &words[..] {
+        [rest @ .., last] if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
+        _ => words.concat(),
+    }
+}

@@ -1,5 +1,7 @@
 //! Calls that read the keys and the list of members.
 
+use std::time::Duration;
+
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -103,13 +105,17 @@ impl MemberClient {
 
     /// Reads one key linearizably. As in `etcdctl endpoint health`, a missing user or permission is no failure.
     pub(crate) fn check_linearizable_read(&mut self) -> Result<(), MemberError> {
+        self.check_linearizable_read_within(READ_TIMEOUT)
+    }
+
+    pub(in crate::client) fn check_linearizable_read_within(&mut self, timeout: Duration) -> Result<(), MemberError> {
         let mut kv = KvClient::new(self.channel.clone());
         let request = RangeRequest {
             key: "health".into(),
             count_only: true,
             ..Default::default()
         };
-        match self.call("KV.Range", READ_TIMEOUT, kv.range(request)) {
+        match self.call("KV.Range", timeout, kv.range(request)) {
             Err(MemberError::Refused {
                 code: Code::PermissionDenied | Code::InvalidArgument | Code::Unauthenticated,
                 ..

@@ -61,7 +61,7 @@ pub(crate) struct HttpResponse {
 pub(crate) enum HttpError {
     /// No server accepted the connection.
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(std::io::Error),
     /// A server accepted the connection, but the exchange failed, so the server's identity is unknown.
     #[error("{why}")]
     Exchange {
@@ -90,7 +90,7 @@ impl HttpError {
     fn exchange_failed(error: &(dyn Error + 'static)) -> HttpError {
         HttpError::Exchange {
             why: root_cause(error),
-            tls: tls_error(error),
+            tls: find_cause(error).cloned(),
         }
     }
 
@@ -148,7 +148,7 @@ impl HttpEndpoint {
         let (attempt, socket) = self
             .connect_tcp(outgoing.timeout)
             .await
-            .map_err(|error| HttpError::Unreachable(error.to_string()))?;
+            .map_err(HttpError::Unreachable)?;
         let stream = self
             .tls_handshake(&attempt, socket)
             .await
@@ -270,8 +270,9 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     chain.last().unwrap_or(error).to_string()
 }
 
-fn tls_error(error: &(dyn Error + 'static)) -> Option<rustls::Error> {
-    successors(Some(error), |error| error_source(*error)).find_map(|error| error.downcast_ref().cloned())
+/// The first error of this type in the chain of causes.
+pub(super) fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
+    successors(Some(error), |error| error_source(*error)).find_map(|error| error.downcast_ref())
 }
 
 /// Returns the cause of `error`. `std::io::Error` needs special handling, because its `source` skips the error that it

@@ -3,6 +3,7 @@
 
 mod deadline_socket;
 mod http;
+mod no_response;
 
 use std::io;
 use std::net::TcpStream;
@@ -14,6 +15,7 @@ use crate::config::{Host, HttpUrl};
 
 pub(crate) use deadline_socket::DeadlineSocket;
 pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_cause, send};
+pub(crate) use no_response::{NoResponse, Reason};
 
 /// Opens a blocking TCP connection to the host and port of `url`.
 pub(crate) fn connect(url: &HttpUrl, timeout: Duration) -> io::Result<TcpStream> {

@@ -15,7 +15,7 @@ use crate::deploy::DeployError;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::inspect;
-use crate::deploy::remote::{Reply, SHORT_LIMIT, exit_for};
+use crate::deploy::remote::{Reply, SHORT_LIMIT};
 use crate::exit_code::Exit;
 use crate::host::arguments::ClusterCall;
 use crate::output::Output;
@@ -230,7 +230,9 @@ fn summary(exits: &[(String, Exit)]) -> String {
 }
 
 pub(crate) fn exit_of(reply: &Result<Reply, DeployError>) -> Exit {
-    reply.as_ref().map_or(Exit::Unhealthy, |reply| exit_for(reply.code))
+    reply
+        .as_ref()
+        .map_or(Exit::Unhealthy, |reply| Exit::from_code(reply.code))
 }
 
 /// Any failure outweighs pending changes.

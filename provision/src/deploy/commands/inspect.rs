@@ -12,6 +12,7 @@ use crate::command::CommandError;
 use crate::config::{self, Spec};
 use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, OtherEtcd, SeenClient};
 use crate::deploy::remote::PROTOCOL;
+use crate::diagnosis::{Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
@@ -22,7 +23,7 @@ use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
 use crate::setup::commands::adopt;
 use crate::setup::server_check;
-use crate::{clock, diagnosis, paths};
+use crate::{clock, paths};
 
 /// How long a running member may take to find its leader: it may have just started, or an election may be under way.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,7 +73,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         clock::wait_for(LEADER_TIMEOUT, || query_member(spec, &mut state));
     } else {
         // A host that was never set up knows no members to ask.
-        state.observation = present.as_ref().map(diagnosis::observe);
+        state.observation = present.as_ref().map(|spec| Observer::new(spec).observe(Scope::Basic));
         if state.has_data {
             state.stopped_version = ServerBinary::selected().map(|selected| selected.version);
         }
@@ -94,7 +95,7 @@ fn rejection(spec: &Spec) -> Result<Option<String>, CommandError> {
 
 /// Adds the member and its cluster to `state`, if the member has a leader.
 fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
-    let observation = state.observation.insert(diagnosis::observe(spec));
+    let observation = state.observation.insert(Observer::new(spec).observe(Scope::Basic));
     state.member.clone_from(&observation.member);
     let id = state.member.as_ref()?.id;
     if MemberClient::status_at(&MemberAddress::local(spec)).ok()?.is_learner {

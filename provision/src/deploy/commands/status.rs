@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use provision_base::image_release::ImageRelease;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -15,6 +16,7 @@ use crate::deploy::observe::inspect;
 use crate::deploy::remote::{Remote, Reply};
 use crate::deploy::{ClusterFile, DeployError, situation};
 use crate::diagnosis::{Member, Observation, Situation};
+use crate::exit_code::Exit;
 use crate::output::Output;
 
 pub(crate) struct ClusterStatus {
@@ -34,10 +36,10 @@ pub(crate) fn collect(path: &Path, limit: Duration, output: &Output) -> Result<C
         let reply = host
             .probe(&[])
             .and_then(|()| host.provision_text(&["status", "--json"], &|_| {}));
-        let member = match reply.clone().and_then(|reply| observation(host, &reply)) {
-            Ok(observation) => Member::observed(host.name(), observation),
-            Err(error) => member_without_report(host, &error),
-        };
+        let member = reply
+            .clone()
+            .and_then(|reply| member(host, &reply))
+            .unwrap_or_else(|error| member_without_report(host, &error));
         let history = reply.as_ref().ok().and_then(|_| host.read_record(history::PATH).ok()?);
         ((host.name().to_owned(), reply), member, history)
     });
@@ -61,13 +63,39 @@ pub(crate) fn collect(path: &Path, limit: Duration, output: &Output) -> Result<C
     })
 }
 
-/// The status of an earlier release has none, nor has that of a host without a configuration.
-fn observation(host: &Remote, reply: &Reply) -> Result<Observation, DeployError> {
-    let last: Value = reply
-        .stdout
-        .lines()
-        .last()
-        .and_then(|line| line.parse().ok())
-        .unwrap_or_default();
-    Observation::deserialize(&last["result"]["observation"]).or_else(|_| Ok(inspect(host, &|_| {})?.observation()))
+fn member(host: &Remote, reply: &Reply) -> Result<Member, DeployError> {
+    let events: Vec<Value> = reply.stdout.lines().flat_map(str::parse).collect();
+    let result = events.last().map_or(&Value::Null, |last| &last["result"]);
+
+    // The status of release 0.2.0 has no report, nor has that of a host without a configuration.
+    let observation = match Observation::deserialize(&result["observation"]) {
+        Ok(observation) if observation.probe.is_some() => return Ok(Member::observed(host.name(), observation)),
+        Ok(observation) => observation,
+        Err(_) => inspect(host, &|_| {})?.observation(),
+    };
+    Ok(complete_from_rows(
+        host.name(),
+        observation,
+        &events,
+        Exit::from_code(reply.code),
+    ))
+}
+
+/// Up to release 0.3.0, most of what a host knows is only in the rows of its status.
+fn complete_from_rows(name: &str, mut observation: Observation, events: &[Value], exit: Exit) -> Member {
+    let fact = |key: &str| events.iter().find_map(|event| Some(event[key].as_str()?.to_owned()));
+    observation.extended.server_version = fact("server_version");
+    observation.image = fact("image_id")
+        .zip(fact("image_version"))
+        .map(|(id, version)| ImageRelease { id, version });
+
+    let warnings = events.iter().filter(|event| event["status"] == "warn");
+    let mut problems: Vec<String> = warnings
+        .filter_map(|event| Some(event["detail"].as_str()?.to_owned()))
+        .collect();
+    problems.extend(fact("error"));
+    Member {
+        host_error: (exit != Exit::Done || !problems.is_empty()).then(|| (exit, problems.join("; "))),
+        ..Member::observed(name, observation)
+    }
 }

@@ -20,6 +20,18 @@ use crate::output::{Output, StepStatus};
 /// The key with which the cluster is tested.
 const TEST_KEY: &str = "/provision/deploy/test";
 
+/// The reports of the hosts are from before the last steps of a run, so these findings may be outdated.
+const SETTLED_STATES: [State; 8] = [
+    State::FileOutdated,
+    State::FileChanged,
+    State::DeploymentUnfinished,
+    State::MemberUnusable,
+    State::MemberDown,
+    State::HostUnobserved,
+    State::Network,
+    State::NoRecentBackup,
+];
+
 pub(crate) fn set_clients(context: &Context<'_>, hosts: &[Host], plan: &AccessPlan<'_>) -> Result<(), DeployError> {
     if plan.changes.is_empty() {
         return Ok(());
@@ -158,14 +170,12 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         output.error(&error.to_string());
     }
     let members = show_members(hosts, output);
-    // The run has just dealt with the members, and reports those that it has left out below.
+
+    // The run has just dealt with the members, the file and the first backup, and reports below what it has left out.
     let mut diagnosis = situation::of_hosts(context, hosts).diagnose();
-    diagnosis.findings.retain(|finding| {
-        matches!(
-            finding.state,
-            State::TwoClusters | State::WritesRefused | State::Degraded
-        )
-    });
+    diagnosis
+        .findings
+        .retain(|finding| !SETTLED_STATES.contains(&finding.state));
     let is_full = hosts[0].state.members.iter().any(|it| it.is_out_of_space);
     let client_env = secrets.client_env_path();
     output.result(json!({
@@ -173,11 +183,11 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         "cluster_id": cluster_id,
         "members": members,
         "out_of_space": is_full,
-    "findings": diagnosis.findings,
+        "findings": diagnosis.findings,
         "client_env": client_env,
         "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
     }));
-    if diagnosis.failure().is_some() {
+    if diagnosis.findings.iter().any(|finding| finding.state.affects_service()) {
         output.line(&diagnosis.headline());
         return Exit::Unhealthy;
     }
@@ -192,13 +202,16 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
             "Cluster {name} serves clients. Skipped: {}.",
             context.options.skip.join(", ")
         ),
-        _ if !context.absent.is_empty() => format!("Cluster {name} serves clients."),
+        _ if !context.absent.is_empty() || diagnosis.failure().is_some() => format!("Cluster {name} serves clients."),
         0 if issued.for_operator || issued.for_applications > 0 => {
             format!("Issued new client certificates. Cluster {name} matches the file and is healthy.")
         }
         0 => format!("Nothing changed: cluster {name} matches the file and is healthy."),
         _ => format!("Cluster {name} is healthy after {} s.", elapsed.as_secs()),
     });
+    for finding in &diagnosis.findings {
+        output.line(&finding.as_further());
+    }
     output.line(&format!(
         "Clients: {}; holdfast put hello world",
         shell_command![".", client_env.display()]

@@ -7,7 +7,7 @@ mod request;
 mod script;
 mod ssh;
 
-pub(crate) use outcome::{Outcome, PROTOCOL, PlanWarning, exit_for};
+pub(crate) use outcome::{Outcome, PROTOCOL, PlanWarning};
 pub(crate) use package::{Format, Package};
 use probe::Machine;
 pub(crate) use probe::Presence;
@@ -278,7 +278,7 @@ impl Remote {
         })?;
         match reply.code {
             0 => Ok(reply.stdout),
-            code => Err(self.error(exit_for(code), &outcome::failure_text(&reply))),
+            code => Err(self.error(Exit::from_code(code), &outcome::failure_text(&reply))),
         }
     }
 

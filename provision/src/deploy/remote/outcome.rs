@@ -66,7 +66,7 @@ impl Outcome {
         let error = failure.and_then(|event| event["error"].as_str());
         Outcome {
             host: host.to_owned(),
-            exit: exit_for(reply.code),
+            exit: Exit::from_code(reply.code),
             error: error.map_or_else(|| failure_text(reply), str::to_owned),
             parts: failure.and_then(|event| ErrorParts::deserialize(event).ok()),
             kind: failure.and_then(|event| event["kind"].as_str().map(str::to_owned)),
@@ -183,13 +183,6 @@ impl Outcome {
             shell_command!["provision", "deploy", "FILE"],
         ))
     }
-}
-
-pub(crate) fn exit_for(code: i32) -> Exit {
-    Exit::ALL
-        .into_iter()
-        .find(|exit| i32::from(exit.code()) == code)
-        .unwrap_or(Exit::Failed)
 }
 
 /// The end of a failed command's error output.

@@ -206,7 +206,7 @@ impl DesiredState {
 /// When a configuration value cannot be represented in one of the file formats.
 pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, RenderError> {
     let dirs = dirs(spec);
-    let units = units(spec);
+    let units = desired_units(spec);
     let unit = |name: &str, content| DesiredFile {
         path: format!("{}/{name}", paths::UNIT_DIR),
         content,
@@ -343,7 +343,7 @@ pub(crate) fn desired_for(config: &str) -> DesiredState {
     desired(&spec, config).expect("rendered")
 }
 
-fn units(spec: &Spec) -> Vec<DesiredUnit> {
+pub(crate) fn desired_units(spec: &Spec) -> Vec<DesiredUnit> {
     let unit = |name, enabled| DesiredUnit { name, enabled };
     let mut units = vec![
         unit(SERVER_UNIT, true),

@@ -21,9 +21,8 @@ mod templates;
 #[cfg(test)]
 pub(crate) use desired::desired_for;
 pub(crate) use desired::{
-    ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, DesiredFile,
-    DesiredState, DesiredUnit, FileRole, METRICS_TIMER, OS_UPDATE_TIMER, PENDING_UNIT, PKI_UNIT, REPAIR_TIMER,
-    REPAIR_UNIT, RenderError, desired,
+    ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, DesiredFile, DesiredState, DesiredUnit,
+    FileRole, PENDING_UNIT, PKI_UNIT, REPAIR_TIMER, RenderError, desired,
 };
 pub(crate) use monitoring::{alert_rules, dashboard};
 pub(crate) use os_update::reboot_unlock_service;

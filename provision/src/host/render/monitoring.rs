@@ -22,6 +22,8 @@ const STATES_WITH_OWN_ALERT: &[&str] = &[
     "backup-failed|no-recent-backup|drill-failed",
     // EtcdCertExpiry, EtcdCertExpiryCritical, EtcdConfigPending
     "certificate-expiring|certificate-expired|changes-pending",
+    // The operator may intend these for good, so they only appear on the dashboard.
+    "notice",
 ];
 
 #[derive(Template)]

@@ -14,7 +14,7 @@ use crate::command::confirm::{confirm, finish_plan_only};
 use crate::command::guard::{self, Confirmation, Consent};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
-use crate::diagnosis::{self, Condition, Member, Situation, State};
+use crate::diagnosis::{Condition, Member, Observer, Scope, Situation, State};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::is_data_disk_unmounted;
@@ -139,7 +139,7 @@ pub(crate) fn run(
         output.line(RESTART_CLIENTS);
     }
 
-    let situation = Situation::of_host(&spec, diagnosis::observe(&spec));
+    let situation = Situation::of_host(&spec, Observer::new(&spec).observe(Scope::Basic));
     Ok(show_result(&situation, rebuilt.as_ref(), output))
 }
 
@@ -221,7 +221,11 @@ impl<'a> HostRecovery<'a> {
         output: &'a Output,
     ) -> Result<HostRecovery<'a>, CommandError> {
         let locks = prepare_host(global, rebuild, arguments.plan, output)?;
-        let situation = Situation::of_host(rebuild.spec, diagnosis::observe_in(rebuild.spec, rebuild.member.dirs()));
+        let observer = Observer {
+            spec: rebuild.spec,
+            dirs: rebuild.member.dirs(),
+        };
+        let situation = Situation::of_host(rebuild.spec, observer.observe(Scope::Basic));
 
         let found = match required_reading(&situation)? {
             Reading::Members => rebuild.read_member()?,
@@ -308,7 +312,11 @@ impl<'a> HostRecovery<'a> {
         }
         output.line(RESTART_CLIENTS_AFTER_ROLLBACK);
 
-        let situation = Situation::of_host(spec, diagnosis::observe_in(spec, rebuild.member.dirs()));
+        let observer = Observer {
+            spec,
+            dirs: rebuild.member.dirs(),
+        };
+        let situation = Situation::of_host(spec, observer.observe(Scope::Basic));
         Ok(show_result(&situation, None, output))
     }
 
@@ -457,13 +465,11 @@ fn show_result(situation: &Situation, rebuilt: Option<&Rebuilt>, output: &Output
     output.result(json!({ "diagnosis": diagnosis.json(), "revision": revision }));
 
     // The recovery is complete only when the other hosts have rejoined.
-    let lacks_members = diagnosis
-        .findings
-        .iter()
-        .any(|finding| finding.state == State::MembersMissing);
-    if lacks_members {
+    if diagnosis.find(State::MembersMissing).is_some() {
         Exit::PartlyDone
+    } else if diagnosis.findings.iter().any(|finding| finding.state.affects_service()) {
+        Exit::Unhealthy
     } else {
-        diagnosis.exit()
+        Exit::Done
     }
 }

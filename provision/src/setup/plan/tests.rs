@@ -7,10 +7,9 @@ use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
 use crate::command::Failure;
 use crate::host::facts::Facts;
 use crate::host::fake::FakeHost;
+use crate::host::render::desired::CHECK_TIMER;
 use crate::host::render::desired::PENDING_PATH;
-use crate::host::render::{
-    ARCHIVE_UNIT, BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for,
-};
+use crate::host::render::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for};
 use crate::host::{Entry, FileAttributes, Host, Target};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::{ApplyError, execute};

@@ -16,7 +16,6 @@ use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::host::arguments::GlobalArguments;
-use crate::host::os_update::kernel_fallback;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::systemd::has_replaced_executable;
 use crate::output::{sanitize, wrap_text};
@@ -101,7 +100,6 @@ fn state(global: &GlobalArguments, is_first_boot: bool) -> Vec<String> {
     } else if !Path::new(paths::MOTD_FILE).exists() {
         lines.push("This host is being set up.".to_owned());
     }
-    lines.extend(kernel_fallback::problem().map(|problem| format!("Warning: {problem}")));
     let entries = fs::read_dir(MESSAGE_DIR).into_iter().flatten().flatten();
     let mut files: Vec<_> = entries.map(|entry| entry.path()).collect();
     files.retain(|path| {

@@ -7,8 +7,8 @@ use clap::Args;
 use serde_json::json;
 
 use crate::command::CommandError;
-use crate::config::{ByteSize, Cluster, Spec};
-use crate::diagnosis::{self, Observation, Situation};
+use crate::config::{ByteSize, Cluster};
+use crate::diagnosis::{Finding, Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{ConfigUnreadable, WhenMissing, configuration};
@@ -16,6 +16,7 @@ use crate::host::unit_state;
 use crate::output::{Output, sanitize};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::first_boot_state;
+use crate::status::render::HostStatus;
 
 /// A command and its purpose.
 type Hint = (&'static str, &'static str);
@@ -40,11 +41,13 @@ const PLAN: Hint = ("provision plan", "check the configuration after you have co
 const BECOME_ROOT: Hint = ("sudo -i", "log in as root");
 
 #[derive(Debug, PartialEq)]
-struct Greeting {
-    state: String,
+pub(in crate::status) struct Greeting {
+    pub(in crate::status) state: String,
     /// The revision and the size of a healthy member's database.
     usage: Option<String>,
-    hints: Vec<(String, String)>,
+    pub(in crate::status) hints: Vec<(String, String)>,
+    /// The causes of the further findings.
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -56,7 +59,9 @@ pub(crate) struct GreetArguments {
 
 /// Succeeds in every state of the member; `provision status` has exit codes for scripts.
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
-    let Greeting { state, usage, hints } = find(global);
+    let Greeting {
+        state, usage, hints, ..
+    } = find(global);
     let state = match usage {
         Some(usage) => format!("{state}, {usage}."),
         None => state,
@@ -73,10 +78,20 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
 
 /// The member's state for the screen, and the first command to run unless the member is healthy.
 pub(super) fn summary(global: &GlobalArguments) -> Vec<String> {
-    let Greeting { state, usage, hints } = find(global);
+    let Greeting {
+        state,
+        usage,
+        hints,
+        warnings,
+    } = find(global);
     let next = hints.first().filter(|_| usage.is_none());
-    let next = next.map(|(command, _)| format!("Log in with SSH, and run: {command}"));
-    [format!("{:<10} {state}", "State")].into_iter().chain(next).collect()
+    let next = next.map(|(command, purpose)| format!("Log in with SSH, and run: {command}  # {purpose}"));
+    let warnings = warnings.iter().map(|warning| format!("{:<10} {warning}", "Warning"));
+    [format!("{:<10} {state}", "State")]
+        .into_iter()
+        .chain(warnings)
+        .chain(next)
+        .collect()
 }
 
 fn find(global: &GlobalArguments) -> Greeting {
@@ -88,11 +103,11 @@ fn find(global: &GlobalArguments) -> Greeting {
         }
         Ok(configuration) => {
             let spec = &configuration.spec;
-            let observation = diagnosis::observe(spec);
+            let observation = Observer::new(spec).observe(Scope::Basic);
             if is_first_boot && observation.member.is_none() {
                 return greeting("this host is not a member yet.", &[FIRST_BOOT_LOG, STATUS, FIRST_BOOT]);
             }
-            diagnosed(spec, observation)
+            diagnosed(&HostStatus::new(spec, observation))
         }
         Err(error) => without_configuration(&error, is_first_boot),
     }
@@ -102,6 +117,7 @@ fn greeting(state: impl Into<String>, hints: &'static [Hint]) -> Greeting {
     Greeting {
         state: state.into(),
         usage: None,
+        warnings: Vec::new(),
         hints: hints
             .iter()
             .map(|&(command, purpose)| (command.to_owned(), purpose.to_owned()))
@@ -109,35 +125,40 @@ fn greeting(state: impl Into<String>, hints: &'static [Hint]) -> Greeting {
     }
 }
 
-fn diagnosed(spec: &Spec, observation: Observation) -> Greeting {
-    let member = observation.member.clone().unwrap_or_default();
-    let diagnosis = Situation::of_host(spec, observation).diagnose();
-    if let Some(failure) = diagnosis.failure() {
-        let mut greeting = greeting(format!("{}.", failure.summary), &[STATUS, LOG]);
-        let command = failure.command.to_string();
+/// It names only the causes: a screen has little space, and anybody may look at it.
+pub(in crate::status) fn diagnosed(status: &HostStatus) -> Greeting {
+    if let Some(failure) = status.diagnosis.failure() {
+        let mut greeting = greeting(format!("{}.", failure.short_cause()), &[STATUS, LOG]);
+        let command = failure.remedy.command.to_string();
         greeting.hints.retain(|(other, _)| *other != command);
         greeting.hints.insert(
             0,
             (
                 command,
-                failure.when.clone().unwrap_or_else(|| "the next step".to_owned()),
+                failure.remedy.when().unwrap_or_else(|| "the next step".to_owned()),
             ),
         );
         return greeting;
     }
 
+    let observation = status.observation();
+    let member = observation.member.clone().unwrap_or_default();
     let role = if member.is_leader { "leader" } else { "follower" };
+    let [size, quota] =
+        [member.database_bytes, observation.settings.quota_bytes].map(|bytes| ByteSize::from_bytes(bytes).rounded());
     let mut greeting = greeting(format!("the member is running ({role})"), &[STATUS, KEYS, LOG]);
-    let size = ByteSize::from_bytes(member.database_bytes).rounded();
     greeting.usage = Some(format!(
-        "revision {}, {size} of {} used",
-        member.revision.unwrap_or(0),
-        spec.quota.rounded()
+        "revision {}, {size} of {quota} used",
+        member.revision.unwrap_or(0)
     ));
-    let warnings = diagnosis.findings.into_iter();
-    greeting
-        .hints
-        .extend(warnings.map(|warning| (warning.command.to_string(), warning.summary)));
+
+    let warnings = &status.diagnosis.findings;
+    greeting.warnings = warnings.iter().map(Finding::short_cause).collect();
+    greeting.hints.extend(
+        warnings
+            .iter()
+            .map(|warning| (warning.remedy.command.to_string(), warning.short_cause())),
+    );
     greeting
 }
 
@@ -165,49 +186,5 @@ fn unconfigured(is_first_boot: bool) -> Greeting {
         greeting(state, &[SETTINGS, FIRST_BOOT, FIRST_BOOT_LOG])
     } else {
         greeting(state, &[SETTINGS, BOOTSTRAP])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use holdfast_tests::fixture::{PRODUCTION, block_on};
-    use holdfast_tests::member::Product;
-
-    use super::*;
-    use crate::client::WriteRefusal;
-    use crate::client::test_server::spec_of;
-    use crate::clock;
-    use crate::diagnosis::Condition;
-
-    #[test]
-    fn greeting_follows_the_state_of_the_member() {
-        let fixture = PRODUCTION.single_member("the expected greeting is that of a leader");
-        let server = block_on(fixture.start(Product::Holdfast));
-        let spec = spec_of(&server);
-        let healthy = clock::wait_for(Duration::from_secs(60), || {
-            Some(diagnosis::observe(&spec)).filter(|seen| seen.member.is_some())
-        })
-        .expect("a leader");
-        let running = diagnosed(&spec, healthy.clone());
-        assert_eq!(running.state, "the member is running (leader)");
-        assert!(
-            running.usage.as_deref().unwrap_or_default().starts_with("revision 1, "),
-            "{running:?}"
-        );
-
-        let first_command = |observation| diagnosed(&spec, observation).hints.remove(0).0;
-        let full = Observation {
-            refusals: vec![WriteRefusal::NoSpace],
-            ..healthy.clone()
-        };
-        assert_eq!(first_command(full), "provision defrag --recover-space");
-        let stopped = Observation {
-            condition: Condition::Stopped,
-            member: None,
-            ..healthy
-        };
-        assert_eq!(first_command(stopped), "provision recover");
     }
 }

@@ -4,14 +4,15 @@ use clap::Args;
 use serde_json::json;
 
 use crate::client::contact::contact_any;
-use crate::client::{Alarm, MemberHealth, MemberView, PeerMember, no_space_advice};
-use crate::command::CommandError;
-use crate::config::{HttpUrl, quorum};
-use crate::diagnosis::{self, Diagnosis, Situation, State};
+use crate::client::{MemberHealth, OUT_OF_SPACE, PeerMember};
+use crate::command::{CommandError, ErrorKind};
+use crate::config::{ClusterId, HttpUrl, quorum};
+use crate::diagnosis::{Diagnosis, Observer, Scope, State};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::spec_and_record;
 use crate::output::{Output, StepLine, StepStatus};
+use crate::status::render::HostStatus;
 
 #[derive(Debug, Args)]
 pub(crate) struct MembersArguments {
@@ -26,65 +27,92 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let (spec, record) = spec_and_record(global)?;
-    // With --peer, this host need not belong to the cluster.
-    let diagnosis = arguments
-        .peer
-        .is_none()
-        .then(|| Situation::of_host(&spec, diagnosis::observe(&spec)).diagnose());
-    let failure = diagnosis.as_ref().and_then(Diagnosis::failure);
-    if let Some(failure) = failure {
-        output.line(&format!(
-            "Needs attention: {}.\n{}\n",
-            failure.summary,
-            failure.next_line()
-        ));
+
+    // With --peer, this host need not belong to the cluster, so it has no diagnosis.
+    if let Some(peer) = &arguments.peer {
+        let view = contact_any(&spec, record.as_ref(), Some(peer))?.view;
+        let members: Vec<_> = view
+            .members
+            .iter()
+            .map(|member| (&member.listed, member.health()))
+            .collect();
+        return Ok(show_all(view.cluster_id, &members, None, output));
     }
 
-    let view = contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?.view;
-    for member in &view.members {
-        show(&member.listed, &member.health(), output);
-    }
-    let voters: Vec<MemberHealth> = view
-        .members
+    let status = HostStatus::new(&spec, Observer::new(&spec).observe(Scope::Basic));
+    let (probes, diagnosis) = (status.probes(), &status.diagnosis);
+    let members: Vec<_> = probes
         .iter()
-        .filter(|member| !member.listed.is_learner)
-        .map(MemberView::health)
+        .filter_map(|(_, probe)| Some((probe.listed.as_ref()?, probe.health())))
+        .collect();
+    if members.is_empty() {
+        let unlisted = || {
+            CommandError::new(
+                ErrorKind::Unhealthy,
+                "no member lists the cluster's members to this host",
+            )
+        };
+        return Err(diagnosis
+            .failure()
+            .map_or_else(unlisted, |failure| failure.error(ErrorKind::Unhealthy)));
+    }
+    if diagnosis.failure().is_some() {
+        output.line(&format!("{}\n", diagnosis.headline()));
+    }
+
+    let observation = status.observation();
+    let own = observation.member.as_ref().map(|member| member.cluster_id);
+    let cluster = own
+        .or(observation.peers.iter().find_map(|peer| peer.cluster))
+        .or(observation.cluster);
+    Ok(show_all(cluster.unwrap_or_default(), &members, Some(diagnosis), output))
+}
+
+fn show_all(
+    cluster: ClusterId,
+    members: &[(&PeerMember, MemberHealth)],
+    diagnosis: Option<&Diagnosis>,
+    output: &Output,
+) -> Exit {
+    for (member, health) in members {
+        show(member, health, output);
+    }
+
+    let voters: Vec<MemberHealth> = members
+        .iter()
+        .filter(|(member, _)| !member.is_learner)
+        .map(|(_, health)| health.clone())
         .collect();
     let healthy = voters.iter().filter(|it| **it == MemberHealth::Healthy).count();
     let serving = voters.iter().filter(|it| it.is_serving()).count();
     let needed = quorum(voters.len());
     let is_out_of_space = voters.contains(&MemberHealth::OutOfSpace);
     output.result(json!({
-        "cluster_id": view.cluster_id.to_string(),
+        "cluster_id": cluster.to_string(),
         "voters": voters.len(),
         "healthy_voters": healthy,
         "serving_voters": serving,
         "out_of_space": is_out_of_space,
         "quorum": needed,
-    "diagnosis": diagnosis.as_ref().map(Diagnosis::json),
+        "diagnosis": diagnosis.map(Diagnosis::json),
     }));
     let word = if is_out_of_space { "answer" } else { "are healthy" };
     output.line(&format!(
-        "Cluster {}: {serving} of {} voting members {word}, {needed} are needed; {} more may fail.",
-        view.cluster_id,
+        "Cluster {cluster}: {serving} of {} voting members {word}, {needed} are needed; {} more may fail.",
         voters.len(),
         serving.saturating_sub(needed)
     ));
-    if is_out_of_space {
-        output.line(&format!(
-            "The NOSPACE alarm is raised for {}: the cluster rejects writes. To recover, {}",
-            view.raised_for(Alarm::NoSpace).join(" and "),
-            no_space_advice(&view)
-        ));
+    if is_out_of_space && diagnosis.is_none() {
+        output.line(&format!("The NOSPACE alarm is raised: {OUT_OF_SPACE}"));
     }
 
     // The exit code is about the voters, of which this host need not be one.
-    let is_split = failure.is_some_and(|failure| failure.state == State::TwoClusters);
-    Ok(if healthy == voters.len() && !is_split {
+    let is_split = diagnosis.is_some_and(|diagnosis| diagnosis.find(State::TwoClusters).is_some());
+    if healthy == voters.len() && !is_split {
         Exit::Done
     } else {
         Exit::Unhealthy
-    })
+    }
 }
 
 fn show(member: &PeerMember, health: &MemberHealth, output: &Output) {

@@ -5,18 +5,16 @@ use std::path::Path;
 use clap::Args;
 use serde_json::json;
 
-use crate::client::{Alarm, MemberAddress, MemberClient, MemberError};
 use crate::command::CommandError;
-use crate::config::{AbsolutePath, Spec};
+use crate::config::AbsolutePath;
+use crate::diagnosis::{Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, configuration, prepare};
-use crate::host::{Ownership, replace_file, server_damage};
+use crate::host::prepare::{WhenMissing, configuration};
+use crate::host::{Ownership, replace_file};
 use crate::output::Output;
-use crate::setup::plan::Goal;
-use crate::setup::planning;
-use crate::setup::repair::LastRepair;
-use crate::status::metrics::{CollectedMetrics, Drift, MetricSources, ObservedState, collect};
+use crate::status::metrics::{CollectedMetrics, MetricSources, ObservedState, collect};
+use crate::status::render::HostStatus;
 use crate::{checks, clock, paths};
 
 #[derive(Debug, Args)]
@@ -38,7 +36,14 @@ pub(crate) fn run(
         preflight: Path::new(paths::PREFLIGHT_DIR),
         now: clock::unix_seconds(),
     };
-    let collected = collect(&sources, &observe(global, &spec));
+    let status = HostStatus::new(&spec, Observer::new(&spec).observe(Scope::Host(global)));
+    let observed = ObservedState {
+        observation: status.observation().clone(),
+        findings: status.diagnosis.findings,
+        clock: checks::clock_sync(),
+        clock_offset: checks::clock_offset(),
+    };
+    let collected = collect(&sources, &observed);
     for problem in &collected.errors {
         output.progress(&format!("{} unknown: {}", problem.part, problem.why));
     }
@@ -53,35 +58,6 @@ pub(crate) fn run(
         _ => output.raw(&collected.text),
     }
     Ok(Exit::Done)
-}
-
-/// Queries the host, the member and the time service.
-fn observe(global: &GlobalArguments, spec: &Spec) -> ObservedState {
-    ObservedState {
-        drift: drift(global),
-        alarms: alarms(spec).map_err(CommandError::from),
-        conditions: MemberClient::connect(&MemberAddress::local(spec))
-            .and_then(|mut it| it.conditions())
-            .unwrap_or_default(),
-        can_renew: crate::pki::check_signer(spec).map(|checked| checked.is_ok()),
-        is_damaged: server_damage().is_some(),
-        last_repair: LastRepair::read().ok().flatten(),
-        clock: checks::clock_sync(),
-        clock_offset: checks::clock_offset(),
-    }
-}
-
-fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
-    let prepared = prepare(&global.edited(), WhenMissing::Refuse)?;
-    let plan = planning::make(&prepared, Goal::Configured, false);
-    Ok(Drift {
-        files: plan.conflicts.len(),
-        pending: plan.step_count(),
-    })
-}
-
-fn alarms(spec: &Spec) -> Result<Vec<Alarm>, MemberError> {
-    MemberClient::connect(&MemberAddress::local(spec))?.alarms()
 }
 
 /// Atomically replaces node exporter's file, readable by all users.

@@ -1,23 +1,27 @@
 //! `provision status`: one sentence, one command, and the state of configuration, units, member and backups.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
 
-use super::status_rows::{self, QUERY_TIMEOUT, Rows, next_elapse, wanted_units};
-use crate::client::contact::other_peer_urls;
 use crate::clock;
-use crate::command::{CommandError, Hint, shell_command};
-use crate::config::TimeSpan;
-use crate::diagnosis::{self, Finding, Situation, State};
+use crate::command::CommandError;
+use crate::config::{Spec, TimeSpan};
+use crate::deploy::commands::all_hosts::{relay_events, show_heading};
+use crate::deploy::commands::status::{ClusterStatus, collect};
+use crate::diagnosis::{Observer, Scope};
 use crate::exit_code::Exit;
-use crate::host::HostError;
 use crate::host::arguments::{ClusterArgument, GlobalArguments};
-use crate::host::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
-use crate::output::Output;
-use crate::setup::{drop_ins, store, unit_overrides};
-use crate::status::live::{self, ClusterQuery};
+use crate::host::prepare::spec_and_record;
+use crate::output::{Output, StepEvent};
+use crate::status::render::{HostStatus, cluster};
+
+/// How long a host may take to report. Its slowest request, the listing of the archive, gives up after a minute.
+const HOST_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often `--watch` repeats the slow parts of the report.
+const FULL_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArguments {
@@ -49,100 +53,86 @@ pub(crate) fn run(
         return super::status_unit::run(global);
     }
     if let Some(file) = &arguments.all_hosts.cluster {
-        return super::status_cluster::run(file, arguments.all, output);
+        return show_cluster(file, arguments, output);
+    }
+    let (spec, _) = spec_and_record(global)?;
+    if arguments.watch {
+        return Ok(watch(global, spec, arguments, output));
     }
 
-    // A server may also run on a host without systemd, such as a container.
-    let prepared = match prepare(global, WhenMissing::Refuse) {
-        Err(error) if matches!(error.downcast_ref(), Some(HostError::NoSystemd)) => None,
-        prepared => Some(prepared?),
-    };
-    match prepared {
-        Some(prepared) if arguments.watch => watch(&prepared, arguments, output),
-        None if arguments.watch => {
-            let text = "status --watch also shows units, but systemd is not running on this host";
-            Err(CommandError::usage(text).hint(Hint::run(
-                "without --watch, it shows the rest",
-                shell_command!["provision", "status"],
-            )))
-        }
-        prepared => show(global, prepared.as_ref(), output),
+    let status = HostStatus::new(&spec, Observer::new(&spec).observe(Scope::Bucket(global)));
+    output.line(&format!("{}\n", status.diagnosis.headline()));
+    for row in status.rows() {
+        output.log(row.status, &row.phase, &row.detail, row.facts);
     }
+    if let Some(further) = status.diagnosis.further() {
+        output.line(&format!("\n{further}"));
+    }
+    output.result(json!(status.result()));
+    Ok(status.diagnosis.exit())
 }
 
-/// Prints the diagnosis, and then the rows.
-fn show(global: &GlobalArguments, prepared: Option<&PreparedTarget>, output: &Output) -> Result<Exit, CommandError> {
-    let (spec, record) = spec_and_record(global)?;
-    let mut observation = diagnosis::observe(&spec);
-    // The greeting cannot wait for the bucket, so the observation does not ask it. A failure has its own row.
-    let is_reinstalled = |prepared| store::backup_of_lost_host(prepared, output).is_ok_and(|time| time.is_some());
-    observation.has_served |= prepared.is_some_and(is_reinstalled);
-
-    let mut rows = Rows::default();
-    let verdicts = status_rows::gather(global, &spec, record.as_ref(), prepared, &mut rows)?;
-
-    let mut situation = Situation::of_host(&spec, observation.clone());
-    situation.symptoms.clone_from(&rows.symptoms);
-    // The rows come from later requests, and include a read through the member.
-    let has_failed_row = !(verdicts.healthy && verdicts.cluster_healthy && verdicts.conditions_healthy);
-    if has_failed_row && situation.diagnose().failure().is_none() {
-        let log = shell_command!["journalctl", "-u", "holdfast"];
-        situation
-            .symptoms
-            .push(Finding::new(State::Degraded, "the member is not healthy", log));
-    }
+fn show_cluster(file: &Path, arguments: &StatusArguments, output: &Output) -> Result<Exit, CommandError> {
+    let ClusterStatus {
+        replies,
+        situation,
+        deployed,
+    } = collect(file, HOST_TIMEOUT, output)?;
     let diagnosis = situation.diagnose();
-
-    output.line(&format!("{}\n", diagnosis.headline()));
-    rows.print(output);
-    if let Some(prepared) = prepared {
-        drop_ins::show_ineffective(prepared, output);
-        unit_overrides::warn(prepared, output);
+    if output.is_json() {
+        let hosts = relay_events(replies, output);
+        output.result(json!({ "hosts": hosts, "diagnosis": diagnosis.json() }));
+        return Ok(diagnosis.exit());
     }
 
-    let mut result = json!(verdicts);
-    result["diagnosis"] = diagnosis.json();
-    result["observation"] = json!(observation);
-    output.result(result);
-    Ok(match diagnosis.exit() {
-        Exit::ChangesPending if verdicts.plan_exit != Exit::Done => verdicts.plan_exit,
-        exit => exit,
-    })
+    output.line(&cluster::render(&situation, &diagnosis));
+    if let Some(deployed) = deployed {
+        output.line(&format!("\n{deployed}"));
+    }
+    if arguments.all {
+        for (name, reply) in &replies {
+            show_heading(name, output);
+            let lines = reply.iter().flat_map(|reply| reply.stdout.lines());
+            for row in lines.flat_map(serde_json::from_str::<StepEvent>) {
+                output.log(row.status, &row.phase, &row.detail, json!({}));
+            }
+        }
+    }
+    Ok(diagnosis.exit())
 }
 
 /// Refreshes the status, `--times` times if that is given. The last state determines the exit code.
-fn watch(prepared: &PreparedTarget, arguments: &StatusArguments, output: &Output) -> Result<Exit, CommandError> {
-    let spec = &prepared.configuration.spec;
-    let is_drawn = output.is_interactive();
-    let every = arguments.every.as_duration();
-    let peers = other_peer_urls(spec, prepared.record());
-    let query = ClusterQuery {
-        spec,
-        peers: &peers,
-        // The timeout is half of the refresh interval, because a refresh has two rounds of queries: one for the list of
-        // members, then one to each member.
-        timeout: (every / 2).clamp(Duration::from_secs(1), QUERY_TIMEOUT),
-    };
+fn watch(global: &GlobalArguments, mut spec: Spec, arguments: &StatusArguments, output: &Output) -> Exit {
+    let mut last_full = None;
     let mut refreshes = 0;
     loop {
+        // A reload may have changed the settings.
         let start_time = clock::now();
-        let snapshot = live::gather(query, &prepared.host, &wanted_units(spec), next_elapse)?;
-        refreshes += 1;
-        output.event(live::render_json(&snapshot));
-        if is_drawn {
-            let lines = live::render_table(&snapshot, &|code, text| output.paint(code, text));
-            output.redraw(&lines);
+        spec = spec_and_record(global).map_or(spec, |(current, _)| current);
+
+        last_full.take_if(|(time, _)| start_time.duration_since(*time) > FULL_REFRESH_INTERVAL);
+        let scope = if last_full.is_some() {
+            Scope::Basic
         } else {
-            output.line(&live::render_line(&snapshot));
+            Scope::Bucket(global)
+        };
+        let mut observation = Observer::new(&spec).observe(scope);
+        let (_, extended) = last_full.get_or_insert_with(|| (clock::now(), observation.extended.clone()));
+        observation.extended.clone_from(extended);
+
+        let status = HostStatus::new(&spec, observation);
+        output.event(status.watch_json());
+        if output.is_interactive() {
+            output.redraw(&status.watch_screen(&|code, text| output.paint(code, text)));
+        } else {
+            output.line(&status.watch_line());
         }
+
         // The loop also ends when the reader has closed the output pipe.
+        refreshes += 1;
         if arguments.times.is_some_and(|times| refreshes >= times) || output.has_write_error() {
-            return Ok(if snapshot.is_healthy() {
-                Exit::Done
-            } else {
-                Exit::Unhealthy
-            });
+            return status.watch_exit();
         }
-        std::thread::sleep(every.saturating_sub(start_time.elapsed()));
+        std::thread::sleep(arguments.every.as_duration().saturating_sub(start_time.elapsed()));
     }
 }

@@ -1,18 +1,19 @@
 //! Collects the metrics from recorded files and from the present state of the host.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use proto::holdfastpb::ConditionsResponse;
-
-use super::certificates::first_to_expire;
 use super::exposition::MetricsPage;
 use crate::checks::{self, ClockSync};
 use crate::client::Alarm;
 use crate::command::CommandError;
 use crate::config::Spec;
+use crate::diagnosis::observation::Conditions;
+use crate::diagnosis::{Finding, Observation};
+use crate::exit_code::Exit;
 use crate::host::maintenance;
 use crate::host::maintenance::RunHistory;
-use crate::setup::repair::LastRepair;
+use crate::pki::expiry::first_to_expire;
 use crate::{backup, paths};
 
 /// The inputs from which the metrics are collected.
@@ -27,31 +28,14 @@ pub(crate) struct MetricSources<'a> {
     pub(crate) now: u64,
 }
 
-/// State that is queried from the running host instead of being read from recorded files. An error gives the reason why
-/// a query failed.
+/// The present state of the host, as opposed to the recorded runs of its jobs.
 #[derive(Debug)]
 pub(crate) struct ObservedState {
-    pub(crate) drift: Result<Drift, CommandError>,
-    pub(crate) alarms: Result<Vec<Alarm>, CommandError>,
-    /// Empty if the member does not respond, which `alarms` reports.
-    pub(crate) conditions: ConditionsResponse,
-    /// Whether damage has stopped the server.
-    pub(crate) is_damaged: bool,
-    /// Whether the signing host would renew; `None` if this host needs no other.
-    pub(crate) can_renew: Option<bool>,
-    pub(crate) last_repair: Option<LastRepair>,
+    pub(crate) observation: Observation,
+    pub(crate) findings: Vec<Finding>,
     pub(crate) clock: ClockSync,
     /// How many seconds the clock is ahead, if known.
     pub(crate) clock_offset: Option<f64>,
-}
-
-/// Differences between the host and its configuration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Drift {
-    /// The number of files that were edited by hand or conflict with the configuration.
-    pub(crate) files: usize,
-    /// The number of steps that `provision apply` would execute.
-    pub(crate) pending: usize,
 }
 
 /// The metrics, and the parts that could not be collected.
@@ -76,19 +60,23 @@ pub(crate) struct CollectorError {
 pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> CollectedMetrics {
     let mut page = MetricsPage::default();
     let mut errors = certificates(sources, &mut page);
-    if let Some(can_renew) = observed.can_renew {
-        page.set("holdfast_cert_renewable", flag(can_renew));
+    let observation = &observed.observation;
+    if let Some(signer) = &observation.extended.signer {
+        page.set("holdfast_cert_renewable", flag(signer.is_ok()));
     }
-    repair(observed, sources.now, &mut page);
-    prefixes(&observed.conditions, &mut page);
+    findings(&observed.findings, &mut page);
+    repair(observation, &mut page);
+    if let Some(response) = observation.response() {
+        prefixes(&response.conditions, &mut page);
+    }
     let parts = [
         ("backup", backups(sources, &mut page)),
         ("archive", archive(sources, &mut page)),
         ("defrag", defrag(sources, &mut page)),
         ("drill", drill(sources, &mut page)),
-        ("config", config(observed, &mut page)),
+        ("config", config(observation, &mut page)),
         ("check", checks(sources, &mut page)),
-        ("alarms", alarms(observed, &mut page)),
+        ("alarms", alarms(observation, &mut page)),
         ("disk", disk(sources, &mut page)),
         ("clock", clock(observed, &mut page)),
     ];
@@ -108,6 +96,35 @@ pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> 
             .with_label("holdfast_cluster", sources.spec.token.as_str())
             .into_text(),
         errors,
+    }
+}
+
+fn findings(findings: &[Finding], page: &mut MetricsPage) {
+    // Node exporter rejects a file in which two samples have the same labels.
+    let labels_of = |finding: &Finding| {
+        let severity = if finding.exit == Exit::Unhealthy {
+            "critical"
+        } else {
+            "warning"
+        };
+
+        // An alert shows the command alone, so one that needs an explanation is left to `status`.
+        let remedy = &finding.remedy;
+        let command = if remedy.when().is_some() {
+            "provision status".to_owned()
+        } else {
+            remedy.command.to_string()
+        };
+        (finding.state.name(), severity, finding.hosts.join(","), command)
+    };
+    for (state, severity, host, command) in findings.iter().map(labels_of).collect::<BTreeSet<_>>() {
+        let labels = [
+            ("state", &*state),
+            ("severity", severity),
+            ("host", &host),
+            ("command", &command),
+        ];
+        page.set_labelled("holdfast_finding", &labels, 1.0);
     }
 }
 
@@ -217,7 +234,12 @@ fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Co
 }
 
 fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
-    let last = backup::last_drill(&relocate(sources.maintenance, paths::DRILL_VERDICT))?;
+    // The last run of a drill that was disabled since would only grow older.
+    let last = if sources.spec.drill.enabled {
+        backup::last_drill(&relocate(sources.maintenance, paths::DRILL_VERDICT))?
+    } else {
+        None
+    };
     let found = match &last {
         None => "unknown",
         Some(drill) if drill.passed => "passed",
@@ -233,10 +255,15 @@ fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Comm
     Ok(())
 }
 
-fn config(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), CommandError> {
-    let drift = observed.drift.clone()?;
-    page.set("holdfast_config_drifted_files", drift.files as f64);
-    page.set("holdfast_config_pending_steps", drift.pending as f64);
+fn config(observation: &Observation, page: &mut MetricsPage) -> Result<(), CommandError> {
+    let drift = observation
+        .extended
+        .drift
+        .clone()
+        .ok_or_else(|| CommandError::failed("systemd is not running"))?;
+    let drift = drift.map_err(|invalid| CommandError::failed(invalid.error))?;
+    page.set("holdfast_config_drifted_files", drift.conflicts as f64);
+    page.set("holdfast_config_pending_steps", drift.steps as f64);
     Ok(())
 }
 
@@ -252,8 +279,11 @@ fn checks(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Com
     Ok(())
 }
 
-fn alarms(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), CommandError> {
-    let raised = observed.alarms.as_ref().map_err(CommandError::clone)?;
+fn alarms(observation: &Observation, page: &mut MetricsPage) -> Result<(), CommandError> {
+    let response = observation
+        .response()
+        .ok_or_else(|| CommandError::failed("the member does not respond"))?;
+    let raised = response.status.alarms();
     for (alarm, name) in [(Alarm::NoSpace, "NOSPACE"), (Alarm::Corrupt, "CORRUPT")] {
         let is_raised = raised.contains(&alarm);
         page.set_labelled("holdfast_alarm_active", &[("alarm", name)], flag(is_raised));
@@ -261,20 +291,20 @@ fn alarms(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), Comman
     Ok(())
 }
 
-fn repair(observed: &ObservedState, now: u64, page: &mut MetricsPage) {
-    let last = observed.last_repair.as_ref();
-    let is_damaged = observed.is_damaged || last.is_some_and(|last| last.is_in_progress(now));
-    page.set("holdfast_member_damaged", flag(is_damaged));
-    if let Some(finished) = last.and_then(|last| last.finished) {
+fn repair(observation: &Observation, page: &mut MetricsPage) {
+    page.set(
+        "holdfast_member_damaged",
+        flag(observation.damage_to_repair().is_some()),
+    );
+    if let Some(finished) = observation.last_repair.as_ref().and_then(|last| last.finished) {
         page.set_integer("holdfast_repair_last_success_seconds", finished);
     }
 }
 
-fn prefixes(conditions: &ConditionsResponse, page: &mut MetricsPage) {
+fn prefixes(conditions: &Conditions, page: &mut MetricsPage) {
     for filling in &conditions.filling {
-        let prefix = filling.prefix.escape_ascii().to_string();
         let labels = [
-            ("prefix", &*prefix),
+            ("prefix", &*filling.prefix),
             ("cause", if filling.is_history { "history" } else { "keys" }),
         ];
         page.set_labelled(
@@ -282,15 +312,14 @@ fn prefixes(conditions: &ConditionsResponse, page: &mut MetricsPage) {
             &labels,
             filling.bytes_per_hour as f64,
         );
-        if filling.seconds_left >= 0 {
-            let seconds = filling.seconds_left.max(i64::from(!filling.is_refused));
+        if let Some(seconds) = filling.seconds_left {
+            let seconds = seconds.max(u64::from(!filling.is_refused));
             page.set_labelled("holdfast_filling_prefix_seconds_left", &labels, seconds as f64);
         }
     }
     for usage in &conditions.budgets {
-        let prefix = usage.prefix.escape_ascii().to_string();
-        let ratio = usage.bytes as f64 / usage.budget.max(1) as f64;
-        page.set_labelled("holdfast_budget_used_ratio", &[("prefix", &prefix)], ratio);
+        let ratio = usage.bytes as f64 / usage.limit.max(1) as f64;
+        page.set_labelled("holdfast_budget_used_ratio", &[("prefix", &usage.prefix)], ratio);
     }
 }
 
@@ -330,26 +359,16 @@ fn flag(is: bool) -> f64 {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use proto::holdfastpb::{BudgetUsage, FillingPrefix};
-
+mod tests {
     use super::*;
     use crate::config;
     use crate::config::MemberId;
-    use crate::exit_code::Exit;
+    use crate::diagnosis::Situation;
+    use crate::diagnosis::observation::{Budget, Drift, FillingPrefix};
+    use crate::diagnosis::tests::{healthy_host, response_of};
+    use crate::pki::expiry::tests::certificate;
+    use crate::setup::repair::LastRepair;
     use crate::status::metrics::METRICS;
-
-    /// A PEM certificate that is valid from 2020 until the first of January of `year`.
-    pub(crate) fn certificate(year: i32, is_authority: bool) -> String {
-        let mut params = rcgen::CertificateParams::new(vec!["n1".to_owned()]).expect("a name");
-        params.not_before = rcgen::date_time_ymd(2020, 1, 1);
-        params.not_after = rcgen::date_time_ymd(year, 1, 1);
-        if is_authority {
-            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        }
-        let key = rcgen::KeyPair::generate().expect("a key");
-        params.self_signed(&key).expect("a certificate").pem()
-    }
 
     /// The path of a file in the only backup.
     fn backup(name: &str) -> String {
@@ -383,12 +402,8 @@ pub(super) mod tests {
                 dir,
                 spec,
                 observed: ObservedState {
-                    conditions: ConditionsResponse::default(),
-                    is_damaged: false,
-                    can_renew: None,
-                    last_repair: None,
-                    drift: Ok(Drift { files: 0, pending: 0 }),
-                    alarms: Ok(Vec::new()),
+                    observation: healthy_host(),
+                    findings: Vec::new(),
                     clock: ClockSync::Synchronised,
                     clock_offset: Some(-0.25),
                 },
@@ -459,27 +474,35 @@ pub(super) mod tests {
     #[test]
     fn all_metrics_are_exported() {
         let mut fixture = Fixture::full();
-        fixture.observed.can_renew = Some(true);
-        fixture.observed.drift = Ok(Drift { files: 1, pending: 3 });
-        fixture.observed.alarms = Ok(vec![Alarm::NoSpace]);
-        fixture.observed.last_repair = Some(LastRepair {
+        let observation = &mut fixture.observed.observation;
+        observation.extended.signer = Some(Ok(()));
+        observation.extended.drift = Some(Ok(Drift {
+            conflicts: 1,
+            steps: 3,
+            ..Drift::default()
+        }));
+        response_of(observation).status.errors.push("alarm:NOSPACE".to_owned());
+        observation.last_repair = Some(LastRepair {
             has_removed: true,
             damage: String::new(),
             member_id: MemberId(1),
             started: 5,
             finished: Some(7),
         });
-        fixture.observed.conditions.filling.push(FillingPrefix {
+        response_of(observation).conditions.filling.push(FillingPrefix {
             prefix: "/a/".into(),
             is_refused: true,
+            seconds_left: Some(0),
             ..FillingPrefix::default()
         });
-        fixture.observed.conditions.budgets.push(BudgetUsage {
+        response_of(observation).conditions.budgets.push(Budget {
             prefix: "/b/".into(),
             bytes: 1,
-            budget: 4,
-            is_full: None,
+            limit: 4,
         });
+        fixture.observed.findings = Situation::of_host(&fixture.spec, observation.clone())
+            .diagnose()
+            .findings;
         fixture.spec.backup.archive.enabled = true;
         let collected = fixture.collect();
         assert_eq!(collected.errors, []);
@@ -554,8 +577,10 @@ pub(super) mod tests {
     fn disabled_features_export_no_metrics() {
         let mut fixture = Fixture::full();
         fixture.spec.backup.enabled = false;
+        fixture.spec.drill.enabled = false;
         fixture.spec.defrag.enabled = false;
         let text = fixture.collect().text;
+        assert!(!text.contains("holdfast_drill_last_run"), "{text}");
         assert!(!text.contains("holdfast_backup"), "{text}");
         assert!(!text.contains("holdfast_defrag"), "{text}");
     }
@@ -573,8 +598,7 @@ pub(super) mod tests {
             std::fs::write(dir.join(damaged), "{").expect("damage");
         }
         std::fs::remove_dir_all(dir.join("backups")).expect("removed");
-        fixture.observed.drift = Err(CommandError::failed("state.json is damaged"));
-        fixture.observed.alarms = Err(CommandError::failed("no member responds"));
+        fixture.observed.observation = Observation::default();
         fixture.observed.clock = ClockSync::Unknown;
         let collected = fixture.collect();
         let parts: Vec<&str> = collected.errors.iter().map(|error| error.part).collect();
@@ -620,8 +644,7 @@ pub(super) mod tests {
     #[test]
     fn promtool_accepts_metrics() {
         prerequisites::require!("promtool");
-        let mut fixture = Fixture::full();
-        fixture.observed.alarms = Ok(vec![Alarm::Corrupt]);
+        let fixture = Fixture::full();
         let path = fixture.dir.path().join("holdfast.prom");
         std::fs::write(&path, fixture.collect().textfile).expect("page");
         let page = std::fs::File::open(&path).expect("page");

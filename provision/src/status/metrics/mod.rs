@@ -3,11 +3,9 @@
 //! [`collect()`] reads what other commands have recorded. If one part of that data cannot be read, the failure is
 //! reported and the other parts are still collected.
 
-mod certificates;
 pub(crate) mod collect;
 mod exposition;
 
-pub(crate) use certificates::first_to_expire;
-pub(crate) use collect::{CollectedMetrics, Drift, MetricSources, ObservedState, collect};
+pub(crate) use collect::{CollectedMetrics, MetricSources, ObservedState, collect};
 #[cfg(test)]
 pub(crate) use exposition::METRICS;

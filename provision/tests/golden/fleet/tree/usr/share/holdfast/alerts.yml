@@ -455,7 +455,7 @@ groups:
       - alert: EtcdNeedsAttention
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
-            label_replace(holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending"}, "env", "prod", "env", "")
+            label_replace(holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}, "env", "prod", "env", "")
           )
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="orders"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod"}
         for: 7m
@@ -467,7 +467,7 @@ groups:
       - alert: EtcdNeedsAttention
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
-            label_replace(holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending"}, "env", "prod", "env", "")
+            label_replace(holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}, "env", "prod", "env", "")
           )
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="orders"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod"}
         for: 30m

@@ -441,7 +441,7 @@ groups:
       - alert: EtcdNeedsAttention
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
-            label_replace(holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending"}, "env", "prod-eu", "env", "")
+            label_replace(holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}, "env", "prod-eu", "env", "")
           )
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
         for: 7m
@@ -453,7 +453,7 @@ groups:
       - alert: EtcdNeedsAttention
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
-            label_replace(holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending"}, "env", "prod-eu", "env", "")
+            label_replace(holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}, "env", "prod-eu", "env", "")
           )
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
         for: 30m

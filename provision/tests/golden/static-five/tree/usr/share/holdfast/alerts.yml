@@ -451,7 +451,7 @@ groups:
       - alert: EtcdNeedsAttention
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
-            holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending"}
+            holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}
           )
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="orders"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!=""}
         for: 7m
@@ -463,7 +463,7 @@ groups:
       - alert: EtcdNeedsAttention
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
-            holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending"}
+            holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}
           )
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="orders"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!=""}
         for: 30m

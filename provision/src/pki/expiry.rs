@@ -51,9 +51,20 @@ pub(crate) fn first_to_expire(path: &Path) -> Result<Validity, CertificateError>
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
-    use crate::status::metrics::collect::tests::certificate;
+
+    /// A PEM certificate that is valid from 2020 until the first of January of `year`.
+    pub(crate) fn certificate(year: i32, is_authority: bool) -> String {
+        let mut params = rcgen::CertificateParams::new(vec!["n1".to_owned()]).expect("a name");
+        params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        if is_authority {
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        }
+        let key = rcgen::KeyPair::generate().expect("a key");
+        params.self_signed(&key).expect("a certificate").pem()
+    }
 
     #[test]
     fn bundle_reports_earliest_expiry_and_skips_keys() {

@@ -1,0 +1,200 @@
+//! The parts of the report that take longer: the plan for this host, the signing host, the bucket and the log archive.
+
+use std::path::Path;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use super::{Scope, TIMEOUT, join};
+use crate::backup::catalog::{BackupRepository, HostIdentity};
+use crate::backup::{self, BackupError};
+use crate::client::{MemberAddress, MemberClient};
+use crate::command::{CommandError, Failure};
+use crate::config::Spec;
+use crate::diagnosis::observation::{Drift, Extended, InvalidConfiguration, Observed};
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{WhenMissing, applied_configuration, ignores_edits, prepare};
+use crate::host::render::ARCHIVE_UNIT;
+use crate::host::{ServerBinary, maintenance, systemd, unit_state};
+use crate::output::Output;
+use crate::pki::{self, PkiInventory};
+use crate::setup::plan::Goal;
+use crate::setup::{planning, reload, store, unit_overrides};
+use crate::{clock, paths};
+
+/// The timeout for the first response of the bucket.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for listing the archive; enough for a week of segments.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum age of a current archive. The archive of an idle cluster is updated once a minute, and a takeover by
+/// another host takes two minutes.
+const ARCHIVE_AGE_MAX: Duration = Duration::from_secs(180);
+
+pub(super) fn observe(spec: &Spec, scope: Scope<'_>, server_process: Option<u32>) -> Extended {
+    let (Scope::Host(global) | Scope::Bucket(global)) = scope else {
+        return Extended::default();
+    };
+    let (compared, ((signer, silent_signer), (bucket, archive))) = join(
+        || compare_with_configuration(global),
+        || join(|| signer(spec), || bucket_and_archive(spec, scope)),
+    );
+
+    let executable = server_process.map(|process| format!("/proc/{process}/exe"));
+    let inventory = PkiInventory::read(spec, &pki::host_name(), clock::unix_seconds());
+    Extended {
+        server_version: executable.and_then(|path| ServerBinary::version_at(path.as_ref()).ok()),
+        rotation: inventory.ok().and_then(|inventory| inventory.rotation_warning()),
+        signer,
+        silent_signer,
+        bucket,
+        archive,
+        ..compared
+    }
+}
+
+fn compare_with_configuration(global: &GlobalArguments) -> Extended {
+    // A server may also run on a host without systemd, such as a container.
+    if !systemd::is_running() {
+        return Extended::default();
+    }
+    let mut extended = Extended {
+        pending_version: ServerBinary::awaiting_upgrade().map(|installed| installed.version),
+        drift: Some(drift(global).map_err(|error| InvalidConfiguration {
+            error: error.to_string(),
+            exit_code: error.exit().code(),
+        })),
+        ..Extended::default()
+    };
+
+    if let Ok(applied) = prepare(global, WhenMissing::Refuse) {
+        extended.overrides = unit_overrides::find(&applied);
+        extended.missing_store = store::loss(&applied).map(|loss| (loss.to_string(), loss.hints().to_vec()));
+        if store::request_path(&applied).exists() && !store::exists(&applied) {
+            let text = "provision bootstrap has not finished; the next start creates an empty store";
+            extended.missing_store = Some((text.to_owned(), Vec::new()));
+        }
+    }
+    extended
+}
+
+fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
+    let edited = prepare(&global.edited(), WhenMissing::Refuse)?;
+    let plan = planning::make(&edited, Goal::Configured, false);
+    let applied = if plan.is_empty() {
+        None
+    } else {
+        applied_configuration(global)?
+    };
+    let first_conflict = plan.conflicts.first().map(ToString::to_string);
+    Ok(Drift {
+        first: first_conflict
+            .or(plan.steps.first().map(ToString::to_string))
+            .unwrap_or_default(),
+        has_edits: !plan.is_empty() && ignores_edits(global),
+        steps: plan.step_count(),
+        conflicts: plan.conflicts.len(),
+        is_reloadable: applied.is_some_and(|applied| reload::refusal(&applied, &edited, &plan).is_none()),
+    })
+}
+
+/// Abandons `request` after the timeout, because the client of the object store retries for minutes.
+fn within<T: Send + 'static>(timeout: Duration, spec: &Spec, request: fn(&Spec) -> Observed<T>) -> Observed<T> {
+    let (sender, result) = mpsc::channel();
+    let spec = spec.clone();
+    std::thread::spawn(move || drop(sender.send(request(&spec))));
+    result
+        .recv_timeout(timeout)
+        .unwrap_or_else(|_| Err(format!("no response within {} s", timeout.as_secs())))
+}
+
+/// The result of a trial renewal, and the signing host's address if that has timed out.
+fn signer(spec: &Spec) -> (Option<Observed<()>>, Option<String>) {
+    match within(TIMEOUT, spec, |spec| Ok(pki::check_signer(spec))) {
+        Ok(result) => (result.map(|result| result.map_err(|error| error.with_advice())), None),
+        Err(timeout) => (Some(Err(timeout)), pki::signer_address(spec)),
+    }
+}
+
+fn bucket_and_archive(spec: &Spec, scope: Scope<'_>) -> (Option<Observed<String>>, Option<Observed<String>>) {
+    let lists_bucket = matches!(scope, Scope::Bucket(_));
+    let bucket = (lists_bucket && spec.backup.remote.is_some()).then(|| {
+        within(BUCKET_TIMEOUT, spec, |spec| {
+            bucket_url(spec).map_err(|error| error.with_advice())
+        })
+    });
+    if !spec.backup.archive.enabled {
+        return (bucket, None);
+    }
+
+    let problem = match maintenance::archive_state(Path::new(paths::ARCHIVE_STATE)) {
+        _ if matches!(bucket, Some(Err(_))) => {
+            Some("changes cannot be archived, and the archive cannot be read, until the bucket works again".to_owned())
+        }
+        Ok(state) => state.and_then(|state| state.problem),
+        Err(error) => Some(error.with_advice()),
+    };
+    let archive = match problem {
+        Some(problem) => Some(Err(problem)),
+        None => lists_bucket.then(|| within(LISTING_TIMEOUT, spec, restorable_span)),
+    };
+    (bucket, archive)
+}
+
+/// An output that shows no progress.
+fn quiet() -> Output {
+    Output::from_process(true)
+}
+
+fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
+    BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), quiet().bar("status"))
+}
+
+fn bucket_url(spec: &Spec) -> Result<String, BackupError> {
+    let repository = repository(spec)?;
+    repository.ids()?;
+    Ok(repository
+        .remote
+        .as_ref()
+        .map(backup::RemoteBackups::display_url)
+        .unwrap_or_default())
+}
+
+fn restorable_span(spec: &Spec) -> Observed<String> {
+    let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT);
+    let position = member.and_then(|mut member| member.position()).ok();
+    let host = HostIdentity::new(
+        position.as_ref(),
+        spec.data_dir.as_path(),
+        Path::new(paths::MAINTENANCE_DIR),
+    );
+    let lineage = repository(spec).and_then(|repository| repository.lineage(&host));
+    let lineage = lineage.map_err(|error| error.with_advice())?;
+
+    let current = lineage.incarnations.last().filter(|last| last.replaced_at.is_none());
+    let Some(span) = current.and_then(|current| current.spans().pop()) else {
+        // The archiver of a new or recovered cluster first makes a backup.
+        let age = host
+            .incarnation
+            .map(|id| clock::unix_seconds().saturating_sub(backup::catalog::start_of(id)));
+        let is_new = age.is_some_and(|age| age < ARCHIVE_AGE_MAX.as_secs());
+        if is_new && unit_state(ARCHIVE_UNIT).as_deref() == Some("active") {
+            return Ok("the cluster is new, and its archive is just beginning".to_owned());
+        }
+        return Err("no point in time of this member's incarnation of the cluster can be restored".to_owned());
+    };
+
+    let (from, until) = (timespec::format_utc(*span.start()), timespec::format_utc(*span.end()));
+    let now = position.map_or_else(clock::unix_seconds, |position| position.now);
+    let age_max = ARCHIVE_AGE_MAX + spec.backup.archive.interval.as_duration();
+    if now.saturating_sub(*span.end()) > age_max.as_secs() {
+        Err(format!("nothing after {until} can be restored"))
+    } else {
+        Ok(format!("any second from {from} to {until} can be restored"))
+    }
+}
+
+pub(super) fn has_backup_of_lost_host(global: &GlobalArguments) -> bool {
+    let Ok(prepared) = prepare(global, WhenMissing::Refuse) else {
+        return false;
+    };
+    store::backup_of_lost_host(&prepared, &quiet()).is_ok_and(|time| time.is_some())
+}

@@ -1,0 +1,275 @@
+//! The parts of the report that come from this host's files, its kernel and systemd.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use nix::sys::statvfs::statvfs;
+use nix::unistd::User;
+use provision_base::image_release::ImageRelease;
+
+use super::Observer;
+use crate::backup::MemberDirs;
+use crate::client::contact::own_peer;
+use crate::command::Failure;
+use crate::config::{ByteSize, Host, HttpUrl, Spec, TlsMode, shared_ca_note};
+use crate::diagnosis::observation::{
+    Backup, Backups, Certificate, Disk, Observed, Obstacles, Renewal, Settings, Unit, Validity,
+};
+use crate::diagnosis::{BackupAge, Observation};
+use crate::host::os_update::kernel_fallback;
+use crate::host::render::PKI_UNIT;
+use crate::host::render::desired::{PENDING_PATH, desired_units};
+use crate::host::systemd::UnitReport;
+use crate::host::{is_data_disk_unmounted, maintenance, service_can_read, systemd};
+use crate::pki::expiry::first_to_expire;
+use crate::pki::{CertDir, CertificateStatus, ProblemKind};
+use crate::setup::repair::LastRepair;
+use crate::{backup, checks, clock, paths, pki};
+
+pub(super) fn observe(observer: Observer<'_>) -> Observation {
+    let Observer { spec, dirs } = observer;
+    let now = clock::unix_seconds();
+    let (backups, backup_age) = spec.backup.enabled.then(|| backups(spec, now)).unzip();
+    let last_defrag = maintenance::last_defrag(Path::new(paths::DEFRAG_HISTORY));
+    let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
+    let mut observation = Observation {
+        unix_seconds: now,
+        settings: Settings {
+            data_dir: dirs.data.display().to_string(),
+            quota_bytes: spec.quota.bytes(),
+            database_warning: spec.alerts.database_warning,
+            certificate_warning: spec.alerts.certificate_warning.as_duration(),
+            members: spec
+                .cluster
+                .listed()
+                .iter()
+                .map(|member| member.name.to_string())
+                .collect(),
+            shared_ca: shared_ca_note(&spec.tls, &spec.flags),
+        },
+        units: systemd::is_running().then(|| units(spec)),
+        obstacles: Obstacles {
+            missing_listen_address: listen_urls.into_iter().flatten().find_map(missing_address),
+            missing_peer_address: own_peer(spec).and_then(|url| missing_address(&url.parse().ok()?)),
+            ..Obstacles::default()
+        },
+        disks: [dirs.data].into_iter().chain(dirs.wal).filter_map(disk).collect(),
+        certificates: certificates(spec, now),
+        divergence: checks::divergence(dirs.data),
+        backup: backup_age.flatten(),
+        backups,
+        last_defrag: last_defrag.map_err(|error| error.with_advice()).transpose(),
+        last_repair: LastRepair::read().ok().flatten(),
+        image: ImageRelease::of_host(),
+        kernel_problem: kernel_fallback::problem(),
+        ..Observation::default()
+    };
+
+    // In a sandbox, the server's own sockets would look like those of another process.
+    let is_not_listening = |server: &UnitReport| match server.process {
+        Some(_) => server.status_text.starts_with("cannot listen"),
+        None => server.is_enabled || server.failure.is_some(),
+    };
+    if observation.server().is_some_and(is_not_listening) {
+        observation.obstacles.taken_port = checks::taken_port(spec);
+    }
+    observation
+}
+
+fn units(spec: &Spec) -> Observed<Vec<Unit>> {
+    let mut desired = desired_units(spec);
+    desired.retain(|unit| unit.name != PENDING_PATH);
+    let job_of = |name: &str| Some(format!("{}.service", name.strip_suffix(".timer")?));
+    let mut names: Vec<String> = desired.iter().map(|unit| unit.name.to_owned()).collect();
+    names.extend(desired.iter().filter_map(|unit| job_of(unit.name)));
+    let reports = systemd::unit_reports(&names).map_err(|error| error.to_string())?;
+
+    let units = desired.iter().zip(&reports).map(|(unit, state)| {
+        let job = job_of(unit.name).and_then(|job| reports.iter().find(|report| report.name == job));
+        Unit {
+            is_wanted: unit.enabled,
+            state: state.clone(),
+            job_failure: job.and_then(|job| job.failure.clone()),
+        }
+    });
+
+    // The signer exits when it is not needed.
+    let is_idle_signer =
+        |Unit { state, .. }: &Unit| state.name == PKI_UNIT && !state.is_active && state.failure.is_none();
+    Ok(units.filter(|unit| !is_idle_signer(unit)).collect())
+}
+
+/// Binding a socket also works in the sandbox of a unit, which may not list the interfaces.
+fn missing_address(url: &HttpUrl) -> Option<IpAddr> {
+    let Host::Ip(address) = *url.host() else {
+        return None;
+    };
+    let error = UdpSocket::bind((address, 0)).err()?;
+    (error.kind() == ErrorKind::AddrNotAvailable).then_some(address)
+}
+
+fn disk(dir: &Path) -> Option<Disk> {
+    let usage = statvfs(&checks::existing_ancestor(dir)).ok()?;
+    let size_of = |blocks: u64| ByteSize::from_bytes(blocks.saturating_mul(usage.fragment_size()));
+
+    // A file system without a limit reports a total of zero.
+    (usage.blocks() > 0).then(|| Disk {
+        dir: dir.display().to_string(),
+        size: size_of(usage.blocks()),
+        available: size_of(usage.blocks_available()),
+        has_free_inodes: usage.files() == 0 || usage.files_available() > 0,
+    })
+}
+
+/// These checks start processes and list files, which is worthwhile only if the server does not respond.
+pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut Observation) {
+    let Observer { spec, dirs } = observer;
+    let process = observation.server().and_then(|server| server.process);
+    let process_status = process.and_then(|process| std::fs::read_to_string(format!("/proc/{process}/status")).ok());
+
+    let obstacles = &mut observation.obstacles;
+    obstacles.is_suspended = process_status.is_some_and(|status| status.contains("\nState:\tT"));
+    obstacles.is_disk_unmounted = is_data_disk_unmounted(spec) || has_inactive_mount(dirs);
+
+    let tls_files = spec
+        .tls
+        .roles()
+        .iter()
+        .flat_map(|role| [spec.tls.certificate(*role), spec.tls.key(*role)]);
+    let unreadable =
+        tls_files.filter(|path| path.as_path().exists() && service_can_read(path.as_path()) == Some(false));
+    obstacles.unreadable_files = unreadable.map(|path| path.to_string()).collect();
+    if let Ok(Some(user)) = User::from_name(paths::SERVICE_ACCOUNT) {
+        let all = [dirs.data].into_iter().chain(dirs.wal);
+        let wrong = all.filter(|dir| has_other_owner(dir, user.uid.as_raw()));
+        obstacles.dirs_with_wrong_owner = wrong.map(|dir| dir.display().to_string()).collect();
+    }
+}
+
+/// Whether `/etc/fstab` or a unit has a file system for these directories that is not mounted.
+fn has_inactive_mount(dirs: MemberDirs<'_>) -> bool {
+    let ancestors = [dirs.data].into_iter().chain(dirs.wal).flat_map(Path::ancestors);
+    // Distributions ship a unit for /tmp that may be unused.
+    let paths: Vec<String> = ancestors
+        .filter(|path| *path != Path::new("/tmp"))
+        .map(|path| path.display().to_string())
+        .collect();
+    let is_inactive = |mount: &UnitReport| !mount.is_missing && mount.sub_state != "mounted";
+    systemd::is_running() && systemd::unit_reports(&paths).is_ok_and(|mounts| mounts.iter().any(is_inactive))
+}
+
+/// Looks only at the server's own files: root owns others, such as `lost+found`.
+fn has_other_owner(dir: &Path, owner: u32) -> bool {
+    let entries = |dir: &Path| {
+        std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
+    let mut paths = vec![dir.to_owned(), dir.join("member")];
+    paths.extend(entries(dir).filter(|path| path.extension() == Some("wal".as_ref())));
+    for name in ["member", "member/snap", "member/wal"] {
+        paths.extend(entries(&dir.join(name)));
+    }
+    paths
+        .iter()
+        .flat_map(|path| path.metadata())
+        .any(|metadata| metadata.uid() != owner)
+}
+
+fn certificates(spec: &Spec, now: u64) -> Vec<Certificate> {
+    let mut certificates = Vec::new();
+    if spec.tls.is_on() {
+        let dir = CertDir::for_host(&spec.tls);
+        let statuses = pki::certificate_statuses(&dir, spec, &pki::host_name(), now);
+        certificates.extend(statuses.iter().map(|status| own_certificate(spec, &dir, status)));
+    }
+
+    // The operator can have further files monitored.
+    for (role, path) in &spec.alerts.certificates {
+        if certificates
+            .iter()
+            .any(|own| own.role == *role && own.path == path.as_str())
+        {
+            continue;
+        }
+        let same_file = certificates.iter().find(|own| own.path == path.as_str());
+        let first = first_to_expire(path.as_path()).map_err(|error| error.to_string());
+        certificates.push(Certificate {
+            role: role.clone(),
+            path: path.to_string(),
+            validity: first.map(|first| Validity {
+                not_before: first.not_before,
+                not_after: first.not_after,
+            }),
+            problem: None,
+            is_essential: false,
+            renewal: same_file.map_or(Renewal::Operator, |own| own.renewal),
+        });
+    }
+    certificates
+}
+
+fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Certificate {
+    let problem = |kinds: &[ProblemKind]| {
+        let problem = status.problems.iter().find(|problem| kinds.contains(&problem.kind));
+        problem.map(|problem| problem.why.clone())
+    };
+    let validity = match (&status.leaf, problem(&[ProblemKind::Missing, ProblemKind::File])) {
+        (Some(leaf), None) => Ok(Validity {
+            not_before: leaf.not_before,
+            not_after: leaf.not_after,
+        }),
+        (_, why) => Err(why.unwrap_or_default()),
+    };
+    let renewal = match (spec.tls.mode, status.role) {
+        (TlsMode::ClusterCa, "ca") if validity.is_ok() => Renewal::Rotation,
+        (TlsMode::ClusterCa, _) if !dir.has_authority() => Renewal::Signer,
+        (_, role) if role != "ca" && spec.tls.is_renewed() => Renewal::ThisHost,
+        _ => Renewal::Operator,
+    };
+    Certificate {
+        role: status.role.to_owned(),
+        path: status.path.display().to_string(),
+        // A bundle may keep an expired CA beside the current one.
+        is_essential: status.role != "metrics" && (status.role != "ca" || validity.is_err()),
+        validity,
+        problem: problem(&[ProblemKind::KeyExposed, ProblemKind::Chain, ProblemKind::Name]),
+        renewal,
+    }
+}
+
+fn backups(spec: &Spec, now: u64) -> (Backups, Option<BackupAge>) {
+    let listed = backup::list(spec.backup.dir.as_path());
+    let age = listed.as_ref().ok().map(|listed| {
+        let age_max = spec.alerts.backup_warning.as_duration().as_secs();
+        match listed.iter().rfind(|backup| backup.verified) {
+            None => BackupAge::Missing,
+            Some(newest) if now.saturating_sub(newest.unix_seconds()) > age_max => {
+                BackupAge::Old(newest.unix_seconds())
+            }
+            Some(_) => BackupAge::Recent,
+        }
+    });
+
+    let runs = maintenance::last_runs(Path::new(paths::BACKUP_RUNS)).ok().flatten();
+    let drill = backup::last_drill(Path::new(paths::DRILL_VERDICT)).ok().flatten();
+    let failed_drill = drill.filter(|drill| spec.drill.enabled && !drill.passed);
+    let backups = Backups {
+        count: listed.as_ref().map_or(0, Vec::len),
+        newest: listed.map_err(|error| error.with_advice()).map(|listed| {
+            listed.last().map(|newest| Backup {
+                unix_seconds: newest.unix_seconds(),
+                size: ByteSize::from_bytes(newest.size),
+                revision: newest.revision,
+                is_verified: newest.verified,
+            })
+        }),
+        has_last_run_failed: runs.and_then(|runs| runs.result).is_some_and(|code| code != 0),
+        failed_drill: failed_drill.map(|drill| (drill.unix_seconds, drill.why)),
+    };
+    (backups, age)
+}

@@ -1,0 +1,309 @@
+//! Asks each member once, on its client port and on its peer port.
+
+use proto::holdfastpb::ConditionsResponse;
+
+use super::{TIMEOUT, join};
+use crate::backup::ahead;
+use crate::client::contact::{other_peer_urls, own_peer};
+use crate::client::net::{NoResponse, Reason};
+use crate::client::{
+    MemberAddress, MemberStatus, PeerListing, PeerMember, ReachedMember, parallel_map, peer_address, reach_member,
+    request_listing, slow_disk, write_refusals,
+};
+use crate::clock;
+use crate::config::{ClusterRecord, HttpUrl, Spec};
+use crate::diagnosis::observation::{Budget, Conditions, FillingPrefix, Probe, Response, Validity};
+use crate::diagnosis::{Condition, MemberState, Observation, Peer};
+
+/// Another member, and the members that it lists.
+struct Probed {
+    peer: Peer,
+    members: Vec<PeerMember>,
+}
+
+/// The result at a member's peer URLs. It is empty if none is known.
+#[derive(Default)]
+struct PeerPort {
+    listing: Option<PeerListing>,
+    error: Option<NoResponse>,
+    clock_offset: Option<i64>,
+}
+
+pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, observation: &mut Observation) {
+    let own_urls = Vec::from_iter(own_peer(spec));
+
+    // What responds on a taken port may be another store, such as a distribution's etcd.
+    let (mut own, own_peer_port) = match &observation.obstacles.taken_port {
+        Some(taken) => (Err(Reason::Unresponsive.with(taken)), &[][..]),
+        None => (
+            ReachedMember::at(MemberAddress::local(spec), TIMEOUT).map_err(NoResponse::from),
+            &own_urls[..],
+        ),
+    };
+    let own_id = own.as_ref().ok().map(|own| own.status.member_id);
+    let is_own =
+        |member: &PeerMember| Some(member.id) == own_id || member.peer_urls.iter().any(|url| own_urls.contains(url));
+    let mut listed = own
+        .as_mut()
+        .ok()
+        .and_then(|own| own.client.members().ok())
+        .unwrap_or_default();
+
+    // Members that the host has known earlier are asked too: they may have formed a second cluster.
+    let mut asked: Vec<PeerMember> = listed.iter().filter(|member| !is_own(member)).cloned().collect();
+    asked.extend(known_members(spec, record).filter(|known| find_at(&listed, &known.peer_urls[0]).is_none()));
+    let probe_all = |members: &[PeerMember]| parallel_map(members, |member| probe(spec, member));
+    let (client, (own_port, mut probed)) = join(
+        || own.map(|own| observe_own(spec, own, observation)),
+        || join(|| probe_peer_port(spec, own_peer_port), || probe_all(&asked)),
+    );
+
+    // A server that waits for a quorum serves no client, but lists the members at its peer URL.
+    if listed.is_empty()
+        && let Some(listing) = own_port.listing
+    {
+        listed = listing.members;
+    }
+
+    // A serving member knows the membership better than one that is down or cut off.
+    let serving = || {
+        probed
+            .iter()
+            .filter(|other| other.peer.condition == Condition::Serving && !other.members.is_empty())
+    };
+    if (observation.member.is_none() || listed.is_empty())
+        && let Some(other) = serving().find(|other| other.peer.cluster == observation.cluster)
+    {
+        listed.clone_from(&other.members);
+    }
+    observation.voters = listed
+        .iter()
+        .filter(|member| !member.is_learner)
+        .map(PeerMember::label)
+        .collect();
+
+    // A host that belongs to no running cluster shows the one that it would join.
+    let shown = match serving().next() {
+        Some(other) if listed.is_empty() => other.members.clone(),
+        _ => listed.clone(),
+    };
+    let is_new =
+        |member: &&PeerMember| !is_own(member) && member.peer_urls.iter().all(|url| find_at(&asked, url).is_none());
+    probed.extend(probe_all(&Vec::from_iter(shown.iter().filter(is_new).cloned())));
+
+    observation.probe = Some(Probe {
+        listed: shown.iter().find(|member| is_own(member)).cloned(),
+        client,
+        peer_error: own_port.error,
+        clock_offset: own_port.clock_offset,
+    });
+    probed.sort_by(|left, right| left.peer.name.cmp(&right.peer.name));
+    for Probed { mut peer, members } in probed {
+        if let Some(probe) = &mut peer.probe {
+            probe.listed = find_at(&shown, &peer.url).cloned();
+        }
+
+        // A former member matters only while its own cluster still lists this host.
+        let is_listed = listed.is_empty() || find_at(&listed, &peer.url).is_some();
+        if is_listed || members.iter().any(is_own) {
+            observation.peers.push(peer);
+        }
+    }
+}
+
+fn observe_own(spec: &Spec, mut own: ReachedMember, observation: &mut Observation) -> Response {
+    let response = query(&mut own);
+    let Response { status, conditions, .. } = &response;
+    observation.condition = condition_of(status);
+    observation.cluster = Some(status.cluster_id);
+    if observation.condition != Condition::Serving {
+        return response;
+    }
+
+    observation.member = Some(MemberState {
+        id: status.member_id,
+        cluster_id: status.cluster_id,
+        is_leader: status.is_leader(),
+        database_bytes: status.size.bytes(),
+        revision: Some(status.revision.cast_unsigned()),
+    });
+    if response.read_error.is_none()
+        && let Ok(position) = own.client.position()
+    {
+        observation.ahead = ahead::undecided(spec, &position);
+    }
+    observation.refusals.clone_from(&conditions.refusals);
+    let mut problems = status.errors.iter().chain(&conditions.damage);
+    observation.problem = problems.find(|text| !text.contains("NOSPACE")).cloned();
+    response
+}
+
+fn condition_of(status: &MemberStatus) -> Condition {
+    if status.leader_id.is_some() {
+        Condition::Serving
+    } else {
+        Condition::NoLeader
+    }
+}
+
+/// The other members in the configuration and in the host's record. Each has only a name and one peer URL.
+fn known_members(spec: &Spec, record: Option<&ClusterRecord>) -> impl Iterator<Item = PeerMember> {
+    other_peer_urls(spec, record).into_iter().map(move |peer| {
+        let url = peer.to_string();
+        let configured = spec.cluster.listed().iter().find(|member| member.peer == peer);
+        let recorded = record.and_then(|record| record.members.iter().find(|member| member.peer == url));
+        let name = configured
+            .map(|member| member.name.as_str())
+            .or(recorded.map(|member| member.name.as_str()));
+        PeerMember {
+            name: name.unwrap_or(&url).to_owned(),
+            peer_urls: vec![url],
+            ..PeerMember::default()
+        }
+    })
+}
+
+fn find_at<'a>(members: &'a [PeerMember], peer_url: &String) -> Option<&'a PeerMember> {
+    members.iter().find(|member| member.peer_urls.contains(peer_url))
+}
+
+fn probe(spec: &Spec, member: &PeerMember) -> Probed {
+    let url = member.peer_urls.first().cloned().unwrap_or_default();
+    let ask = |member: &PeerMember| -> Result<_, NoResponse> {
+        let mut reached = reach_member(spec, member, TIMEOUT)?;
+        Ok((query(&mut reached), reached.client.members().ok()))
+    };
+    let (mut result, port) = join(|| ask(member), || probe_peer_port(spec, &member.peer_urls));
+
+    // The host may have another member by now. Its peer port says which, and where that one serves clients.
+    let present = port
+        .listing
+        .as_ref()
+        .and_then(|listing| find_at(&listing.members, &url));
+    if result.is_err()
+        && let Some(present) = present
+        && present.id != member.id
+    {
+        result = ask(present);
+    } else if member.client_urls.is_empty()
+        && let Some(error) = &port.error
+    {
+        result = Err(error.clone());
+    }
+
+    let (client, members) = match result {
+        Ok((response, members)) => (Ok(response), members),
+        Err(error) => (Err(error), None),
+    };
+    let (condition, cluster) = match (&client, &port.listing) {
+        (Ok(Response { status, .. }), _) => (condition_of(status), Some(status.cluster_id)),
+        (Err(_), Some(listing)) => (Condition::NoLeader, Some(listing.cluster_id)),
+        (Err(_), None) => (Condition::Unreachable, None),
+    };
+    let peer = Peer {
+        name: member.label(),
+        url,
+        condition,
+        cluster,
+        revision: client
+            .as_ref()
+            .ok()
+            .map(|response| response.status.revision.cast_unsigned()),
+        probe: Some(Probe {
+            listed: None,
+            client,
+            peer_error: port.error,
+            clock_offset: port.clock_offset,
+        }),
+    };
+    let members = members
+        .or(port.listing.map(|listing| listing.members))
+        .unwrap_or_default();
+    Probed { peer, members }
+}
+
+/// One URL that responds is enough.
+fn probe_peer_port(spec: &Spec, urls: &[String]) -> PeerPort {
+    let urls = urls.iter().flat_map(|url| url.parse::<HttpUrl>());
+    let results = parallel_map(urls, |url| {
+        let before = clock::unix_seconds();
+        let result = request_listing(&peer_address(spec, url), TIMEOUT);
+        let after = clock::unix_seconds().max(before);
+
+        // The member has read its clock at some time between the two.
+        let time = result.as_ref().ok().and_then(|listing| listing.unix_seconds);
+        PeerPort {
+            clock_offset: time.map(|time| time.cast_signed() - time.clamp(before, after).cast_signed()),
+            error: result.as_ref().err().cloned(),
+            listing: result.ok(),
+        }
+    });
+    results
+        .into_iter()
+        .min_by_key(|port| port.error.is_some())
+        .unwrap_or_default()
+}
+
+fn query(member: &mut ReachedMember) -> Response {
+    let read_error = member.read_error(TIMEOUT);
+
+    // The member may have noticed meanwhile that it has no leader.
+    if read_error.is_some()
+        && let Ok(status) = member.client.status()
+    {
+        member.status = status;
+    }
+
+    let can_report = member.status.leader_id.is_some() && !member.status.is_learner;
+    let (reported, error) = match member.client.conditions() {
+        Ok(reported) => (reported, None),
+        Err(error) => (ConditionsResponse::default(), can_report.then(|| error.to_string())),
+    };
+    Response {
+        url: member.address.to_string(),
+        status: member.status.clone(),
+        latency: member.latency,
+        read_error,
+        slow_disk_bytes: slow_disk(&member.address).map(|disk| disk.unsynced_bytes),
+        conditions: Conditions {
+            error,
+            ..parse_conditions(&member.status, reported)
+        },
+    }
+}
+
+fn parse_conditions(status: &MemberStatus, mut reported: ConditionsResponse) -> Conditions {
+    reported.certificates.sort_by_key(|client| client.not_after);
+    let clients = reported.certificates.iter().map(|client| {
+        let validity = Validity {
+            not_before: client.not_before,
+            not_after: client.not_after,
+        };
+        (
+            format!("the certificate of {:?} at {}", client.name, client.address),
+            validity,
+        )
+    });
+    let filling = reported.filling.iter().map(|filling| FillingPrefix {
+        prefix: filling.prefix.escape_ascii().to_string(),
+        is_history: filling.is_history,
+        bytes: filling.bytes,
+        bytes_per_hour: filling.bytes_per_hour,
+        is_refused: filling.is_refused,
+        seconds_left: u64::try_from(filling.seconds_left).ok(),
+    });
+    let budgets = reported.budgets.iter().map(|usage| Budget {
+        prefix: usage.prefix.escape_ascii().to_string(),
+        bytes: usage.bytes,
+        limit: usage.budget,
+    });
+    Conditions {
+        error: None,
+        refusals: write_refusals(status, &reported),
+        damage: Some(reported.damage.clone()).filter(|damage| !damage.is_empty()),
+        scrubbed: u64::try_from(reported.scrubbed).ok().filter(|time| *time > 0),
+        filling: filling.collect(),
+        budgets: budgets.collect(),
+        clients: clients.collect(),
+    }
+}

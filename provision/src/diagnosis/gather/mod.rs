@@ -1,0 +1,130 @@
+//! Gathers the report of this host. That needs no quorum and no free space, and never fails: a part that cannot be read
+//! has the reason instead.
+
+mod extended;
+mod host;
+mod members;
+
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use super::{Condition, Observation};
+use crate::backup::MemberDirs;
+use crate::checks::{DataState, data_state};
+use crate::client::net::{NoResponse, Reason};
+use crate::config::{Spec, Stage};
+use crate::host::RealHost;
+use crate::host::arguments::GlobalArguments;
+use crate::host::facts::recorded_state;
+
+/// How much of the report to gather. Each scope includes the previous one.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    /// The members, and this host's units, disks, certificates and backups.
+    Basic,
+    /// Also compares the host with this configuration, and asks the archiver and the signing host.
+    Host(&'a GlobalArguments),
+    /// Also lists the bucket, which can take a minute, and for which a provider charges.
+    Bucket(&'a GlobalArguments),
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Observer<'a> {
+    pub(crate) spec: &'a Spec,
+    pub(crate) dirs: MemberDirs<'a>,
+}
+
+/// The timeout of each request to another process. A login waits for the greeting, so it is short.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+impl<'a> Observer<'a> {
+    pub(crate) fn new(spec: &'a Spec) -> Observer<'a> {
+        let dirs = MemberDirs {
+            data: spec.data_dir.as_path(),
+            wal: spec.wal_dir.as_ref().map(|dir| dir.as_path()),
+        };
+        Observer { spec, dirs }
+    }
+
+    pub(crate) fn observe(self, scope: Scope<'_>) -> Observation {
+        let root = RealHost::open(Some(Path::new("/"))).ok();
+        let state = root.and_then(|root| recorded_state(&root).ok()).unwrap_or_default();
+        let record = state.cluster.as_ref();
+
+        let mut observation = host::observe(self);
+        observation.cluster = record.and_then(|record| record.cluster_id);
+        observation.has_served = record.map_or(state.has_had_store == Some(true), |record| {
+            record.stage == Stage::Member
+        });
+
+        // The requests run in parallel, so that their timeouts do not add up.
+        let server_process = observation.server().and_then(|server| server.process);
+        ((), observation.extended) = join(
+            || members::observe(self.spec, record, &mut observation),
+            || extended::observe(self.spec, scope, server_process),
+        );
+
+        if let Some(Err(error)) = observation.probe.as_ref().map(|probe| probe.client.clone()) {
+            host::find_obstacles_to_start(self, &mut observation);
+            observation.condition = self.condition_without_response(&observation, &error);
+            if observation.condition == Condition::NoLeader {
+                observation.problem = Some(error.message);
+            }
+        }
+
+        // After a reinstallation, only the bucket remembers that the host has served.
+        let has_bucket = matches!(observation.extended.bucket, Some(Ok(_)));
+        if let Scope::Bucket(global) = scope
+            && has_bucket
+            && !observation.has_served
+        {
+            observation.has_served = extended::has_backup_of_lost_host(global);
+        }
+        observation
+    }
+
+    fn condition_without_response(self, observation: &Observation, error: &NoResponse) -> Condition {
+        let server = observation.server();
+        let is_running = server.is_some_and(|server| server.process.is_some());
+        let is_ready = server.is_some_and(|server| server.sub_state == "running");
+
+        // If this process is the one that lacks access, the member may be healthy.
+        let lacks_access = match error.reason {
+            Reason::Unauthorized => true,
+            Reason::Certificate => is_running,
+            reason => is_ready && reason.is_connect_failure() && observation.divergence.is_none(),
+        };
+        if lacks_access {
+            return Condition::Unknown(error.message.clone());
+        }
+        if is_running {
+            return Condition::NoLeader;
+        }
+        if let Some(Err(error)) = &observation.units {
+            return Condition::Unknown(error.clone());
+        }
+
+        match data_state(self.dirs.data, self.dirs.wal) {
+            _ if observation.obstacles.is_disk_unmounted => Condition::Stopped,
+            DataState::Empty | DataState::Foreign(_) => Condition::Empty,
+            DataState::Incomplete(part) => Condition::Damaged(format!("{part} is missing")),
+            DataState::NotADatabase => Condition::Damaged("another file is in place of the database".to_owned()),
+            // The files of such a member are intact. Only its server finds out, from the leader.
+            _ if server.is_some_and(|server| server.is_rolled_back) => {
+                Condition::Damaged("it has lost entries that it had acknowledged".to_owned())
+            }
+            DataState::Member | DataState::Unreadable => server
+                .and_then(|server| server.damage.clone())
+                .map_or(Condition::Stopped, Condition::Damaged),
+        }
+    }
+}
+
+/// Runs two functions in parallel.
+fn join<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Send) -> (A, B) {
+    thread::scope(|threads| {
+        let second = threads.spawn(second);
+        (first(), second.join().expect("gathering does not panic"))
+    })
+}

@@ -1,0 +1,185 @@
+//! The findings about the certificates of a host and of its clients.
+
+use crate::client::net::Reason;
+use crate::command::{Hint, shell_command};
+use crate::diagnosis::observation::{Certificate, Observed, Renewal, Validity};
+use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
+
+/// As in the alerts, a short-lived certificate is overdue only in the last sixth of its lifetime.
+const OVERDUE_DIVISOR: i64 = 6;
+
+impl Observation {
+    fn is_valid_now(&self, validity: Validity) -> bool {
+        (validity.not_before..=validity.not_after).contains(&self.unix_seconds.cast_signed())
+    }
+
+    /// Continues a sentence about a certificate. It is an error if the certificate needs attention.
+    pub(crate) fn expiry(&self, validity: Validity) -> Observed<String> {
+        let Validity { not_before, not_after } = validity;
+        let now = self.unix_seconds.cast_signed();
+        let [from, until] = [not_before, not_after].map(|time| timespec::format_utc(time.max(0).cast_unsigned()));
+        let warning = self.settings.certificate_warning.as_secs().cast_signed();
+
+        if now > not_after {
+            Err(format!("expired at {until}"))
+        } else if now < not_before {
+            Err(format!("is valid only from {from}; the clock may be wrong"))
+        } else if not_after - now < warning.min((not_after - not_before) / OVERDUE_DIVISOR) {
+            Err(format!("expires at {until}; its renewal is overdue"))
+        } else {
+            Ok(format!("is valid until {until}"))
+        }
+    }
+}
+
+impl Situation {
+    pub(super) fn certificate_findings(&self, member: &Member, observation: &Observation) -> Vec<Finding> {
+        let files = observation.certificates.iter();
+        let mut findings: Vec<Finding> = files
+            .filter_map(|file| self.certificate_finding(member, observation, file))
+            .collect();
+        if !member.is_serving() {
+            return findings;
+        }
+        let finding =
+            |state, cause: &str, effect: &str, remedy| Finding::on(&member.name, state, cause, effect, remedy);
+
+        for (subject, validity) in observation
+            .response()
+            .iter()
+            .flat_map(|response| &response.conditions.clients)
+        {
+            if let Err(expiry) = observation.expiry(*validity) {
+                let renew =
+                    Remedy::run(shell_command!["provision", "pki", "renew-client", "DIR"]).note("on the client's host");
+                let remedy = renew.or(Hint::text(
+                    "if that command does not manage the certificate, issue a new one",
+                ));
+                let (cause, effect) = (
+                    "a client uses a certificate that expires",
+                    "it will be unable to connect",
+                );
+                findings.push(
+                    finding(State::CertificateExpiring, cause, effect, remedy).detail(format!("{subject} {expiry}")),
+                );
+            }
+        }
+
+        // The signing host may be the one that is down.
+        if let Some(Err(error)) = &observation.extended.signer
+            && self.members.iter().all(Member::is_serving)
+        {
+            let (cause, effect) = ("a renewal of the certificates would fail", "they will expire");
+            let remedy = match &observation.extended.silent_signer {
+                Some(address) => {
+                    self.check_again_after(format!("open the signing service at {address} in the firewalls"))
+                }
+                None => self.issue_anew(),
+            };
+            findings.push(finding(State::CertificateExpiring, cause, effect, remedy).detail(error));
+        }
+        if let Some(rotation) = &observation.extended.rotation {
+            let remedy = Remedy::run(self.with_file(shell_command!["provision", "pki", "rotate-ca"]));
+            findings.push(
+                finding(
+                    State::Notice,
+                    "a replacement of the CA is unfinished",
+                    "old keys still work",
+                    remedy,
+                )
+                .detail(rotation),
+            );
+        }
+        if observation.settings.shared_ca.is_some() {
+            let remedy = self.check_again_after("set tls.peer_ca, or peer-cert-allowed-cn in server.flags");
+            findings.push(finding(
+                State::Notice,
+                "clients and members share a CA",
+                "any client can act as a member",
+                remedy,
+            ));
+        }
+        findings
+    }
+
+    fn certificate_finding(&self, member: &Member, observation: &Observation, file: &Certificate) -> Option<Finding> {
+        let error = observation.probe.as_ref().and_then(|probe| probe.client.as_ref().err());
+        let is_rejected = file.problem.is_some() && error.is_some_and(|error| error.reason == Reason::Certificate);
+        let is_usable = !is_rejected
+            && file
+                .validity
+                .as_ref()
+                .is_ok_and(|validity| observation.is_valid_now(*validity));
+        let (cause, detail) = match file.validity.as_ref().map(|validity| observation.expiry(*validity)) {
+            Err(why) => ("a certificate is unusable", format!("{}: {why}", file.path)),
+            Ok(Err(expiry)) if is_usable => ("a certificate expires soon", format!("{} {expiry}", file.path)),
+            Ok(Err(expiry)) => ("a certificate is not valid", format!("{} {expiry}", file.path)),
+            Ok(Ok(_)) if is_rejected => (
+                "a certificate does not match the trusted CA or the host's names",
+                format!("{}: {}", file.path, file.problem.as_ref()?),
+            ),
+            Ok(Ok(_)) => {
+                let remedy = Remedy::run(shell_command!["provision", "pki", "status"]).on(&[member]);
+                let finding = Finding::on(
+                    &member.name,
+                    State::Notice,
+                    "a certificate has a problem",
+                    "it may be unsafe or rejected",
+                    remedy,
+                );
+                return Some(finding.detail(format!("{}: {}", file.path, file.problem.as_ref()?)));
+            }
+        };
+
+        // The server keeps the last files that it could load.
+        let has_connected = observation
+            .probe
+            .as_ref()
+            .is_some_and(|probe| probe.client.is_ok() && probe.peer_error.is_none());
+        let (state, effect) = match (is_usable, file.is_essential) {
+            _ if file.validity.is_err() && has_connected => {
+                (State::CertificateExpiring, "whatever loads it next will fail")
+            }
+            (false, true) => (State::CertificateExpired, "new connections fail"),
+            (false, false) => (State::CertificateExpiring, "connections that need it fail"),
+            (true, _) => (State::CertificateExpiring, "new connections will fail from then on"),
+        };
+
+        // One command for all hosts, if any of them cannot renew by itself.
+        let remedy = match file.renewal {
+            Renewal::Operator => self.check_again_after("install new files"),
+            _ if is_rejected => self
+                .issue_anew()
+                .after("put the cluster's ca.crt back, if it was replaced"),
+            Renewal::Rotation => Remedy::run(self.with_file(shell_command!["provision", "pki", "rotate-ca"])),
+            _ if self.observations().any(cannot_renew) => self.issue_anew(),
+            _ => Remedy::run(shell_command!["provision", "pki", "renew"]).on(&[member]),
+        };
+        Some(Finding::on(&member.name, state, cause, effect, remedy).detail(detail))
+    }
+
+    /// A deployment brings certificates to a host over SSH, and repairs the signing host.
+    fn issue_anew(&self) -> Remedy {
+        if let Some(file) = &self.file {
+            return Remedy::run(shell_command!["provision", "deploy", file]);
+        }
+        Remedy::run(shell_command!["provision", "deploy", "FILE"])
+            .note("on the machine with the cluster's file")
+            .or(Hint::run(
+                "without such a file, this says what is needed",
+                shell_command!["provision", "pki", "renew"],
+            ))
+    }
+}
+
+/// The signing host accepts only a host with valid certificates.
+fn cannot_renew(observation: &Observation) -> bool {
+    let is_rejected = |file: &Certificate| {
+        let is_valid = file
+            .validity
+            .as_ref()
+            .is_ok_and(|validity| observation.is_valid_now(*validity));
+        file.renewal == Renewal::Signer && file.role == "peer" && !is_valid
+    };
+    matches!(observation.extended.signer, Some(Err(_))) || observation.certificates.iter().any(is_rejected)
+}

@@ -1,0 +1,98 @@
+//! The findings about a serving cluster and its file.
+
+use std::collections::BTreeSet;
+
+use provision_base::text::list_words;
+
+use crate::command::shell_command;
+use crate::diagnosis::{BackupAge, Finding, Remedy, Situation, State};
+
+impl Situation {
+    pub(super) fn deployment_findings(&self) -> Vec<Finding> {
+        let Some(file) = &self.file else {
+            return Vec::new();
+        };
+        let deploy = || Remedy::run(shell_command!["provision", "deploy", file]);
+        let plan = || Remedy::run(shell_command!["provision", "deploy", file, "--plan"]);
+        let finding =
+            |state, cause: &str, effect: &str, remedy| Finding::about(&self.members, state, cause, effect, remedy);
+        let mut findings = Vec::new();
+
+        if let Some(undone) = &self.deployed.undone {
+            let (cause, effect) = (
+                format!("{file} is outdated"),
+                format!("it would undo the deployment {undone}"),
+            );
+            findings.push(finding(
+                State::FileOutdated,
+                &cause,
+                &effect,
+                plan().note("to see what it lacks"),
+            ));
+        } else if self.deployed.has_changes {
+            let cause = format!("{file} has changes that are not deployed");
+            findings.push(finding(State::FileChanged, &cause, "they have no effect yet", plan()));
+        }
+        if let Some(unfinished) = &self.deployed.unfinished {
+            let cause = format!("the deployment {unfinished} was interrupted, has failed, or still runs");
+            findings.push(finding(
+                State::DeploymentUnfinished,
+                &cause,
+                "the hosts may differ",
+                deploy(),
+            ));
+        }
+
+        let peers = self
+            .observed()
+            .filter(|(member, _)| member.is_serving())
+            .flat_map(|(_, observation)| &observation.peers);
+        let unlisted = peers.filter(|peer| self.member(&peer.name).is_none() && !peer.has_never_started());
+        let unlisted = Vec::from_iter(unlisted.map(|peer| &peer.name).collect::<BTreeSet<_>>());
+        if !unlisted.is_empty() {
+            let cause = format!(
+                "there is no response from {}, which the cluster lists and {file} does not",
+                list_words(&unlisted)
+            );
+            findings.push(Finding::about(
+                &unlisted,
+                State::HostUnobserved,
+                &cause,
+                "fewer members may fail",
+                plan(),
+            ));
+        }
+
+        let versions: BTreeSet<&String> = self
+            .observations()
+            .flat_map(|observation| &observation.extended.server_version)
+            .collect();
+        if versions.len() > 1 {
+            let mixed = finding(
+                State::MixedVersions,
+                "the members run different versions",
+                "an upgrade is unfinished",
+                deploy(),
+            );
+            findings.push(mixed.detail(list_words(&Vec::from_iter(versions))));
+        }
+        findings
+    }
+
+    pub(super) fn missing_backup(&self) -> Option<Finding> {
+        // Only one host makes the first backup of a cluster.
+        let sees_all = self.observations().count() == self.members.len();
+        let best = self.observations().filter_map(|observation| observation.backup).max()?;
+        let cause = format!("there is no backup yet on {}", list_words(&self.members));
+        let remedy = Remedy::run(self.with_file(shell_command!["provision", "backup", "create"]));
+        (sees_all && best == BackupAge::Missing).then(|| {
+            Finding::about(
+                &self.members,
+                State::NoRecentBackup,
+                &cause,
+                "nothing can be restored from there",
+                remedy,
+            )
+        })
+    }
+}

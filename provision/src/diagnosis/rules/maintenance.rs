@@ -1,0 +1,387 @@
+//! The findings about the units, the configuration and the backups of a host whose member serves.
+
+use provision_base::text::pluralize;
+
+use crate::command::{Hint, ShellCommand, shell_command};
+use crate::diagnosis::observation::{Backups, Drift, Unit};
+use crate::diagnosis::{BackupAge, Finding, Member, Observation, Remedy, State};
+use crate::exit_code::Exit;
+use crate::host::render::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
+use crate::paths::SERVER_UNIT;
+use crate::setup::unit_overrides::DROP_IN_PHASE;
+
+impl Unit {
+    /// Why the unit does not do its work, whether or not it is active.
+    pub(crate) fn problem(&self) -> Option<&str> {
+        // A timer whose last date has passed stays active.
+        let has_own_schedule = [BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER].contains(&self.state.name.as_str());
+        let has_ended = has_own_schedule && self.state.sub_state == "elapsed";
+        self.state
+            .failure
+            .as_deref()
+            .or(has_ended.then_some("its schedule never fires again"))
+    }
+
+    pub(crate) fn is_as_wanted(&self) -> bool {
+        self.state.is_active == self.is_wanted && self.state.is_enabled == self.is_wanted && self.problem().is_none()
+    }
+}
+
+impl Drift {
+    /// `None` if the host is in sync.
+    pub(crate) fn describe(&self) -> Option<String> {
+        match (self.steps, self.conflicts) {
+            (0, 0) => None,
+            (steps, 0) => Some(format!("{} pending", pluralize(steps, "step"))),
+            (_, conflicts) => Some(format!(
+                "{} edited by hand or in conflict",
+                pluralize(conflicts, "file")
+            )),
+        }
+    }
+}
+
+/// Collects the findings of one host. Each remedy runs there.
+struct HostRules<'a> {
+    member: &'a Member,
+    observation: &'a Observation,
+    findings: Vec<Finding>,
+}
+
+pub(super) fn findings(member: &Member, observation: &Observation) -> Vec<Finding> {
+    let mut rules = HostRules {
+        member,
+        observation,
+        findings: Vec::new(),
+    };
+    rules.units();
+    rules.bucket_and_archive();
+    rules.configuration();
+    if let Some(backups) = &observation.backups {
+        rules.backups(backups);
+    }
+    rules.records();
+    rules.findings
+}
+
+impl HostRules<'_> {
+    fn finding(&self, state: State, cause: &str, effect: &str, remedy: Remedy) -> Finding {
+        Finding::on(&self.member.name, state, cause, effect, remedy.on(&[self.member]))
+    }
+
+    fn add(&mut self, state: State, cause: &str, detail: &str, effect: &str, remedy: Remedy) {
+        self.findings
+            .push(self.finding(state, cause, effect, remedy).detail(detail));
+    }
+
+    fn units(&mut self) {
+        if let Some(Err(error)) = &self.observation.units {
+            let remedy = Remedy::run(shell_command!["systemctl", "status"]);
+            self.add(
+                State::Degraded,
+                "systemd does not respond",
+                error,
+                "the state of the units is unknown",
+                remedy,
+            );
+        }
+
+        for unit in self.observation.units() {
+            let name = unit.state.name.as_str();
+            if !unit.is_as_wanted() {
+                let (problem, remedy) = unit_problem(unit);
+                let effect = match name {
+                    _ if !unit.is_wanted => "it runs against the configuration",
+                    SERVER_UNIT => "the member may not return after a reboot",
+                    ARCHIVE_UNIT => "that host archives no changes",
+                    _ => "its job does not run",
+                };
+                self.add(
+                    State::Degraded,
+                    &format!("{name} {problem}"),
+                    unit.problem().unwrap_or_default(),
+                    effect,
+                    remedy,
+                );
+            }
+
+            // These three record their results, which also outlast a reboot.
+            let has_own_rule = [BACKUP_TIMER, DRILL_TIMER, REPAIR_TIMER].contains(&name);
+            if let Some(failure) = &unit.job_failure
+                && unit.is_wanted
+                && !has_own_rule
+            {
+                let job = name.replace(".timer", ".service");
+                self.add(
+                    State::JobFailed,
+                    &format!("{job} has failed"),
+                    failure,
+                    "its work is not done",
+                    retry(&job),
+                );
+            }
+        }
+    }
+
+    fn bucket_and_archive(&mut self) {
+        let extended = &self.observation.extended;
+        if let Some(Err(error)) = &extended.bucket {
+            let list = Remedy::run(shell_command!["provision", "backup", "list", "--remote"]);
+            let remedy = list.after("restore the access to the bucket");
+            self.add(
+                State::Degraded,
+                "the bucket cannot be used",
+                error,
+                "no backup leaves the host",
+                remedy,
+            );
+        } else if let Some(Err(error)) = &extended.archive {
+            let remedy = Remedy::run(shell_command!["journalctl", "-u", "holdfast-archive"]).note("if that lasts");
+            self.add(
+                State::Degraded,
+                "the log archive is not current",
+                error,
+                "a restore would lack recent writes",
+                remedy,
+            );
+        }
+    }
+
+    fn configuration(&mut self) {
+        const NO_EFFECT: &str = "the changes have no effect yet";
+        let extended = &self.observation.extended;
+        let plan = || shell_command!["provision", "plan"];
+
+        if let Some(version) = &extended.pending_version {
+            let cause = format!("the server does not run the installed version {version} yet");
+            let remedy = Remedy::run(shell_command!["provision", "upgrade", "--rolling"]);
+            self.add(State::ChangesPending, &cause, "", NO_EFFECT, remedy);
+        }
+        if let Some(Err(invalid)) = &extended.drift {
+            let remedy = Remedy::run(plan()).after("correct it");
+            let finding = self.finding(
+                State::ChangesPending,
+                "the edited configuration is invalid",
+                NO_EFFECT,
+                remedy,
+            );
+            self.findings.push(
+                finding
+                    .detail(&invalid.error)
+                    .with_exit(Exit::from_code(invalid.exit_code.into())),
+            );
+        }
+        if let Some(Ok(drift)) = &extended.drift
+            && let Some(detail) = drift.describe()
+        {
+            // A reload refuses every change that costs something. Any other needs a look at the plan.
+            let remedy = if drift.is_reloadable {
+                Remedy::run(systemctl("reload", "holdfast")).or(Hint::run("to see the steps first", plan()))
+            } else {
+                Remedy::run(plan()).note("to see the steps and their command")
+            };
+            if drift.has_edits {
+                self.add(
+                    State::ChangesPending,
+                    "the edited configuration is not applied",
+                    &detail,
+                    NO_EFFECT,
+                    remedy,
+                );
+            } else {
+                let (cause, detail) = (
+                    "files differ from the configuration",
+                    format!("{detail}; first: {}", drift.first),
+                );
+                self.add(
+                    State::ChangesPending,
+                    cause,
+                    &detail,
+                    "the host may not work as configured",
+                    remedy,
+                );
+            }
+        }
+        for found in extended.overrides.iter().filter(|found| found.phase == DROP_IN_PHASE) {
+            let remedy = Remedy::run(shell_command!["systemctl", "daemon-reload"]).after("correct the drop-in");
+            let effect = "the unit may not run as you expect";
+            self.add(
+                State::Notice,
+                "a drop-in conflicts with the configuration",
+                &found.text,
+                effect,
+                remedy,
+            );
+        }
+    }
+
+    fn backups(&mut self, backups: &Backups) {
+        const EFFECT: &str = "a restore may need an older backup";
+        let back_up = || Remedy::run(systemctl("start", "holdfast-backup"));
+        let failure_of = |timer| {
+            self.observation
+                .unit(timer)
+                .and_then(|unit| unit.job_failure.as_deref())
+        };
+        let (backup_failure, drill_failure) = (failure_of(BACKUP_TIMER), failure_of(DRILL_TIMER));
+
+        match &backups.newest {
+            _ if backups.has_last_run_failed || backup_failure.is_some() => {
+                let detail = backup_failure.unwrap_or("see journalctl -u holdfast-backup");
+                self.add(
+                    State::BackupFailed,
+                    "the last backup has failed",
+                    detail,
+                    EFFECT,
+                    retry("holdfast-backup"),
+                );
+            }
+            Err(error) => self.add(
+                State::BackupFailed,
+                "the backups cannot be listed",
+                error,
+                "their state is unknown",
+                retry("holdfast-backup"),
+            ),
+            Ok(Some(newest)) if !newest.is_verified => self.add(
+                State::BackupFailed,
+                "the newest backup is damaged",
+                "",
+                EFFECT,
+                back_up(),
+            ),
+            Ok(_) => {}
+        }
+        if let Some(BackupAge::Old(time)) = self.observation.backup {
+            let detail = format!("the last is from {}", timespec::format_utc(time));
+            self.add(
+                State::NoRecentBackup,
+                "there is no recent backup",
+                &detail,
+                "a restore would lack recent writes",
+                back_up(),
+            );
+        }
+
+        let is_drill_wanted = self.observation.unit(DRILL_TIMER).is_none_or(|unit| unit.is_wanted);
+        let recorded = backups.failed_drill.as_ref();
+        if let Some(why) = recorded.map(|(_, why)| why.as_str()).or(drill_failure)
+            && is_drill_wanted
+        {
+            // A second drill of the same backup would fail in the same way.
+            let newest = backups.newest.iter().flatten().next().map(|newest| newest.unix_seconds);
+            let remedy = if recorded.is_some_and(|(time, _)| newest <= Some(*time)) {
+                back_up().note("to have a new backup for the next drill")
+            } else {
+                retry("holdfast-backup-drill")
+            };
+            self.add(
+                State::DrillFailed,
+                "the last restore drill has failed",
+                why,
+                EFFECT,
+                remedy,
+            );
+        }
+    }
+
+    /// What earlier events have left behind.
+    fn records(&mut self) {
+        let observation = self.observation;
+        if let Some(repair) = observation
+            .last_repair
+            .as_ref()
+            .filter(|last| last.is_recent(observation.unix_seconds))
+        {
+            if repair.finished.is_some() {
+                let remedy = Remedy::run(shell_command!["journalctl", "-k"]).note("to look for errors of the hardware");
+                self.add(
+                    State::Notice,
+                    "the member was rebuilt within the last day",
+                    &repair.damage,
+                    "its disk or memory may be faulty",
+                    remedy,
+                );
+            } else {
+                let remedy = Remedy::run(systemctl("start", "holdfast-repair"));
+                self.add(
+                    State::Degraded,
+                    "a repair is unfinished",
+                    &repair.damage,
+                    "the member may not vote yet",
+                    remedy,
+                );
+            }
+        }
+        if observation.kernel_problem.is_some() {
+            let remedy = Remedy::run(shell_command!["/usr/lib/holdfast/kernel-fallback", "retry"])
+                .note("to try it at the next reboot");
+            self.add(
+                State::Notice,
+                "the newest kernel did not boot",
+                "",
+                "the previous one runs",
+                remedy,
+            );
+        }
+        if let Some(Err(error)) = &observation.last_defrag {
+            let cause = "the record of the last defragmentation is unreadable";
+            self.add(
+                State::Notice,
+                cause,
+                error,
+                "its result is unknown",
+                retry("holdfast-defrag"),
+            );
+        }
+
+        // Release 0.3.0 sends only a part of the report, so its own verdict has to do.
+        if let Some((exit, message)) = &self.member.host_error {
+            let state = match exit {
+                Exit::Done => State::Notice,
+                Exit::ChangesPending | Exit::BadConfiguration => State::ChangesPending,
+                _ => State::Degraded,
+            };
+            let remedy = Remedy::run(shell_command!["provision", "status"]);
+            let finding = self.finding(
+                state,
+                "provision status reports a problem",
+                "that host needs attention",
+                remedy,
+            );
+            self.findings.push(finding.detail(message).with_exit(*exit));
+        }
+    }
+}
+
+fn unit_problem(unit: &Unit) -> (&'static str, Remedy) {
+    let name = &unit.state.name;
+    if !unit.is_wanted {
+        (
+            "is on",
+            Remedy::run(shell_command!["systemctl", "disable", "--now", name]),
+        )
+    } else if unit.state.failure.is_some() {
+        ("has failed", retry(name))
+    } else if !unit.state.is_enabled {
+        (
+            "is disabled",
+            Remedy::run(shell_command!["systemctl", "enable", "--now", name]),
+        )
+    } else if !unit.state.is_active {
+        ("is stopped", Remedy::run(systemctl("start", name)))
+    } else {
+        (
+            "has ended",
+            Remedy::run(systemctl("reload", "holdfast")).after("give it another on_calendar"),
+        )
+    }
+}
+
+fn retry(unit: &str) -> Remedy {
+    Remedy::run(systemctl("start", unit)).after("correct that, if it still applies")
+}
+
+fn systemctl(verb: &str, unit: &str) -> ShellCommand {
+    shell_command!["systemctl", verb, unit]
+}

@@ -1,0 +1,138 @@
+//! The rules that turn reports into findings. They have all thresholds, and do no I/O.
+//!
+//! - What cannot be seen is unknown, with the reason. It is neither lost nor healthy.
+//! - The remedy is the least drastic one that works.
+
+mod certificates;
+mod deployment;
+mod maintenance;
+mod membership;
+mod network;
+mod server;
+mod store;
+
+use provision_base::text::pluralize;
+
+use super::{Condition, Diagnosis, Finding, Member, Remedy, Situation, State};
+use crate::command::{ShellCommand, shell_command};
+use crate::config::quorum;
+
+impl Situation {
+    pub(crate) fn diagnose(&self) -> Diagnosis {
+        let mut found = self.availability();
+        let is_serving = self.serving_clusters().len() == 1;
+        if is_serving {
+            found.extend(self.refused_writes(&found));
+            found.extend(self.store_findings());
+            found.extend(self.deployment_findings());
+            found.extend(self.missing_backup());
+        }
+        found.extend(self.clock_skew());
+
+        // Most other problems of a host whose member is down are consequences, or can wait.
+        for (member, observation) in self.observed().filter(|(member, _)| member.is_serving()) {
+            found.extend(maintenance::findings(member, observation));
+        }
+
+        found.sort_by_key(|finding| finding.state);
+        let mut findings: Vec<Finding> = Vec::new();
+        for mut finding in found {
+            if self.file.is_none() && finding.remedy.run_on == [self.members[0].name.as_str()] {
+                finding.remedy.run_on.clear();
+            }
+            if !findings.iter_mut().any(|earlier| earlier.merge(&finding)) {
+                findings.push(finding);
+            }
+        }
+        Diagnosis {
+            serving: format!("{} serving", self.serving_count()),
+            findings,
+        }
+    }
+
+    /// Why members do not serve, or soon will not.
+    fn availability(&self) -> Vec<Finding> {
+        // A host without data is set up anew, whatever else it lacks.
+        let mut findings = Vec::new();
+        for (member, observation) in self
+            .observed()
+            .filter(|(member, _)| member.condition != Condition::Empty)
+        {
+            findings.extend(self.certificate_findings(member, observation));
+            findings.extend(self.server_findings(member, observation));
+        }
+        findings.extend(self.network_findings(&findings));
+        findings.extend(self.membership_findings(&findings));
+        findings
+    }
+
+    /// Such as "2 of 3 members".
+    fn serving_count(&self) -> String {
+        format!(
+            "{} of {}",
+            self.select(Member::is_serving).len(),
+            pluralize(self.members.len(), "member")
+        )
+    }
+
+    fn is_outage(&self) -> bool {
+        self.serving_clusters().is_empty()
+    }
+
+    /// The effect of a member that does not serve.
+    fn effect_of_absence(&self) -> String {
+        // A member keeps its leader for a moment after the quorum has gone.
+        let has_majority = self
+            .serving_clusters()
+            .iter()
+            .any(|(cluster, serving)| serving.len() >= quorum(self.voters(Some(*cluster)).len()));
+        if !self.is_outage() && !has_majority {
+            "no majority is seen to serve".to_owned()
+        } else if !self.is_outage() {
+            format!("the cluster serves with only {}", self.serving_count())
+        } else if self.members.len() == 1 {
+            "clients get no service".to_owned()
+        } else if self
+            .members
+            .iter()
+            .any(|member| member.is_hidden() || member.condition == Condition::Unreachable)
+        {
+            "no member is seen to serve".to_owned()
+        } else {
+            "the cluster has no quorum".to_owned()
+        }
+    }
+
+    /// The state of a member that runs, but does not serve.
+    fn state_of_absence(&self) -> State {
+        if self.is_outage() {
+            State::NoLeader
+        } else {
+            State::MemberDown
+        }
+    }
+
+    fn recover(&self) -> ShellCommand {
+        self.with_file(shell_command!["provision", "recover"])
+    }
+
+    /// The remedy if only a person can help.
+    fn check_again_after(&self, action: impl Into<String>) -> Remedy {
+        Remedy::run(self.with_file(shell_command!["provision", "status"])).after(action)
+    }
+
+    fn with_file(&self, command: ShellCommand) -> ShellCommand {
+        command.args(self.file.iter().flat_map(|file| ["--cluster", file]))
+    }
+}
+
+/// Whether one of `findings` already says why `member` may not serve.
+fn is_explained(member: &Member, findings: &[Finding]) -> bool {
+    findings
+        .iter()
+        .any(|finding| finding.state.affects_service() && finding.hosts.contains(&member.name))
+}
+
+fn server_log() -> Remedy {
+    Remedy::run(shell_command!["journalctl", "-u", "holdfast"])
+}

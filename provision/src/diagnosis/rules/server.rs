@@ -1,0 +1,260 @@
+//! The causes on a member's own host that stop its server, or will.
+
+use nix::errno::Errno;
+use provision_base::text::list_words;
+
+use crate::client::net::Reason;
+use crate::command::{Hint, ShellCommand, shell_command};
+use crate::config::ByteSize;
+use crate::diagnosis::observation::{Disk, Obstacles};
+use crate::diagnosis::{Condition, Finding, Member, Observation, Remedy, Situation, State};
+use crate::host::systemd::UnitReport;
+use crate::paths;
+
+/// The database file grows in steps of this size.
+const DISK_FULL_BELOW: ByteSize = ByteSize::from_mib(16);
+/// The size of one file of the log, which the server allocates in advance.
+const LOG_SEGMENT: ByteSize = ByteSize::from_mib(64);
+
+impl Situation {
+    pub(super) fn server_findings(&self, member: &Member, observation: &Observation) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.divergence(member, observation));
+        findings.extend(self.disk_space(member, observation));
+
+        let is_intact =
+            matches!(member.condition, Condition::Stopped | Condition::NoLeader) && observation.divergence.is_none();
+        if is_intact && !super::is_explained(member, &findings) && !self.is_excluded(member) {
+            findings.extend(self.obstacle(member, observation));
+        }
+        findings
+    }
+
+    fn divergence(&self, member: &Member, observation: &Observation) -> Option<Finding> {
+        // After a restore, this is only a member of a former cluster.
+        if observation.divergence.is_none() || self.is_of_other_cluster(member) {
+            return None;
+        }
+        let data_dir = &observation.settings.data_dir;
+        let export = shell_command![
+            "holdfast",
+            "snapshot",
+            "export",
+            "--data-dir",
+            data_dir,
+            "--output",
+            "/root/history.db"
+        ];
+        let remedy = Remedy::run(export)
+            .on(&[member])
+            .note("to save that history before you choose one")
+            .or(Hint::text(
+                "\"Disks that were rolled back\" in the guide \"Damaged data\" describes the choice",
+            ));
+        let cause = "the member has committed writes that its leader lacks";
+        let finding = Finding::on(&member.name, State::Diverged, cause, &self.effect_of_absence(), remedy);
+        Some(finding.detail("disks were probably rolled back"))
+    }
+
+    fn disk_space(&self, member: &Member, observation: &Observation) -> Option<Finding> {
+        let disk = observation
+            .disks
+            .iter()
+            .min_by_key(|disk| (disk.has_free_inodes, disk.available))?;
+        let has_run_out = has_failed_with(observation, &[Errno::ENOSPC, Errno::EDQUOT]);
+        let needed = if has_run_out {
+            LOG_SEGMENT.times(2)
+        } else {
+            DISK_FULL_BELOW
+        };
+        let is_full = disk.available < needed || !disk.has_free_inodes;
+
+        let action = format!("free space on the disk of {}", disk.dir);
+        let (state, cause, effect, remedy) = match member.condition {
+            Condition::Stopped if is_full => {
+                let start = Remedy::run(self.start_command("start")).on(&[member]).after(action);
+                (State::DiskFull, "the disk is full", self.effect_of_absence(), start)
+            }
+            _ if is_full => {
+                let effect = "the server stops as soon as its files grow".to_owned();
+                (
+                    State::DiskFull,
+                    "the disk is full",
+                    effect,
+                    self.check_again_after(action),
+                )
+            }
+            _ if is_filling(disk, observation) => {
+                let effect = "the server may stop before it reaches its quota".to_owned();
+                (
+                    State::DiskFilling,
+                    "the disk is nearly full",
+                    effect,
+                    self.check_again_after(action),
+                )
+            }
+            _ => return None,
+        };
+        let left = if disk.has_free_inodes {
+            disk.available.rounded()
+        } else {
+            "no inode".to_owned()
+        };
+        Some(Finding::on(&member.name, state, cause, &effect, remedy).detail(format!("{} has {left} free", disk.dir)))
+    }
+
+    /// Why the server has failed, cannot start, or hangs. `None` if it is merely stopped, or waits for other members.
+    fn obstacle(&self, member: &Member, observation: &Observation) -> Option<Finding> {
+        let (server, obstacles) = (observation.server()?, &observation.obstacles);
+        let probe = observation.probe.as_ref()?;
+        let error = probe.client.as_ref().err()?;
+        let finding = |cause: &str, remedy: Remedy| {
+            Finding::on(
+                &member.name,
+                State::ServerFailed,
+                cause,
+                &self.effect_of_absence(),
+                remedy.on(&[member]),
+            )
+        };
+        let start = Remedy::run(self.start_command("start"));
+
+        if obstacles.is_suspended {
+            let resume = shell_command!["systemctl", "kill", "--signal=SIGCONT", "holdfast"];
+            return Some(finding("the server is frozen", Remedy::run(resume)).detail("a signal has suspended it"));
+        }
+        if server.sub_state == "frozen" {
+            return Some(finding(
+                "the server is frozen",
+                Remedy::run(shell_command!["systemctl", "thaw", "holdfast"]),
+            ));
+        }
+        if server.sub_state == "running" {
+            // A server that has started also responds without a leader.
+            let restart = Remedy::run(self.start_command("restart")).note("if that lasts");
+            let is_hanging = error.reason == Reason::Unresponsive
+                && probe
+                    .peer_error
+                    .as_ref()
+                    .is_none_or(|error| error.reason != Reason::Certificate);
+            return is_hanging.then(|| finding("the server runs but does not respond", restart).detail(error));
+        }
+        if let Some(port) = &obstacles.taken_port {
+            return Some(finding("a port of the server is in use", start.after("stop that process")).detail(port));
+        }
+        if let Some(address) = obstacles.missing_listen_address {
+            let remedy = start.after("give the host that address, or correct its listen settings");
+            return Some(
+                finding("the server cannot listen", remedy).detail(format!("the host lacks the address {address}")),
+            );
+        }
+        if obstacles.is_disk_unmounted {
+            return Some(finding(
+                "the data disk is not mounted",
+                start
+                    .after("check that the disk is attached")
+                    .or(Hint::run("if the disk was replaced", self.recover())),
+            ));
+        }
+
+        let failure = server.failure.as_ref()?;
+        let (cause, remedy) = explain_failure(observation, server, start);
+        Some(finding(&cause, remedy).detail(failure))
+    }
+
+    /// `systemctl start` waits for a quorum. If the next host has to start first, it must not.
+    pub(super) fn start_command(&self, verb: &str) -> ShellCommand {
+        let running = self.select(|member| member.condition == Condition::NoLeader).len();
+        let would_wait = self.is_outage() && running < self.members.len() / 2;
+        shell_command!["systemctl", verb]
+            .args(would_wait.then_some("--no-block"))
+            .args(["holdfast"])
+    }
+}
+
+/// The cause of a failed server, and its remedy.
+fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy) -> (String, Remedy) {
+    let Obstacles {
+        dirs_with_wrong_owner,
+        unreadable_files,
+        ..
+    } = &observation.obstacles;
+    let account = paths::SERVICE_ACCOUNT;
+    let may_lack_permission = server.errno.is_none() || has_failed_with(observation, &[Errno::EACCES, Errno::EPERM]);
+    if may_lack_permission && !dirs_with_wrong_owner.is_empty() {
+        // With the slash, chown follows a directory that is a link, but no link inside it.
+        let dirs = dirs_with_wrong_owner.iter().map(|dir| format!("{dir}/"));
+        let chown = shell_command!["chown", "-R", format!("{account}:")].args(dirs);
+        return ("the server's files have the wrong owner".to_owned(), Remedy::run(chown));
+    }
+    if may_lack_permission && !unreadable_files.is_empty() {
+        let chgrp = Remedy::run(shell_command!["chgrp", account].args(unreadable_files));
+        let chmod = Hint::run(
+            "if the group is already right",
+            shell_command!["chmod", "0640"].args(unreadable_files),
+        );
+        return (
+            "the server may not read a certificate or a key".to_owned(),
+            chgrp.or(chmod),
+        );
+    }
+    if has_failed_with(observation, &[Errno::EROFS]) {
+        return (
+            "the server's file system is read-only".to_owned(),
+            start.after("check the disk, and mount it writable"),
+        );
+    }
+
+    // Without an error of the operating system or a signal, a setting is the likely cause.
+    let suspects_setting = server.errno.is_none() && !server.was_killed;
+    if let Some(Ok(drift)) = &observation.extended.drift
+        && suspects_setting
+        && !drift.has_edits
+        && drift.describe().is_some()
+    {
+        let remedy = match drift.conflicts {
+            0 => Remedy::run(shell_command!["provision", "apply"]),
+            _ => Remedy::run(shell_command!["provision", "plan"]).note("to see the files, and how to restore them"),
+        };
+        return (
+            format!(
+                "the server, whose files differ from the configuration ({}), has failed",
+                drift.first
+            ),
+            remedy,
+        );
+    }
+    let drop_ins = list_words(&operator_drop_ins(server));
+    if suspects_setting && !drop_ins.is_empty() {
+        let remedy = start.after("correct the cause, which may be that drop-in, and run systemctl daemon-reload");
+        return (format!("the server, with the drop-in {drop_ins}, has failed"), remedy);
+    }
+    (
+        "the server has failed".to_owned(),
+        start.after("correct that, if it still applies"),
+    )
+}
+
+fn has_failed_with(observation: &Observation, errors: &[Errno]) -> bool {
+    let failed = observation.server().filter(|server| server.failure.is_some());
+    failed
+        .and_then(|server| server.errno)
+        .is_some_and(|errno| errors.contains(&Errno::from_raw(errno)))
+}
+
+/// Whether the disk is in its last tenth, and lacks the space that the server may still take. A small store on a disk that
+/// could never hold its quota is no finding.
+fn is_filling(disk: &Disk, observation: &Observation) -> bool {
+    let used = observation.member.as_ref().map_or(0, |member| member.database_bytes);
+    let growth = observation.settings.quota_bytes.saturating_sub(used) + LOG_SEGMENT.times(2).bytes();
+    let last_tenth = (disk.size.bytes() / 10).max(LOG_SEGMENT.bytes());
+    disk.available.bytes() < growth.min(last_tenth)
+}
+
+fn operator_drop_ins(server: &UnitReport) -> Vec<&String> {
+    let is_operators = |path: &&String| {
+        let is_ours =
+            [paths::PROGRAM_DROP_IN, paths::TRIAL_DROP_IN].contains(&path.as_str()) || path.starts_with("/usr/");
+        path.contains("/system/holdfast.service.d/") && !is_ours
+    };
+    server.drop_ins.iter().filter(is_operators).collect()
+}

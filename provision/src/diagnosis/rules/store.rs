@@ -1,0 +1,330 @@
+//! The findings about the store of a serving cluster: wrong data, refused writes, and space that runs out.
+
+use provision_base::text::list_words;
+
+use super::server_log;
+use crate::client::{Alarm, MemberStatus, WriteRefusal};
+use crate::command::shell_command;
+use crate::config::{ByteSize, MemberId, TimeSpan};
+use crate::diagnosis::observation::{Budget, FillingPrefix, Response};
+use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
+
+/// The default of `alerts.database_warning`, as a percentage of the quota.
+const DATABASE_WARNING_PERCENT: f64 = 75.0;
+/// The percentage of a budget from which its alert fires.
+const BUDGET_WARNING_PERCENT: u64 = 90;
+
+impl Observation {
+    pub(crate) fn is_database_large(&self, status: &MemberStatus) -> bool {
+        match self.settings.database_warning {
+            Some(limit) => status.size > limit,
+            None => self.percent_of_quota(status) > DATABASE_WARNING_PERCENT,
+        }
+    }
+}
+
+impl Budget {
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.bytes > self.limit / 100 * BUDGET_WARNING_PERCENT
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        format!("{} uses {} of {}", self.prefix, size(self.bytes), size(self.limit))
+    }
+}
+
+impl FillingPrefix {
+    /// What fills the store, and which writes the quota guard refuses because of it.
+    fn subject_and_writes(&self) -> (String, &'static str) {
+        match (self.prefix.as_str(), self.is_history) {
+            ("", _) => (
+                "the growth of all keys".to_owned(),
+                "new keys and larger values of all clients",
+            ),
+            (prefix, true) => (format!("the history of {prefix}"), "puts there"),
+            (prefix, false) => (prefix.to_owned(), "new keys and larger values there"),
+        }
+    }
+
+    fn usage(&self) -> String {
+        let growth = (self.bytes_per_hour > 0).then(|| format!("{} more each hour", size(self.bytes_per_hour)));
+        let left = self
+            .seconds_left
+            .filter(|seconds| *seconds > 0)
+            .map(|seconds| format!("{} left", TimeSpan::from_secs(seconds)));
+        Vec::from_iter([Some(size(self.bytes)), growth, left].into_iter().flatten()).join(", ")
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        let (subject, writes) = self.subject_and_writes();
+        if self.is_refused {
+            format!(
+                "{subject} has filled the store ({}); {writes} are refused",
+                self.usage()
+            )
+        } else {
+            format!("{subject} fills the store ({}); {writes} will be refused", self.usage())
+        }
+    }
+}
+
+impl Situation {
+    /// `known` says why members are down.
+    pub(super) fn refused_writes(&self, known: &[Finding]) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for member in &self.members {
+            let own = member.observation.as_ref().map(|observation| &observation.refusals);
+            let refusals = own.or(self.response_of(member).map(|response| &response.conditions.refusals));
+            for refusal in refusals.into_iter().flatten() {
+                let (effect, remedy) = (
+                    "clients get \"database space exceeded\"",
+                    self.way_to_free_space(refusal, known),
+                );
+                findings.push(Finding::on(
+                    &member.name,
+                    State::WritesRefused,
+                    &refusal.to_string(),
+                    effect,
+                    remedy,
+                ));
+            }
+        }
+        findings
+    }
+
+    fn way_to_free_space(&self, refusal: &WriteRefusal, known: &[Finding]) -> Remedy {
+        // The file may already have the larger limit.
+        if let Some(file) = &self.file
+            && self.deployed.unfinished.is_some()
+            && !self.deployed.has_changes
+        {
+            return Remedy::run(shell_command!["provision", "deploy", file]);
+        }
+
+        let mut recover_space = Remedy::run(self.with_file(shell_command!["provision", "defrag", "--recover-space"]));
+        if let WriteRefusal::Budget { prefix } = refusal {
+            return recover_space.after(format!("delete keys below {prefix}, or raise its budget"));
+        }
+        let absence = known
+            .iter()
+            .filter(|finding| finding.state.affects_service())
+            .min_by_key(|finding| finding.state);
+        if let Some(absence) = absence
+            && !self.members.iter().all(Member::is_serving)
+        {
+            return absence
+                .remedy
+                .clone()
+                .note("because space is freed only while all members serve");
+        }
+
+        // A compaction frees only past versions.
+        let mut filling = self.responses().flat_map(|(_, response)| &response.conditions.filling);
+        if let Some(keys) =
+            filling.find(|filling| filling.is_refused && !filling.is_history && !filling.prefix.is_empty())
+        {
+            recover_space = recover_space.after(format!("delete keys below {}, or raise storage.quota", keys.prefix));
+        }
+
+        // A full store grants no lock, so only the leader's host may act.
+        match self.responses().find(|(_, response)| response.status.is_leader()) {
+            Some((leader, _)) if self.file.is_none() && *refusal == WriteRefusal::NoSpace => {
+                recover_space.on(&[leader])
+            }
+            _ => recover_space,
+        }
+    }
+
+    pub(super) fn store_findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.rollback());
+        for (member, response) in self.responses().filter(|(member, _)| member.is_serving()) {
+            let alarms = response.status.raised_alarms().into_iter();
+            findings.extend(
+                alarms
+                    .filter(|(_, alarm)| *alarm == Alarm::Corrupt)
+                    .map(|(id, _)| self.corrupt(id)),
+            );
+            findings.extend(member_conditions(member, response));
+            if response.conditions.refusals.is_empty() {
+                findings.extend(self.large_database(member, &response.status));
+            }
+        }
+        findings.extend(self.unequal_quotas().map(|quotas| {
+            let effect = "the first member to reach its quota stops the writes of all";
+            let remedy = self.check_again_after("set the same storage.quota on all hosts");
+            Finding::about(&self.members, State::Notice, &quotas, effect, remedy)
+        }));
+        findings
+    }
+
+    fn rollback(&self) -> Option<Finding> {
+        let found = self.observations().filter_map(|observation| observation.ahead.as_ref());
+        let ahead = found.max_by_key(|ahead| ahead.reach())?;
+        let serving = self.select(Member::is_serving);
+        let cause = format!(
+            "the data on {} was rolled back or has started empty",
+            list_words(&serving)
+        );
+        let remedy = Remedy::run(self.recover()).note("to choose which data continues");
+        Some(
+            Finding::about(
+                &serving,
+                State::RolledBack,
+                &cause,
+                "acknowledged writes are missing",
+                remedy,
+            )
+            .detail(ahead),
+        )
+    }
+
+    fn corrupt(&self, id: MemberId) -> Finding {
+        const EFFECT: &str = "the cluster refuses all writes";
+        let mut probes = self
+            .observed()
+            .flat_map(|(observer, observation)| observation.probes(&observer.name));
+        match probes.find(|(_, probe)| probe.listed.as_ref().is_some_and(|listed| listed.id == id)) {
+            Some((name, _)) if self.members.len() > 1 => {
+                let replace = Remedy::run(shell_command!["provision", "replace", name]);
+                let cause = format!("the alarm CORRUPT is raised for {name}");
+                Finding::about(&[name], State::Corrupt, &cause, EFFECT, replace.on(&[name]))
+            }
+            _ => {
+                let cause = format!("the alarm CORRUPT is raised on {}", list_words(&self.members));
+                let disarm = Remedy::run(shell_command!["holdfast", "alarm", "disarm"]).on(&self.members[..1]);
+                Finding::about(
+                    &self.members,
+                    State::Corrupt,
+                    &cause,
+                    EFFECT,
+                    disarm.after("find and repair the wrong data"),
+                )
+            }
+        }
+    }
+
+    fn large_database(&self, member: &Member, status: &MemberStatus) -> Option<Finding> {
+        let observation = member.observation.as_ref().or(self.observations().next())?;
+        if !observation.is_database_large(status) {
+            return None;
+        }
+
+        let after_defrag = MemberStatus {
+            size: status.in_use,
+            ..status.clone()
+        };
+        let mut remedy = Remedy::run(self.with_file(shell_command!["provision", "defrag", "--now"]));
+        if observation.is_database_large(&after_defrag) {
+            remedy = remedy.after("delete keys, shorten the history, or raise storage.quota");
+        }
+        let finding = Finding::on(
+            &member.name,
+            State::StoreFilling,
+            "the database nears its quota",
+            "writes may soon be refused",
+            remedy,
+        );
+        Some(finding.detail(format!(
+            "{} of {}",
+            status.size.rounded(),
+            observation.quota_of(status).rounded()
+        )))
+    }
+
+    /// Lists the quotas if they differ. A reload changes one host, so it is easy to forget the others.
+    pub(crate) fn unequal_quotas(&self) -> Option<String> {
+        let mut quotas: Vec<_> = self
+            .responses()
+            .filter_map(|(member, response)| Some((&member.name, response.status.quota?)))
+            .collect();
+        quotas.sort();
+        let listed: Vec<String> = quotas
+            .iter()
+            .map(|(name, quota)| format!("{quota} on {name}"))
+            .collect();
+        quotas
+            .iter()
+            .any(|(_, quota)| *quota != quotas[0].1)
+            .then(|| format!("storage.quota is {}", listed.join(", ")))
+    }
+}
+
+fn member_conditions(member: &Member, response: &Response) -> Vec<Finding> {
+    let Response { status, conditions, .. } = response;
+    let finding = |state, cause: &str, effect: &str, remedy: Remedy| {
+        Finding::on(&member.name, state, cause, effect, remedy.on(&[member]))
+    };
+    let mut findings = Vec::new();
+
+    if let Some(damage) = &conditions.damage {
+        let remedy = server_log().note("to see the damage before you replace a member");
+        findings.push(
+            finding(
+                State::Corrupt,
+                "the scrub has found damage",
+                "clients may get wrong data",
+                remedy,
+            )
+            .detail(damage),
+        );
+    }
+    for error in status
+        .errors
+        .iter()
+        .filter(|error| !error.contains("alarm:NOSPACE") && !error.contains("alarm:CORRUPT"))
+    {
+        findings.push(
+            finding(
+                State::Degraded,
+                "the server reports an error",
+                "requests may fail",
+                server_log(),
+            )
+            .detail(error),
+        );
+    }
+    if let Some(error) = &conditions.error {
+        let (cause, effect) = (
+            "the server's conditions cannot be read",
+            "damage and refused writes are unknown",
+        );
+        findings.push(finding(State::Notice, cause, effect, server_log()).detail(error));
+    }
+    if let Some(bytes) = response.slow_disk_bytes {
+        let check = Remedy::run(shell_command!["provision", "check"]);
+        findings.push(
+            finding(State::SlowDisk, "the disk is slow", "writes may be delayed", check)
+                .detail(format!("{} wait for it", size(bytes))),
+        );
+    }
+
+    let show_usage = |prefix: &str| {
+        let is_directory = !prefix.is_empty() && !prefix.ends_with('*');
+        Remedy::run(shell_command!["holdfast", "du"].args(is_directory.then_some(prefix)))
+            .note("to find the keys to delete")
+    };
+    for filling in conditions.filling.iter().filter(|filling| !filling.is_refused) {
+        let (subject, writes) = filling.subject_and_writes();
+        let (cause, effect) = (
+            format!("{subject} fills the store"),
+            format!("{writes} will be refused"),
+        );
+        findings
+            .push(finding(State::StoreFilling, &cause, &effect, show_usage(&filling.prefix)).detail(filling.usage()));
+    }
+    for budget in conditions.budgets.iter().filter(|budget| budget.is_nearly_full()) {
+        if !conditions.refusals.contains(&WriteRefusal::Budget {
+            prefix: budget.prefix.clone(),
+        }) {
+            let (cause, effect) = ("a budget is nearly full", "writes may soon be refused");
+            findings.push(
+                finding(State::StoreFilling, cause, effect, show_usage(&budget.prefix)).detail(budget.describe()),
+            );
+        }
+    }
+    findings
+}
+
+fn size(bytes: u64) -> String {
+    ByteSize::from_bytes(bytes).rounded()
+}

@@ -1,0 +1,148 @@
+//! Everything that systemd knows about the state of our units, from one request.
+
+use provision_base::subprocess::Subprocess;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    STATE_PROPERTIES, ServerState, UNIT_PROPERTIES, describe_failure, parse_state, parse_unit, property, systemctl,
+};
+use crate::host::{HostError, Target};
+
+const FURTHER_PROPERTIES: &str =
+    "--property=SubState,LoadState,FragmentPath,FreezerState,StatusErrno,DropInPaths,NextElapseUSecRealtime";
+/// From this exit code on, systemd itself has failed to start the program. See systemd.exec(5).
+const SYSTEMD_EXIT_CODES: i32 = 200;
+const EXIT_EXEC: i32 = 203;
+const EXIT_NAMESPACE: i32 = 226;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct UnitReport {
+    pub(crate) name: String,
+    /// Whether the unit has no file.
+    pub(crate) is_missing: bool,
+    /// Also true while the unit starts.
+    pub(crate) is_active: bool,
+    pub(crate) is_enabled: bool,
+    /// Whether it runs a binary that has been replaced.
+    pub(crate) is_outdated: bool,
+    /// systemd's `SubState`, or `frozen` after `systemctl freeze`.
+    pub(crate) sub_state: String,
+    pub(crate) process: Option<u32>,
+    pub(crate) status_text: String,
+    /// How and why the unit has failed.
+    pub(crate) failure: Option<String>,
+    /// Whether a signal has ended its last run.
+    pub(crate) was_killed: bool,
+    /// The error of the operating system that the program has reported.
+    pub(crate) errno: Option<i32>,
+    /// The damage that has stopped the server.
+    pub(crate) damage: Option<String>,
+    /// Whether the server has stopped because it has lost entries that it had acknowledged.
+    pub(crate) is_rolled_back: bool,
+    pub(crate) drop_ins: Vec<String>,
+    /// When a timer elapses next, as systemd prints it.
+    pub(crate) next: Option<String>,
+}
+
+/// A report for each name, in the same order. A path stands for its mount unit.
+pub(crate) fn unit_reports(names: &[String]) -> Result<Vec<UnitReport>, HostError> {
+    let request = systemctl(&Target::Live).args(["show", UNIT_PROPERTIES, STATE_PROPERTIES, FURTHER_PROPERTIES]);
+    let shown = request.args(names).run()?.stdout_text();
+
+    // An empty line separates two units.
+    let units = names.iter().zip(shown.split("\n\n"));
+    Ok(units.map(|(name, properties)| report(name, properties)).collect())
+}
+
+fn report(name: &str, properties: &str) -> UnitReport {
+    let value = |key| property(properties, key);
+    let (facts, state) = (parse_unit(properties), parse_state(properties));
+    let failure = match value("LoadState") {
+        load_state @ ("bad-setting" | "error") => Some(format!("systemd cannot load the unit ({load_state})")),
+        _ => failure(name, &state),
+    };
+
+    // The server of release 0.3.0 reports a disk that was rolled back only in its log.
+    let loss = "lost entries that it had acknowledged";
+    let has_logged_loss = failure.as_ref().is_some_and(|text| text.contains(loss));
+    let is_rolled_back = state.stopped_by("rolled back: ").is_some() || has_logged_loss;
+
+    let is_frozen = value("FreezerState") == "frozen";
+    UnitReport {
+        name: name.to_owned(),
+        is_missing: value("FragmentPath").is_empty(),
+        is_active: facts.active,
+        is_enabled: facts.enabled,
+        is_outdated: facts.is_outdated,
+        sub_state: if is_frozen { "frozen" } else { value("SubState") }.to_owned(),
+        process: value("MainPID").parse().ok().filter(|process| *process != 0),
+        errno: value("StatusErrno").parse().ok().filter(|errno| *errno != 0),
+        damage: state.stopped_by("damaged: "),
+        is_rolled_back,
+        was_killed: matches!(&*state.result, "signal" | "core-dump" | "oom-kill" | "watchdog"),
+        drop_ins: value("DropInPaths").split_whitespace().map(str::to_owned).collect(),
+        next: Some(value("NextElapseUSecRealtime").to_owned()).filter(|next| !next.is_empty()),
+        status_text: state.status_text,
+        failure,
+    }
+}
+
+fn failure(name: &str, state: &ServerState) -> Option<String> {
+    let how = describe_failure(state)?;
+    if let Some(reason) = state.status_text.strip_prefix("failed: ") {
+        return Some(format!("{reason}; {how}"));
+    }
+
+    // The last line of a program that was killed, or has not run at all, would mislead.
+    let has_exited = matches!(&*state.result, "exit-code" | "start-limit-hit");
+    if has_exited && state.exit_code >= Some(SYSTEMD_EXIT_CODES) {
+        let reason = match state.exit_code {
+            Some(EXIT_EXEC) => "its program is missing or not executable",
+            Some(EXIT_NAMESPACE) => "one of its directories is missing, or its sandbox cannot be set up",
+            _ => "systemd cannot start the program with the unit's settings",
+        };
+        return Some(format!("{reason}; {how}"));
+    }
+    if has_exited && let Some(line) = last_line(name) {
+        return Some(format!("{how}; last log line: {line}"));
+    }
+    Some(how)
+}
+
+/// The last log line of the program itself, without systemd's own messages about the unit.
+fn last_line(name: &str) -> Option<String> {
+    let child = Subprocess::new("journalctl")
+        .args(["--no-pager", "-q", "-o", "cat", "-n", "1"])
+        .arg(format!("_SYSTEMD_UNIT={name}"));
+    let output = child.run().ok()?.stdout_text();
+    let line = output.trim();
+    (!line.is_empty()).then(|| message(line))
+}
+
+/// Extracts the message from a JSON log line.
+fn message(line: &str) -> String {
+    let parsed = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+    let words: Vec<&str> = ["msg", "message", "error"]
+        .map(|key| parsed[key].as_str())
+        .into_iter()
+        .flatten()
+        .collect();
+    if words.is_empty() {
+        line.to_owned()
+    } else {
+        words.join(": ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_of_a_json_line_includes_its_error() {
+        let line = r#"{"level":"error","msg":"cannot listen","error":"address in use"}"#;
+        assert_eq!(message(line), "cannot listen: address in use");
+        assert_eq!(message("holdfast: no"), "holdfast: no");
+    }
+}
