@@ -294,7 +294,7 @@ fn has_started_empty(spec: &Spec, position: &LogPosition) -> bool {
     position.revision <= 1 || position.cluster_id == cluster_id_from_flags(&members, spec.token.as_str())
 }
 
-/// Whether the member has written the backup's last entry anew. That is unknown once its log no longer has the entry.
+/// Whether the member has overwritten the backup's last entry. That is unknown once its log no longer has the entry.
 fn has_other_history(meta: &BackupMeta, member: &mut MemberClient) -> bool {
     let Some(index @ 1..) = meta.log_index else {
         return false;

@@ -74,7 +74,7 @@ impl Situation {
                 Some(address) => {
                     self.check_again_after(format!("open the signing service at {address} in the firewalls"))
                 }
-                None => self.issue_anew(),
+                None => self.reissue(),
             };
             findings.push(finding(State::CertificateExpiring, cause, effect, remedy).detail(error));
         }
@@ -104,12 +104,13 @@ impl Situation {
 
     fn certificate_finding(&self, member: &Member, observation: &Observation, file: &Certificate) -> Option<Finding> {
         let error = observation.probe.as_ref().and_then(|probe| probe.client.as_ref().err());
-        let is_rejected = file.problem.is_some() && error.is_some_and(|error| error.reason == Reason::Certificate);
-        let is_usable = !is_rejected
-            && file
-                .validity
-                .as_ref()
-                .is_ok_and(|validity| observation.is_valid_now(*validity));
+        let is_current = file
+            .validity
+            .as_ref()
+            .is_ok_and(|validity| observation.is_valid_now(*validity));
+        let is_rejected =
+            is_current && file.problem.is_some() && error.is_some_and(|error| error.reason == Reason::Certificate);
+        let is_usable = is_current && !is_rejected;
         let (cause, detail) = match file.validity.as_ref().map(|validity| observation.expiry(*validity)) {
             Err(why) => ("a certificate is unusable", format!("{}: {why}", file.path)),
             Ok(Err(expiry)) if is_usable => ("a certificate expires soon", format!("{} {expiry}", file.path)),
@@ -146,20 +147,20 @@ impl Situation {
         };
 
         // One command for all hosts, if any of them cannot renew by itself.
-        let remedy = match file.renewal {
+        let mut remedy = match file.renewal {
             Renewal::Operator => self.check_again_after("install new files"),
-            _ if is_rejected => self
-                .issue_anew()
-                .after("put the cluster's ca.crt back, if it was replaced"),
             Renewal::Rotation => Remedy::run(self.with_file(shell_command!["provision", "pki", "rotate-ca"])),
-            _ if self.observations().any(cannot_renew) => self.issue_anew(),
+            _ if self.observations().any(cannot_renew) => self.reissue(),
             _ => Remedy::run(shell_command!["provision", "pki", "renew"]).on(&[member]),
         };
+        if is_rejected && remedy.action.is_none() {
+            remedy = remedy.after("put the cluster's ca.crt back, if it was replaced");
+        }
         Some(Finding::on(&member.name, state, cause, effect, remedy).detail(detail))
     }
 
     /// A deployment brings certificates to a host over SSH, and repairs the signing host.
-    fn issue_anew(&self) -> Remedy {
+    fn reissue(&self) -> Remedy {
         if let Some(file) = &self.file {
             return Remedy::run(shell_command!["provision", "deploy", file]);
         }

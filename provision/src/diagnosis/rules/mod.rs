@@ -52,7 +52,7 @@ impl Situation {
 
     /// Why members do not serve, or soon will not.
     fn availability(&self) -> Vec<Finding> {
-        // A host without data is set up anew, whatever else it lacks.
+        // A host without data is set up again, whatever else it lacks.
         let mut findings = Vec::new();
         for (member, observation) in self
             .observed()
