@@ -39,6 +39,10 @@ pub(crate) fn require_flags(losses: &[Loss], given: &[Consent]) -> Result<(), De
 /// `losses`, and one for each recorded deployment that the file undoes in a key that no other consent is about.
 pub(crate) fn with_undone(context: &Context<'_>, hosts: &[Host], losses: &[Loss], given: &[Consent]) -> Vec<Loss> {
     let is_intended = |key: &str| {
+        // A recovery takes only the list of hosts from the file.
+        if context.keeps_settings() && !key.ends_with(".address") {
+            return true;
+        }
         let mut consents = given.iter().chain(losses.iter().map(|loss| &loss.consent));
         consents.any(|consent| is_about(consent, key)) || (key == PACKAGES && context.options.upgrade.may_downgrade)
     };
@@ -55,8 +59,10 @@ pub(crate) fn with_undone(context: &Context<'_>, hosts: &[Host], losses: &[Loss]
 pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
     let file = &context.file;
     let history = History::newest(hosts.iter().map(|host| &host.history), file);
-    for undone in history.undone_by(file) {
-        context.warn("file", &undone.to_string());
+    if !context.keeps_settings() {
+        for undone in history.undone_by(file) {
+            context.warn("file", &undone.to_string());
+        }
     }
     if let Some(error) = &context.package_error {
         let is_deployed = history

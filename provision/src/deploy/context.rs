@@ -375,6 +375,11 @@ impl<'a> Context<'a> {
         });
     }
 
+    /// Whether the run only brings members back, and does not deploy the file.
+    pub(crate) fn keeps_settings(&self) -> bool {
+        self.remotes.iter().any(|remote| remote.entry.keeps_settings)
+    }
+
     pub(crate) fn changes(&self) -> usize {
         self.changes.load(Ordering::Relaxed)
     }

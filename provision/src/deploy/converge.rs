@@ -101,7 +101,7 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
 
         // 2. Plan.
         let mut plan = plan::deployment(&hosts, &run.intent(context)?)?;
-        let access = applications::plan(&context.file, &hosts, plan.signer);
+        let access = plan_access(context, &hosts, &plan);
         // A run that has begun, and a recovery, first get all members back.
         let is_untouched = context.changes() == 0 && RecoveryRecord::find(&hosts).is_none();
         if is_untouched || run.is_preview {
@@ -158,6 +158,13 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
         .into())
 }
 
+fn plan_access<'a>(context: &Context<'_>, hosts: &'a [Host], plan: &Plan<'a>) -> Result<AccessPlan<'a>, DeployError> {
+    if context.keeps_settings() {
+        return Ok(applications::plan_for_recovery(&context.file, hosts, plan.signer));
+    }
+    applications::plan(&context.file, hosts, plan.signer)
+}
+
 fn execute_round(context: &Context<'_>, run: &Run, hosts: &[Host], plan: &Plan<'_>) -> Result<(), DeployError> {
     // A file that fails the checks is not recorded, so going back from it needs no consent.
     let check_count = plan
@@ -170,7 +177,8 @@ fn execute_round(context: &Context<'_>, run: &Run, hosts: &[Host], plan: &Plan<'
 
     // A recovery with the deployed file is no deployment: after an interruption, the diagnosis names the recovery again.
     let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
-    if run.is_recovery && history.last().is_none_or(|last| last.entries == context.file.entries) {
+    let is_deployed = history.last().is_none_or(|last| last.entries == context.file.entries);
+    if context.keeps_settings() || (run.is_recovery && is_deployed) {
         return execute::steps(context, changes);
     }
     execute::recorded(context, hosts, || execute::steps(context, changes))

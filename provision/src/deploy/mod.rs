@@ -7,6 +7,7 @@
 //! 3. [`confirm`] shows the plan, and requires consent for each step that takes something away.
 //! 4. [`execute`] sends the steps to the hosts, as requests to their own `provision` ([`remote`]).
 
+pub(crate) mod applied_settings;
 pub(crate) mod commands;
 mod confirm;
 mod context;

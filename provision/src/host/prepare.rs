@@ -24,7 +24,7 @@ pub(crate) struct Configuration {
     pub(crate) drop_ins: Vec<String>,
     /// The settings of all files, as [`paths::APPLIED_CONFIG`] stores them.
     merged: String,
-    version: ConfigVersion,
+    pub(crate) version: ConfigVersion,
 }
 
 impl Configuration {

@@ -9,11 +9,12 @@ use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::Spec;
 use crate::exit_code::Exit;
+use crate::host::arguments::ConfigVersion;
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::PENDING_UNIT;
 use crate::host::{DiskStep, Host, ServerBinary, UnitAction, check_data_disk, disk_steps};
 use crate::output::{Output, StepLine, StepStatus};
-use crate::paths::SERVER_UNIT;
+use crate::paths::{CLUSTER_FILE, SERVER_UNIT};
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::setup::execute::{ApplyError, ExecutedStep, execute};
 use crate::setup::phase_summary::PhaseSummary;
@@ -59,8 +60,18 @@ pub(crate) fn make_complete(
     overwrite_drift: bool,
 ) -> Result<Plan, CommandError> {
     let mut plan = make(prepared, goal, overwrite_drift);
+    keep_manual_edits(prepared, &mut plan);
     plan.final_steps = final_steps::find(prepared, &plan, goal)?;
     Ok(plan)
+}
+
+/// A run with the applied settings changes no setting, so files that were edited by hand stay, and do not block it. Only
+/// the file with the members must be right.
+fn keep_manual_edits(prepared: &PreparedTarget, plan: &mut Plan) {
+    if prepared.configuration.version == ConfigVersion::Applied {
+        plan.conflicts
+            .retain(|conflict| !conflict.can_be_overwritten() || conflict.path == CLUSTER_FILE);
+    }
 }
 
 /// Prints a plan that is not going to be executed; `next` is the command that would do so.
@@ -233,7 +244,8 @@ pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
 
 /// Makes a plan and executes it. If the plan has conflicts, prints them and fails.
 pub(crate) fn apply(prepared: &mut PreparedTarget, goal: Goal, output: &Output) -> Result<(), CommandError> {
-    let plan = make(prepared, goal, false);
+    let mut plan = make(prepared, goal, false);
+    keep_manual_edits(prepared, &mut plan);
     refuse_conflicts(&plan, output)?;
     Ok(execute_plan(prepared, &plan, output)?)
 }

@@ -49,7 +49,10 @@ pub(crate) fn run(
         absent_hosts: AbsentHosts::BareOrUnreachable,
         ..Options::changing()
     };
-    let context = Context::open(ClusterFile::read(path)?, options, output)?;
+    let mut context = Context::open(ClusterFile::read(path)?, options, output)?;
+    if !arguments.overwrite_drift {
+        crate::deploy::applied_settings::keep(&mut context)?;
+    }
 
     let removals = arguments.remove.iter().cloned().map(Consent::Remove);
     let intent = Intent {

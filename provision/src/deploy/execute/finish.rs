@@ -21,16 +21,16 @@ use crate::output::{Output, StepStatus};
 const TEST_KEY: &str = "/provision/deploy/test";
 
 /// The reports of the hosts are from before the last steps of a run, so these findings may be outdated.
-const SETTLED_STATES: [State; 8] = [
-    State::FileOutdated,
-    State::FileChanged,
-    State::DeploymentUnfinished,
+const SETTLED_STATES: [State; 5] = [
     State::MemberUnusable,
     State::MemberDown,
     State::HostUnobserved,
     State::Network,
     State::NoRecentBackup,
 ];
+
+/// Likewise, if the run has deployed the file.
+const FILE_STATES: [State; 3] = [State::FileOutdated, State::FileChanged, State::DeploymentUnfinished];
 
 pub(crate) fn set_clients(context: &Context<'_>, hosts: &[Host], plan: &AccessPlan<'_>) -> Result<(), DeployError> {
     if plan.changes.is_empty() {
@@ -176,6 +176,11 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
     diagnosis
         .findings
         .retain(|finding| !SETTLED_STATES.contains(&finding.state));
+    if !context.keeps_settings() {
+        diagnosis
+            .findings
+            .retain(|finding| !FILE_STATES.contains(&finding.state));
+    }
     let is_full = hosts[0].state.members.iter().any(|it| it.is_out_of_space);
     let client_env = secrets.client_env_path();
     output.result(json!({
@@ -203,6 +208,7 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
             context.options.skip.join(", ")
         ),
         _ if !context.absent.is_empty() || diagnosis.failure().is_some() => format!("Cluster {name} serves clients."),
+        0 if context.keeps_settings() => format!("Nothing changed: cluster {name} is healthy."),
         0 if issued.for_operator || issued.for_applications > 0 => {
             format!("Issued new client certificates. Cluster {name} matches the file and is healthy.")
         }

@@ -193,9 +193,9 @@ impl Task<'_> {
     }
 
     /// The plan has checked the empty hosts, and the running members whose settings change. A second check could fail
-    /// after other hosts were changed.
+    /// after other hosts were changed. No check may keep a recovery from starting a member.
     fn is_checked(&self) -> bool {
-        !self.host.state.has_data || self.host.state.member.is_some()
+        !self.host.state.has_data || self.host.state.member.is_some() || self.host.entry().keeps_settings
     }
 
     fn send(&self, request: Request<'_>) -> Result<(), DeployError> {
@@ -212,8 +212,7 @@ impl Task<'_> {
         if self.host.has_manual_config && !self.overwrites() {
             self.run_script(&Script::KeepCopy(paths::CONFIG_FILE))?;
         }
-        self.send(request)?;
-        self.run_script(&Script::MoveDropInsAside)
+        self.send_settings(request)
     }
 
     /// A server finds some damage only when it starts, and a host of an earlier release does not report it.
@@ -237,7 +236,15 @@ impl Task<'_> {
                 overwrites: true,
             })?;
         }
+        self.send_settings(request)
+    }
+
+    /// Drop-ins would override the settings that the request has applied.
+    fn send_settings(&self, request: Request<'_>) -> Result<(), DeployError> {
         self.send(request)?;
+        if self.host.entry().keeps_settings {
+            return Ok(());
+        }
         self.run_script(&Script::MoveDropInsAside)
     }
 

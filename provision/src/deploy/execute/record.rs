@@ -29,9 +29,12 @@ pub(crate) fn recorded(
     result
 }
 
-/// Records that the hosts match the file.
+/// Records that the hosts match the file. A recovery that has not deployed it only passes the history to new hosts.
 pub(crate) fn record_deployment(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
-    let history = newest(context, hosts).with(&context.file, &operator(), clock::unix_seconds());
+    let mut history = newest(context, hosts);
+    if !context.keeps_settings() || history.last().is_none() {
+        history = history.with(&context.file, &operator(), clock::unix_seconds());
+    }
     write(
         hosts
             .iter()

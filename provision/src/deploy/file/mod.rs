@@ -71,6 +71,8 @@ pub(crate) struct HostEntry {
     pub(crate) settings: Settings,
     pub(crate) spec: Spec,
     pub(crate) secret_files: Vec<SecretFile>,
+    /// Whether the settings are those that the host has applied, which the run must not change.
+    pub(crate) keeps_settings: bool,
 }
 
 /// A file of the operator's machine that a host needs for its bucket.
@@ -287,6 +289,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
             name,
             address: host.address.get_ref().0.clone(),
             secret_files: Vec::new(),
+            keeps_settings: false,
             ssh: host.destination(),
             seed,
             settings,

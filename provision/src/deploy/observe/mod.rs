@@ -162,7 +162,31 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, De
     remote.stage_package(progress)?;
     remote.stage_config(&entry.config_text())?;
     let state = inspect(remote, progress)?;
-    let present = PresentConfig::of(&state).map_err(|why| {
+    let machine = remote.machine();
+    let unchanged = Host {
+        remote: remote.clone(),
+        present: entry.settings.spec().ok(),
+        changes: Vec::new(),
+        has_manual_config: false,
+        has_package: machine.package.is_some(),
+        needs_install: machine.needs_install,
+        is_package_held: machine.is_package_held,
+        secrets: secret_files::compare(remote)?,
+        history: remote.read_record(history::PATH)?.unwrap_or_default(),
+        recovery: remote.read_record(RecoveryRecord::PATH)?,
+        needs_apply: false,
+        needs_reload: false,
+        needs_restart: false,
+        plan_warnings: Vec::new(),
+        drifted: Vec::new(),
+        conflicts: Vec::new(),
+        state,
+    };
+    if entry.keeps_settings {
+        return Ok(unchanged);
+    }
+
+    let present = PresentConfig::of(&unchanged.state).map_err(|why| {
         remote
             .error(Exit::BadConfiguration, &why.to_string())
             .hint(Hint::text("correct or remove it"))
@@ -177,24 +201,16 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, De
         .into_iter()
         .partition(|conflict| conflict.facts.can_be_overwritten);
     let restarts = |step: &UnitStepFacts| step.unit == SERVER_UNIT && step.action == UnitAction::Restart;
-    let machine = remote.machine();
     Ok(Host {
-        remote: remote.clone(),
         present: present.spec(),
         changes: present.changes(&entry.settings),
         has_manual_config: present.is_manual,
-        has_package: machine.package.is_some(),
-        needs_install: machine.needs_install,
-        is_package_held: machine.is_package_held,
-        secrets: secret_files::compare(remote)?,
-        history: remote.read_record(history::PATH)?.unwrap_or_default(),
-        recovery: remote.read_record(RecoveryRecord::PATH)?,
         needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
         needs_reload: plan.steps()?.iter().any(|step| step.phase == Phase::Reload.name(true)),
         needs_restart: plan.unit_steps()?.iter().any(restarts),
         plan_warnings: plan.plan_warnings()?,
         drifted: drifted.into_iter().map(|conflict| conflict.facts.path).collect(),
         conflicts: conflicts.into_iter().map(|conflict| conflict.detail).collect(),
-        state,
+        ..unchanged
     })
 }

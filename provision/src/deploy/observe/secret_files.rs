@@ -67,6 +67,10 @@ pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, DeployError> {
     let mut files = SecretFiles::default();
     for file in &remote.entry.secret_files {
         let present = remote.run(&Script::HashFile(&file.destination()))?;
+        if remote.entry.keeps_settings && !present.is_empty() {
+            continue;
+        }
+
         files.losses.extend(loss_by_wrong_identity(remote, file));
         match file.hash() {
             Ok(hash) if present.starts_with(hash.as_str()) => {}

@@ -80,6 +80,29 @@ pub(crate) fn plan<'a>(
     Ok(plan)
 }
 
+/// A recovery changes nobody's access. It only adds what the deployed clients lack in older data, or on a new signing host.
+pub(crate) fn plan_for_recovery<'a>(file: &ClusterFile, hosts: &'a [Host], signer: Option<&'a Host>) -> AccessPlan<'a> {
+    let history = History::newest(hosts.iter().map(|host| &host.history), file);
+    let is_client = |(key, _): &(&String, &String)| key.starts_with("clients.");
+    let is_deployed = history.last_finished().is_none_or(|last| {
+        last.entries
+            .iter()
+            .filter(is_client)
+            .eq(file.entries.iter().filter(is_client))
+    });
+
+    match plan(file, hosts, signer) {
+        Ok(plan) if is_deployed && plan.losses.is_empty() => plan,
+        _ => AccessPlan {
+            host: &hosts[0],
+            changes: Vec::new(),
+            wanted: wanted_clients(file),
+            losses: Vec::new(),
+            listing_error: None,
+        },
+    }
+}
+
 /// A member forgets its clients at a restart, so a client that none has seen may still be in use, and counts too.
 fn revocations(hosts: &[Host], state: &AccessState, wanted: &[ManagedUser]) -> Vec<Loss> {
     let loss = |(name, what): (&str, String)| {

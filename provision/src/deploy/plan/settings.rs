@@ -104,7 +104,8 @@ fn check_drift(plan: &mut Plan<'_>, host: &Host) {
 
 fn check_quotas(plan: &mut Plan<'_>, hosts: &[Host]) {
     let quota = |host: &Host| host.spec().quota.bytes();
-    if hosts.windows(2).any(|pair| quota(&pair[0]) != quota(&pair[1])) {
+    let is_from_file = hosts.iter().all(|host| !host.entry().keeps_settings);
+    if is_from_file && hosts.windows(2).any(|pair| quota(&pair[0]) != quota(&pair[1])) {
         let quotas: Vec<String> = hosts
             .iter()
             .map(|host| format!("{} on {}", host.spec().quota, host.name()))

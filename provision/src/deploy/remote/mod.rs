@@ -28,6 +28,7 @@ use super::{DeployError, HostEntry};
 use crate::backup::hash_file;
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
+use crate::host::arguments::APPLIED_VARIABLE;
 use crate::host::state::Sha256Hex;
 use crate::output::PROGRESS_VARIABLE;
 
@@ -318,7 +319,11 @@ impl Remote {
         config: Option<&str>,
         progress: Progress<'_>,
     ) -> Result<Outcome, DeployError> {
-        let call = Call::program(["env", &format!("{PROGRESS_VARIABLE}=1"), &self.program(), "--json"])
+        let keeps_settings = self.entry.keeps_settings && request.applies_config();
+        let config = if keeps_settings { None } else { config };
+        let call = Call::program(["env", &format!("{PROGRESS_VARIABLE}=1")])
+            .with_arguments(keeps_settings.then(|| format!("{APPLIED_VARIABLE}=1")))
+            .with_arguments([&self.program(), "--json"])
             .with_arguments(config.map(|path| format!("--config={path}")))
             .with_arguments(request.arguments())
             .with_input(request.input());

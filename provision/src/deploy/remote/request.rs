@@ -138,6 +138,14 @@ impl<'a> Request<'a> {
         )
     }
 
+    /// Whether the command makes its configuration that of the host.
+    pub(super) fn applies_config(self) -> bool {
+        matches!(
+            self,
+            Request::Bootstrap { .. } | Request::Apply { .. } | Request::Join { .. } | Request::Replace { .. }
+        )
+    }
+
     pub(super) fn input(self) -> Input<'a> {
         match self {
             Request::SetClients(text) | Request::GetCertificates { invitation: text, .. } => Input::Text(text),

@@ -57,7 +57,7 @@ pub(crate) struct RecoverArguments {
     /// With --cluster: confirm that the cluster with this id is the file's, although another one was deployed from it
     #[arg(long, value_name = "ID", requires = "cluster")]
     pub(crate) accept_cluster: Option<ClusterId>,
-    /// With --cluster: overwrite settings and files that were changed on a host; a copy is kept as NAME.orig-TIME
+    /// With --cluster: also apply the file, over changes on the hosts; a copy of those is kept as NAME.orig-TIME
     #[arg(long, requires = "cluster")]
     pub(crate) overwrite_drift: bool,
     /// With --cluster: remove this member, which is no longer in the file; can be repeated
