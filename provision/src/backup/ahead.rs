@@ -13,8 +13,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::records::Records;
-use super::archive::{ArchiveStore, Segment};
-use super::catalog::Incarnation;
+use super::archive::{ArchiveStore, Segment, SegmentChain};
+use super::catalog::{BackupRepository, Incarnation};
 use super::local_member::OwnUrls;
 use super::newest::{Source, SourceKind};
 use super::{BackupError, BackupInfo, BackupMeta};
@@ -43,9 +43,9 @@ pub(crate) struct Ahead {
     /// The index of the last entry.
     index: u64,
     /// Unknown for an archive that this host cannot decrypt.
-    revision: Option<u64>,
+    pub(crate) revision: Option<u64>,
     /// The Unix time of the backup, or of the last archived entry.
-    time: u64,
+    pub(crate) time: u64,
     /// The Unix time of the discovery. No older backup or segment is pruned.
     pub(crate) found_at: u64,
 }
@@ -118,7 +118,7 @@ impl Ahead {
     }
 
     /// Whether `source`, which was read from [`Ahead::history`], reaches the end of this data.
-    pub(super) fn is_reached_by(&self, source: &Source) -> bool {
+    pub(crate) fn is_reached_by(&self, source: &Source) -> bool {
         match self.stored {
             Stored::Backup { .. } => Some(source.position.revision) >= self.revision,
             Stored::Archive { .. } => source.position.index >= self.index,
@@ -126,7 +126,7 @@ impl Ahead {
     }
 
     /// The incarnation `origin`, without what was stored after the rollback.
-    pub(super) fn history(&self, mut origin: Incarnation) -> Incarnation {
+    pub(crate) fn history(&self, mut origin: Incarnation) -> Incarnation {
         if self.origin != self.serving {
             return origin;
         }
@@ -190,6 +190,32 @@ pub(super) fn check_backups(
     {
         records.add(Ahead::of_backup(last, &position))?;
         adopt_decision(member, records)?;
+    }
+    Ok(())
+}
+
+/// Like [`check_backups`], with all that `repository` lists for the member's incarnation, so that a recovery does not
+/// depend on the archiver or on a backup run.
+pub(crate) fn check_listings(
+    spec: &Spec,
+    repository: &BackupRepository<'_>,
+    records: &mut Records,
+) -> Result<(), BackupError> {
+    let mut member = connect(spec)?;
+    if member.status()?.leader_id.is_none() {
+        return Ok(());
+    }
+    let stored = repository.incarnation(member.position()?.storage_prefix())?;
+    let backups: Vec<BackupMeta> = stored.bases.iter().map(|base| base.meta.clone()).collect();
+    check_backups(spec, repository.directory, &backups, &mut member, records)?;
+
+    // That check has made a linearizable read since the listing, so the member has all that its cluster has archived.
+    let position = member.position()?;
+    if let Some(head) = stored.chains.last().map(SegmentChain::head)
+        && head.last > position.applied_index
+    {
+        records.add(Ahead::of_archive(&repository.storage(stored.id)?, head, &position))?;
+        adopt_decision(&mut member, records)?;
     }
     Ok(())
 }

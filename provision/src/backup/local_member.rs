@@ -1,5 +1,6 @@
 //! The member of this host, for commands that replace its data: its directories, its service, its addresses.
 
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -7,8 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::backup::{BackupError, MemberDirs, NewMember};
-use crate::client::contact::own_peer;
+use crate::backup::{MemberDirs, NewMember};
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AdvertisedUrl, Cluster, ClusterRecord, NodeName, RecordedMember, Spec, Stage};
@@ -136,36 +136,27 @@ impl<'a> LocalMember<'a> {
         self.host.is_some()
     }
 
-    /// All peer URLs known on this host: from the configuration, from earlier runs, and from the member's own data.
-    /// Only the member's data reflects every membership change.
-    ///
-    /// # Errors
-    /// When the member's data cannot be read.
-    pub(crate) fn known_peers(&self, tool: &ServerTool) -> Result<Vec<String>, CommandError> {
-        let mut peers: Vec<String> = self
-            .spec
-            .cluster
-            .listed()
-            .iter()
-            .map(|member| member.peer.to_string())
+    /// All peer URLs known on this host, each with the name of its member: from the configuration, from earlier runs, and
+    /// from the member's own data. Only that data reflects every membership change, but it may be the reason for the
+    /// restore, so whatever cannot be read is left out.
+    pub(crate) fn known_peers(&self, tool: &ServerTool) -> BTreeMap<String, String> {
+        let configured = self.spec.cluster.listed().iter();
+        let mut peers: BTreeMap<_, _> = configured
+            .map(|member| (member.peer.to_string(), member.name.to_string()))
             .collect();
-        if let Some(host) = &self.host {
-            let record = recorded_state(host)?.cluster;
-            let recorded = record.into_iter().flat_map(|it| it.members);
-            peers.extend(recorded.map(|it| it.peer));
+
+        let record = self.host.as_ref().and_then(|host| recorded_state(host).ok()?.cluster);
+        let recorded = record.into_iter().flat_map(|record| record.members);
+        peers.extend(recorded.map(|member| (member.peer, member.name)));
+
+        let listed = MemberClient::connect(&MemberAddress::local(self.spec)).and_then(|mut own| own.members());
+        for member in listed
+            .or_else(|_| tool.peers(self.data_dir(), INSPECT_TIMEOUT))
+            .unwrap_or_default()
+        {
+            peers.extend(member.peer_urls.iter().map(|url| (url.clone(), member.label())));
         }
-        let listed_members = MemberClient::connect(&MemberAddress::local(self.spec)).and_then(|mut own| own.members());
-        match listed_members {
-            Ok(members) => peers.extend(members.into_iter().flat_map(|member| member.peer_urls)),
-            // A server that waits for a quorum locks its data, but lists the members at its peer URL.
-            Err(_) if self.is_active() => peers.extend(own_peer(self.spec)),
-            Err(_) if !self.dirs().database().exists() => {}
-            Err(_) => {
-                let known = tool.peers(self.data_dir(), INSPECT_TIMEOUT);
-                peers.extend(known.map_err(BackupError::Tool)?);
-            }
-        }
-        Ok(peers)
+        peers
     }
 
     pub(crate) fn status(&self) -> Option<MemberStatus> {

@@ -23,7 +23,7 @@ impl BackupDirArguments {
     }
 }
 
-pub(super) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
+pub(crate) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
     spec.backup
         .remote
         .as_ref()

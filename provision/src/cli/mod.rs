@@ -21,14 +21,13 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use self::rules::Invocation;
 use self::table::OnCluster;
 use crate::backup::commands as backup;
-use crate::backup::commands::restore;
 use crate::checks::command as check;
 use crate::cluster::commands::{defrag, lock, restart, update_os, upgrade};
 use crate::command::{CommandError, rerun};
 use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::{
-    all_hosts, create_backup, deploy, init_config, inspect, issue, recover as recover_cluster, rotate_ca, set_clients,
-    starter, teardown, update_os as update_all_hosts,
+    all_hosts, create_backup, deploy, init_config, inspect, issue, rotate_ca, set_clients, starter, teardown,
+    update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
@@ -37,7 +36,7 @@ use crate::image::first_boot;
 use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
-use crate::recovery::commands::{recover, recover_quorum, step};
+use crate::recovery::commands::{recover, restore, step};
 use crate::setup::commands::{adopt, apply, bootstrap, join, plan, reload, remove, render, repair};
 use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
 
@@ -129,7 +128,7 @@ enum Command {
     /// Get back to a healthy cluster after a lost member, a lost quorum or a total loss, with the newest data
     Recover(recover::RecoverArguments),
     /// Like recover, but always continue with one member alone
-    RecoverQuorum(recover_quorum::RecoverQuorumArguments),
+    RecoverQuorum(recover::RecoverQuorumArguments),
     /// Run one step of provision recover --cluster
     #[command(hide = true)]
     RecoveryStep(step::StepArguments),
@@ -228,6 +227,9 @@ fn execute(
     invocation.mention_ignored_edits(global, output);
     match &line.command {
         Command::InitConfig(arguments) => init_config::run(global, arguments, output),
+        Command::Deploy(arguments) if let Some(what) = &arguments.restore => {
+            restore::run_on_cluster(arguments, what, output)
+        }
         Command::Deploy(arguments) => deploy::run(arguments, output),
         Command::SetClients => set_clients::run(global, output),
         Command::Teardown(arguments) => teardown::run(arguments, output),
@@ -271,23 +273,10 @@ fn execute(
         }
         Command::Backup(command) => backup::run(global, command, output),
         Command::Restore(arguments) => restore::run(global, arguments, output),
-        Command::Recover(arguments) => match &arguments.cluster {
-            Some(file) => recover_cluster::run(file, arguments, recover_cluster::Mode::Recover, output),
-            None => recover::run(global, arguments, output),
-        },
+        Command::Recover(arguments) => recover::run(global, arguments, output),
         Command::RecoveryStep(arguments) => step::run(global, arguments, output),
         Command::Commands => Ok(help::list_further_commands(&definition(), output)),
-        Command::RecoverQuorum(arguments) => match &arguments.recover.cluster {
-            Some(file) => {
-                let mode = if arguments.look {
-                    recover_cluster::Mode::Look
-                } else {
-                    recover_cluster::Mode::RecoverQuorum
-                };
-                recover_cluster::run(file, &arguments.recover, mode, output)
-            }
-            None => recover_quorum::run(global, arguments, output),
-        },
+        Command::RecoverQuorum(arguments) => recover::run_for_quorum(global, arguments, output),
         Command::Metrics(arguments) => metrics::run(global, arguments, output),
         Command::Pki(pki::PkiCommand::RotateCa(arguments)) if let Some(file) = &arguments.cluster => {
             rotate_ca::run(file, arguments, output)

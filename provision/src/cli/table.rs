@@ -64,10 +64,10 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("backup undo", Hosts).reads(Applied).locks(&[Maintenance]),
     row("backup archive", Hosts).reads(Applied).locks(&[Maintenance]),
     row("backup keygen", CallerFiles),
-    row("restore", Hosts).reads(Applied).plan(Pending).locks(&[Host, Maintenance]),
+    row("restore", Hosts).reads(Applied).plan(Pending).locks(IN_TURN),
     row("recover", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Cluster, Host, Maintenance]),
     row("recovery-step", Hosts).reads(Applied).locks(&[Host, Maintenance]),
-    row("recover-quorum", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Host, Maintenance]),
+    row("recover-quorum", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Cluster, Host, Maintenance]),
 
     // A host needs its certificates before a configuration with TLS can be applied.
     row("pki init", Hosts).reads(Edited).locks(&[Host]),

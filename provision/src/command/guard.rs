@@ -137,43 +137,30 @@ fn ask(losses: &[&Loss], cluster: &str, what: &str, output: &Output) -> bool {
     prompt_for_name(cluster, what) == cluster
 }
 
-/// The one question of a command that replaces data. It covers the command itself and all its losses.
-pub(crate) struct Confirmation<'a> {
-    cluster: &'a str,
-    /// The value of `--confirm`, or the name that the operator has typed.
-    answer: Option<&'a str>,
-}
-
-impl<'a> Confirmation<'a> {
-    pub(crate) fn new(cluster: &'a str, flag: Option<&'a str>) -> Confirmation<'a> {
-        Confirmation { cluster, answer: flag }
+/// The one question of a command that replaces data. It covers `what` and all its losses. `flag` is the value of
+/// `--confirm`, which consents to none of the losses, because it was given before they were shown.
+pub(crate) fn require_confirmation(
+    cluster: &str,
+    flag: Option<&str>,
+    what: &str,
+    losses: &[Loss],
+    given: &mut Vec<Consent>,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let open = without_consent(losses, given);
+    if open.is_empty() || flag.is_some() {
+        confirm(cluster, flag, what, output)?;
+    }
+    if !open.is_empty() && !ask(&open, cluster, what, output) {
+        let mut command = consenting_command(&open);
+        if flag.is_none() {
+            command = command.args(["--confirm", cluster]);
+        }
+        return Err(refusal(&open, command));
     }
 
-    /// A later call asks only about losses that were not known before. `--confirm` alone consents to none of them,
-    /// because it was given before they were shown.
-    pub(crate) fn require(
-        &mut self,
-        what: &str,
-        losses: &[Loss],
-        given: &mut Vec<Consent>,
-        output: &Output,
-    ) -> Result<(), CommandError> {
-        let open = without_consent(losses, given);
-        if open.is_empty() || self.answer.is_some() {
-            confirm(self.cluster, self.answer, what, output)?;
-        }
-        if !open.is_empty() && !ask(&open, self.cluster, what, output) {
-            let mut command = consenting_command(&open);
-            if self.answer.is_none() {
-                command = command.args(["--confirm", self.cluster]);
-            }
-            return Err(refusal(&open, command));
-        }
-
-        given.extend(open.iter().map(|loss| loss.consent.clone()));
-        self.answer = Some(self.cluster);
-        Ok(())
-    }
+    given.extend(open.iter().map(|loss| loss.consent.clone()));
+    Ok(())
 }
 
 #[cfg(test)]

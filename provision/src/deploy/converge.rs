@@ -12,7 +12,8 @@ use crate::command::rerun::same_command;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
-use crate::recovery::commands::recover::RESTART_CLIENTS;
+
+pub(crate) const RESTART_CLIENTS: &str = "The cluster continues at a new revision, so restart the clients that watch.";
 
 /// How often the hosts are inspected and changed in one run. The longest run starts or adopts members, changes
 /// them, upgrades those that it started, and finds nothing more to do.
@@ -25,6 +26,10 @@ pub(crate) struct Run {
     pub(crate) is_preview: bool,
     /// Whether the command is a restore or a recovery.
     pub(crate) is_recovery: bool,
+    /// Whether the command has made the first backup itself.
+    pub(crate) has_backup: bool,
+    /// Whether the run has found no data on any host.
+    is_new: bool,
     /// Whether the run has compared the file with the deployed ones.
     has_shown_history: bool,
 }
@@ -86,63 +91,48 @@ pub(crate) fn with_next_step(context: &Context<'_>, failure: CommandError) -> Co
 }
 
 pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, CommandError> {
-    let (mut previous_steps, mut is_new) = (None, false);
+    if run.is_preview {
+        let hosts = run.observe(context)?;
+        let plan = plan_round(context, run, &hosts)?;
+        let changes = plan_access(context, &hosts, &plan)?.changes;
+        return Ok(confirm::show_plan(
+            context,
+            &hosts,
+            &plan,
+            &changes,
+            &run.intent.consents,
+        )?);
+    }
+
+    let hosts = converge_members(context, run)?;
+    finish(context, run, &hosts)
+}
+
+/// Returns the hosts once no step is left for their members.
+pub(crate) fn converge_members(context: &Context<'_>, run: &mut Run) -> Result<Vec<Host>, CommandError> {
+    let mut previous_steps = None;
     for _ in 0..ROUNDS_MAX {
         // 1. Observe.
         let hosts = run.observe(context)?;
-        if !is_new
-            && hosts
-                .iter()
-                .all(|it| !it.state.has_data && it.state.etcd_config.is_none())
-        {
-            is_new = true;
-            run.intent.backups = find_backups(&hosts[0].remote, None)?;
-        }
 
         // 2. Plan.
-        let mut plan = plan::deployment(&hosts, &run.intent(context)?)?;
-        let access = plan_access(context, &hosts, &plan);
-        // A run that has begun, and a recovery, first get all members back.
-        let is_untouched = context.changes() == 0 && RecoveryRecord::find(&hosts).is_none();
-        if is_untouched || run.is_preview {
-            plan.losses
-                .extend(access.as_ref().map_err(Clone::clone)?.losses.clone());
-        }
-
-        plan.losses = confirm::with_undone(context, &hosts, &plan.losses, &run.intent.consents);
+        let plan = plan_round(context, run, &hosts)?;
 
         // 3. Confirm.
-        if let Some(why) = access.iter().find_map(|access| access.listing_error.as_ref()) {
-            context.show(
-                StepStatus::Warning,
-                hosts[0].name(),
-                CLIENTS,
-                &format!("cannot list the users: {why}"),
-            );
-        }
-        if run.is_preview {
-            return Ok(confirm::show_plan(
-                context,
-                &hosts,
-                &plan,
-                &access?.changes,
-                &run.intent.consents,
-            )?);
-        }
         confirm::show_settings(context, &hosts);
         confirm::require_consent(context, &plan.losses, &mut run.intent.consents)?;
 
         // 4. Execute.
         context.secrets.create()?;
         if plan.steps.is_empty() {
-            return finish(context, run, &hosts, &plan, access, is_new);
+            return Ok(hosts);
         }
         let steps = Some(format!("{:?}", plan.steps));
         if steps == previous_steps {
             break;
         }
         execute_round(context, run, &hosts, &plan)?;
-        if is_new {
+        if run.is_new {
             keep_recreated_stores(run, &plan);
         }
         for step in plan.steps.iter().filter(|step| step.action == Action::Replace) {
@@ -156,6 +146,33 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
             "check whether another tool changes them; --plan shows what remains",
         ))
         .into())
+}
+
+fn plan_round<'a>(context: &Context<'_>, run: &mut Run, hosts: &'a [Host]) -> Result<Plan<'a>, CommandError> {
+    let is_empty = |host: &Host| !host.state.has_data && host.state.etcd_config.is_none();
+    if !run.is_new && hosts.iter().all(is_empty) {
+        run.is_new = true;
+        run.intent.backups = find_backups(&hosts[0].remote, None)?;
+    }
+
+    let mut plan = plan::deployment(hosts, &run.intent(context)?)?;
+    let access = plan_access(context, hosts, &plan);
+    if let Some(why) = access.iter().find_map(|access| access.listing_error.as_ref()) {
+        context.show(
+            StepStatus::Warning,
+            hosts[0].name(),
+            CLIENTS,
+            &format!("cannot list the users: {why}"),
+        );
+    }
+
+    // A run that has begun, and a recovery, first get all members back.
+    let is_untouched = context.changes() == 0 && RecoveryRecord::find(hosts).is_none();
+    if is_untouched || run.is_preview {
+        plan.losses.extend(access?.losses);
+    }
+    plan.losses = confirm::with_undone(context, hosts, &plan.losses, &run.intent.consents);
+    Ok(plan)
 }
 
 fn plan_access<'a>(context: &Context<'_>, hosts: &'a [Host], plan: &Plan<'a>) -> Result<AccessPlan<'a>, DeployError> {
@@ -202,31 +219,27 @@ fn keep_recreated_stores(run: &Run, plan: &Plan<'_>) {
 }
 
 /// The steps that need all members.
-fn finish(
-    context: &Context<'_>,
-    run: &mut Run,
-    hosts: &[Host],
-    plan: &Plan<'_>,
-    access: Result<AccessPlan<'_>, DeployError>,
-    is_new: bool,
-) -> Result<Exit, CommandError> {
+pub(crate) fn finish(context: &Context<'_>, run: &mut Run, hosts: &[Host]) -> Result<Exit, CommandError> {
+    let plan = &plan::deployment(hosts, &run.intent(context)?)?;
     for name in run.intent.removed() {
         execute::retire(context, hosts, name, plan.signer.is_some());
     }
     // The members are final here, even if a later step fails.
     monitoring::update(context, hosts);
-    let clients = access.and_then(|access| {
+    let clients = plan_access(context, hosts, plan).and_then(|access| {
         confirm::require_consent(context, &access.losses, &mut run.intent.consents)?;
         execute::set_clients(context, hosts, &access)
     });
-    let is_first = is_new || awaits_first_deployment(context, hosts);
+    let is_first = run.is_new || awaits_first_deployment(context, hosts);
     // A full store would refuse the test key. The result reports it, with its remedy.
     let is_full = hosts.iter().any(|host| !host.state.observation().refusals.is_empty());
     if (context.changes() > 0 || is_first) && !is_full {
         execute::write_and_read_key(context, hosts)?;
     }
     // A recovered cluster gets its backup even if its clients are refused.
-    execute::make_first_backup(context, hosts, is_first)?;
+    if !run.has_backup {
+        execute::make_first_backup(context, hosts, is_first)?;
+    }
     clients?;
     execute::record_deployment(context, hosts)?;
     context.remove_staged_files();

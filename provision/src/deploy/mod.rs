@@ -9,20 +9,20 @@
 
 pub(crate) mod applied_settings;
 pub(crate) mod commands;
-mod confirm;
-mod context;
-mod converge;
+pub(crate) mod confirm;
+pub(crate) mod context;
+pub(crate) mod converge;
 mod error;
-mod execute;
+pub(crate) mod execute;
 mod file;
 mod history;
 mod kubernetes_size;
 mod monitoring;
-mod observe;
-mod plan;
-mod remote;
+pub(crate) mod observe;
+pub(crate) mod plan;
+pub(crate) mod remote;
 mod secrets;
-mod situation;
+pub(crate) mod situation;
 mod starter;
 
 pub(crate) use error::DeployError;

@@ -14,7 +14,7 @@ use provision_base::version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::client::{KeyHash, MemberAddress};
+use crate::client::{KeyHash, MemberAddress, PeerMember};
 use crate::command::{Failure, Hint};
 use crate::config::ClusterId;
 
@@ -383,11 +383,11 @@ impl ServerTool {
             .code())
     }
 
-    /// The peer URLs of all members listed in a stopped member's data, including the stopped member itself.
+    /// All members listed in a stopped member's data, including the stopped member itself.
     ///
     /// # Errors
     /// When the data cannot be read, or the tool cannot be run.
-    pub(crate) fn peers(&self, data_dir: &Path, timeout: Duration) -> Result<Vec<String>, ToolError> {
+    pub(crate) fn peers(&self, data_dir: &Path, timeout: Duration) -> Result<Vec<PeerMember>, ToolError> {
         let child = self.child(timeout).arg("inspect").arg("--data-dir");
         let printed = child.arg(data_dir).args(["bucket", "members"]).run()?;
         parse_peers(&printed.stdout_text()).ok_or_else(|| ToolError::UnexpectedOutput {
@@ -516,18 +516,9 @@ fn parse_check(printed: &str) -> Option<CheckSummary> {
 }
 
 /// Parses lines such as `8211f1d0f64f3269 = {"id":1,"peerURLs":["http://10.0.0.1:2380"],"name":"n1"}`.
-fn parse_peers(printed: &str) -> Option<Vec<String>> {
-    #[derive(Deserialize)]
-    struct StoredMember {
-        #[serde(rename = "peerURLs")]
-        peer_urls: Vec<String>,
-    }
-    let mut peers = Vec::new();
-    for line in printed.lines() {
-        let (_, member) = line.split_once(" = ")?;
-        peers.extend(serde_json::from_str::<StoredMember>(member).ok()?.peer_urls);
-    }
-    Some(peers)
+fn parse_peers(printed: &str) -> Option<Vec<PeerMember>> {
+    let parse = |line: &str| serde_json::from_str(line.split_once(" = ")?.1).ok();
+    printed.lines().map(parse).collect()
 }
 
 /// The command line of a server.

@@ -38,11 +38,15 @@ pub(crate) struct PkiInventory {
 /// The fingerprint of the newest CA that this host trusts, if the cluster has its own. A rotation adds its CA at the
 /// start of the bundle.
 pub(crate) fn newest_ca(spec: &Spec) -> Option<String> {
-    if spec.tls.mode != TlsMode::ClusterCa {
-        return None;
+    trusted_cas(spec).into_iter().next()
+}
+
+/// The fingerprints of the cluster's own CAs that this host trusts, the newest first.
+pub(crate) fn trusted_cas(spec: &Spec) -> Vec<String> {
+    match CertDir::for_host(&spec.tls).trust() {
+        Ok(Some(trust)) if spec.tls.mode == TlsMode::ClusterCa => trust.fingerprints(),
+        _ => Vec::new(),
     }
-    let trust = CertDir::for_host(&spec.tls).trust().ok()??;
-    trust.fingerprints().into_iter().next()
 }
 
 impl PkiInventory {

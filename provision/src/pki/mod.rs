@@ -43,7 +43,7 @@ pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use certificate_error::CertificateError;
 pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_address};
-pub(crate) use inventory::{PkiInventory, newest_ca};
+pub(crate) use inventory::{PkiInventory, newest_ca, trusted_cas};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};

@@ -1,18 +1,37 @@
-//! Chooses the way back to one healthy cluster. Does no I/O.
+//! Chooses the way back to one healthy cluster. Only [`Decision::show`] does I/O.
 
-use crate::backup::newest::{Comparison, Found, Position, Source, SourceKind, Survey, UnreadKind};
+use provision_base::text::list_words;
+use serde_json::json;
+
+use super::fork::Choice;
+use super::request::{Goal, Request};
+use crate::backup::ahead::Ahead;
+use crate::backup::newest::{Comparison, Found, Position, Reading, Source, SourceKind, Survey, UnreadKind};
 use crate::command::guard::{Consent, Loss};
-use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, ShellCommand, rerun, shell_command};
 use crate::config::{ClusterId, StoragePrefix};
-use crate::diagnosis::{Condition, Member, Situation, State};
-use crate::output::Output;
+use crate::diagnosis::{Condition, Member, Situation};
+use crate::output::{Output, StepStatus};
 
-/// What the hosts must read before a decision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
-    /// A serving cluster has every acknowledged write, so no backup is needed. For the exception, see [`super::rollback`].
-    Members,
-    Everything,
+/// What a rebuild reads on its host.
+#[derive(Clone, Debug)]
+pub(crate) enum Data {
+    /// The best combination of the member, the backups and the log archive.
+    Newest,
+    /// Only the member, because the stored data may have another history.
+    Member,
+    /// The stored writes that the members lack.
+    Ahead(Ahead),
+    /// What a restore names.
+    Stored,
+}
+
+/// The verified data of a restore.
+pub(super) struct Stored {
+    pub(super) found: Found,
+    /// What the restore undoes in the backups and in the log archive.
+    pub(super) undone: Vec<String>,
+    pub(super) losses: Vec<Loss>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,16 +53,72 @@ pub(crate) struct Decision {
     pub(crate) losses: Vec<Loss>,
     /// Also has the members whose hosts have made no survey.
     pub(crate) comparison: Comparison,
-    /// Whether the operator has chosen the stored writes that a rolled-back cluster lacks, instead of the newest data.
-    pub(crate) restores_ahead: bool,
+    pub(crate) data: Data,
+    /// What a restore undoes, in sentences.
+    pub(crate) undone: Vec<String>,
+    pub(crate) choice: Option<Choice>,
 }
 
 impl Decision {
-    /// Prints the comparison, unless a serving cluster leaves nothing to choose.
+    /// A rebuild from data that the operator has chosen, whatever the members have.
+    fn rebuild(situation: &Situation, comparison: Comparison, newest: Found, data: Data) -> Decision {
+        let others = situation.select(|member| has_reachable_data(member) && member.name != newest.host);
+        Decision {
+            way: Way::Rebuild,
+            given_up: others.iter().map(|member| member.name.clone()).collect(),
+            newest,
+            losses: Vec::new(),
+            comparison,
+            data,
+            undone: Vec::new(),
+            choice: None,
+        }
+    }
+
+    pub(super) fn restore_ahead(situation: &Situation, comparison: Comparison, found: Found, ahead: Ahead) -> Decision {
+        Decision::rebuild(situation, comparison, found, Data::Ahead(ahead))
+    }
+
+    pub(super) fn restore(situation: &Situation, members: Comparison, stored: Stored, goal: Goal) -> Decision {
+        let Stored {
+            found,
+            undone,
+            mut losses,
+        } = stored;
+        let restored = &found.source;
+        let undone = [members.later_than(restored), undone].concat();
+
+        // Whoever asks for the latest data of a cluster that is down does not want less than a surviving member has.
+        // A restore on one host is different: there, the operator has had to stop the member on purpose.
+        if goal == Goal::RestoreLatest && situation.file.is_some() && situation.is_outage() {
+            let loss = |(host, member): (&str, &Source)| {
+                let (amount, recover) = (member.lead_over(restored)?, situation.recover());
+                Some(Loss {
+                    consent: Consent::Discard(host.to_owned()),
+                    text: format!(
+                        "{host}: its member is ahead, and the restore undoes {amount}. To keep them, run: {recover}"
+                    ),
+                })
+            };
+            losses.extend(members.sources().filter_map(loss));
+            losses.extend(members.unread_losses(restored));
+        }
+        Decision {
+            losses,
+            undone,
+            ..Decision::rebuild(situation, members, found, Data::Stored)
+        }
+    }
+
+    /// Prints what was compared, unless the members that continue have everything.
     pub(crate) fn show(&self, output: &Output) {
-        if self.restores_ahead {
-            let revision = self.newest.source.position.revision;
-            output.line(&format!("The stored writes are readable, up to revision {revision}."));
+        if let Some(choice) = &self.choice {
+            output.line(&choice.description);
+        } else if let Data::Stored = self.data {
+            for text in &self.undone {
+                output.log(StepStatus::Warning, "restore", text, json!({}));
+            }
+            self.comparison.show_unread(&self.newest.source, output);
         } else if self.way != Way::Keep || self.replaces_data() {
             self.comparison.show(&self.newest, output);
         }
@@ -55,31 +130,54 @@ impl Decision {
     }
 }
 
-/// # Errors
-/// When the cluster may be serving, although that cannot be seen, or when members have different histories.
-pub(crate) fn required_reading(situation: &Situation) -> Result<Reading, CommandError> {
-    let diagnosis = situation.diagnose();
-    if let Some(diverged) = diagnosis.find(State::Diverged) {
-        return Err(diverged.error(ErrorKind::RefusedForSafety));
+/// A host that cannot be observed counts as lost if the operator names it, unless its member is seen to serve.
+pub(super) fn forget_discarded_hosts(situation: &mut Situation, request: &Request) {
+    for member in &mut situation.members {
+        if member.observation.is_none() && !member.is_serving() && request.discards(&member.name) {
+            (member.condition, member.revision) = (Condition::Unreachable, None);
+        }
     }
+}
+
+/// # Errors
+/// When the cluster may be serving, although that cannot be seen.
+pub(super) fn required_reading(situation: &Situation, goal: Goal) -> Result<Reading, CommandError> {
+    if goal.is_restore() {
+        return Ok(Reading::Member);
+    }
+
     if let Some(hidden) = situation.hidden_members() {
         // The diagnosis may know why, as with expired certificates.
+        let diagnosis = situation.diagnose();
         let refusal = diagnosis
             .failure()
             .unwrap_or(&hidden)
             .error(ErrorKind::RefusedForSafety);
-        let delete = |file| {
-            Hint::text(format!(
-                "if such a host is lost for good, switch it off or delete it from {file}"
-            ))
-        };
-        return Err(refusal.with_hints(situation.file.as_ref().map(delete)));
+
+        let unobserved = situation.select(|member| member.is_hidden() && member.observation.is_none());
+        let flags = unobserved
+            .iter()
+            .flat_map(|member| Consent::Discard(member.name.clone()).flag());
+        let discard = Hint::run(
+            "if such a host is lost for good, switch it off, or run",
+            rerun::with(flags),
+        );
+        return Err(refusal.with_hints((!unobserved.is_empty()).then_some(discard)));
     }
-    Ok(if situation.serving_clusters().is_empty() {
-        Reading::Everything
+
+    if situation.is_outage() {
+        Ok(Reading::Everything)
+    } else if goal == Goal::RecoverQuorum {
+        Err(refusal_with_leader(situation.recover()))
     } else {
-        Reading::Members
-    })
+        Ok(Reading::Listings)
+    }
+}
+
+/// Why `recover-quorum` does not run.
+pub(super) fn refusal_with_leader(recover: ShellCommand) -> CommandError {
+    CommandError::refused("the cluster has a leader, so a majority of its members is running")
+        .hint(Hint::run("to bring a lost member back", recover))
 }
 
 /// With `must_rebuild`, a new cluster is made even if a quorum could start.
@@ -93,7 +191,7 @@ pub(crate) fn decide(
         if comparison.survey_of(&member.name).is_none() {
             comparison
                 .surveys
-                .push((member.name.clone(), survey_from_outside(member)));
+                .push((member.name.clone(), survey_from_outside(situation, member)));
         }
     }
 
@@ -117,7 +215,11 @@ pub(crate) fn decide(
     let recorded = situation.member(&newest.host).and_then(|member| member.cluster);
     let is_half_rebuilt = recorded.is_some_and(|recorded| recorded != cluster);
 
-    let can_start = may_members_be_newest && !is_half_rebuilt && surveyed.can_have_quorum(Some(cluster), &voters);
+    // A member that has diverged never starts again.
+    let is_closed = situation.member(&newest.host).is_some_and(has_diverged);
+
+    let can_start =
+        may_members_be_newest && !is_closed && !is_half_rebuilt && surveyed.can_have_quorum(Some(cluster), &voters);
     let way = if is_serving {
         Way::Keep
     } else if can_start && !must_rebuild {
@@ -131,7 +233,6 @@ pub(crate) fn decide(
         Way::Rebuild => member.name == newest.host,
         Way::Keep | Way::Start { .. } => can_continue_in(member, cluster, &voters),
     };
-    let has_reachable_data = |member: &Member| member.observation.is_some() && member.condition != Condition::Empty;
     let given_up: Vec<String> = surveyed
         .members
         .iter()
@@ -163,11 +264,26 @@ pub(crate) fn decide(
         given_up,
         losses,
         comparison,
-        restores_ahead: false,
+        data: Data::Newest,
+        undone: Vec::new(),
+        choice: None,
     };
+    refuse_unobserved_service(situation, &decision)?;
     assert_source_is_newest(&decision);
     assert_way_is_safe(&decision, situation);
     Ok(decision)
+}
+
+fn has_reachable_data(member: &Member) -> bool {
+    member.observation.is_some() && member.condition != Condition::Empty
+}
+
+/// Whether the member has stopped serving because its committed entries conflict with a leader's log.
+pub(super) fn has_diverged(member: &Member) -> bool {
+    member
+        .observation
+        .as_ref()
+        .is_some_and(|observation| observation.divergence.is_some())
 }
 
 fn find_newest(situation: &Situation, comparison: &Comparison) -> Result<Found, CommandError> {
@@ -184,7 +300,7 @@ fn find_newest(situation: &Situation, comparison: &Comparison) -> Result<Found, 
 }
 
 /// What is known about the data of a member whose host has made no survey.
-fn survey_from_outside(member: &Member) -> Survey {
+fn survey_from_outside(situation: &Situation, member: &Member) -> Survey {
     if let Some((cluster, revision)) = member.cluster.zip(member.revision) {
         let origin = StoragePrefix {
             cluster,
@@ -199,7 +315,12 @@ fn survey_from_outside(member: &Member) -> Survey {
     match &member.condition {
         Condition::Empty => Survey::default(),
         Condition::Damaged(damage) => Survey::unread_member(UnreadKind::DamagedMember, damage.clone()),
-        Condition::Unreachable => Survey::unread_member(UnreadKind::LostMember, "it does not respond".to_owned()),
+        Condition::Unreachable => {
+            let why = situation
+                .error_of(member)
+                .map_or("it does not respond".to_owned(), ToString::to_string);
+            Survey::unread_member(UnreadKind::LostMember, why)
+        }
         _ => Survey::unread_member(UnreadKind::Member, "only its own host can read its data".to_owned()),
     }
 }
@@ -251,23 +372,32 @@ fn refuse_if_out_of_reach(situation: &Situation, way: Way, newest: &Found) -> Re
         return Err(CommandError::refused(cause).with_hints(login.map(|login| Hint::run("check", login))));
     }
 
-    // The member of an unobserved host can be neither stopped nor rebuilt from here.
-    for member in situation.select(|member| member.observation.is_none()) {
-        let name = &member.name;
-        if way != Way::Keep && member.is_serving() {
-            let cause = format!("{name} serves a former cluster, so starting the newer one would make two");
-            let stop = shell_command!["systemctl", "disable", "--now", "holdfast.service"];
-            return Err(CommandError::refused(cause).hint(Hint::run(format!("first run on {name}"), stop)));
-        }
-        if way == Way::Rebuild && *name == newest.host {
-            let cause = format!("{name} has newer data, at revision {}", newest.source.position.revision);
-            return Err(CommandError::refused(cause).hint(Hint::run(
-                format!("run on {name}"),
-                shell_command!["provision", "recover"],
-            )));
-        }
+    let name = &newest.host;
+    if way == Way::Rebuild
+        && situation
+            .member(name)
+            .is_some_and(|member| member.observation.is_none())
+    {
+        let cause = format!("{name} has newer data, at revision {}", newest.source.position.revision);
+        return Err(CommandError::refused(cause).hint(Hint::run(
+            format!("run on {name}"),
+            shell_command!["provision", "recover"],
+        )));
     }
     Ok(())
+}
+
+/// Refuses to start a cluster beside members that serve, and that this command cannot stop.
+pub(super) fn refuse_unobserved_service(situation: &Situation, decision: &Decision) -> Result<(), CommandError> {
+    let serving = situation.select(|member| member.observation.is_none() && member.is_serving());
+    if decision.way == Way::Keep || serving.is_empty() {
+        return Ok(());
+    }
+
+    let names = list_words(&serving);
+    let cause = format!("other data is being served on {names}, so starting this data would make two clusters");
+    let stop = shell_command!["systemctl", "disable", "--now", "holdfast.service"];
+    Err(CommandError::refused(cause).hint(Hint::run(format!("first run on {names}"), stop)))
 }
 
 // The invariants of a decision. They hold for any report of the hosts, so a failure is a bug.

@@ -1,12 +1,24 @@
-//! `provision recover`: the way back from a lost member, a lost quorum or a total loss.
+//! Every restore and every recovery, on this host or on the hosts of a cluster's file.
 //!
-//! [`decision`] chooses the way from the diagnosis and the comparison of all data. [`commands`] executes it on one
-//! host, and `deploy` on all hosts of a cluster's file.
+//! The [`commands`] parse their arguments into a [`request::Request`], and [`pipeline`] has the one order of its steps:
+//!
+//! 1. **Survey.** The target, [`host`] or [`cluster`], observes the members and reads their data.
+//! 2. **Choose.** [`decision`] finds the data that continues. Between the two histories of a [`fork`], the operator
+//!    chooses.
+//! 3. **Plan.** [`plan`] lists the steps, and what they lose.
+//! 4. **Confirm.** The question names the members that were not read. A sign of life from one is a refusal ([`liveness`]).
+//! 5. **Execute.** The target runs the steps of the plan.
 //!
 //! A recovery is never automatic, because only the operator can know that a silent host is lost.
 
+mod cluster;
 pub(crate) mod commands;
-pub(crate) mod decision;
+mod decision;
+mod fork;
+mod host;
+mod liveness;
 #[cfg(test)]
 mod model_tests;
-pub(crate) mod rollback;
+mod pipeline;
+mod plan;
+mod request;

@@ -9,11 +9,12 @@ use std::collections::BTreeSet;
 use fastrand::Rng;
 use timespec::timeline::ClockId;
 
-use super::decision::{Decision, Reading, Way, decide, required_reading};
+use super::decision::{Decision, Way, decide, required_reading};
+use super::request::Goal;
 use crate::backup::archive::{Segment, SegmentChain};
 use crate::backup::catalog::{BaseBackup, Incarnation, RestorePlan};
 use crate::backup::newest::search::{FailedPart, ReadError, SourceReader, listed_source, search};
-use crate::backup::newest::{Ancestor, Comparison, Position, Source, SourceKind, Survey, UnreadKind};
+use crate::backup::newest::{Ancestor, Comparison, Position, Reading, Source, SourceKind, Survey, UnreadKind};
 use crate::backup::{BackupName, example_meta};
 use crate::command::guard::Consent;
 use crate::command::shell_command;
@@ -467,7 +468,7 @@ impl World {
         survey.ancestor = host.ancestor;
 
         let has_survivor = self.open_hosts().any(|(_, host)| host.intact().is_some());
-        if reading == Reading::Members || (has_survivor && self.planted == Some(Planted::SurvivorIsNotCompared)) {
+        if reading == Reading::Listings || (has_survivor && self.planted == Some(Planted::SurvivorIsNotCompared)) {
             return survey;
         }
 
@@ -517,7 +518,7 @@ impl World {
         }
 
         let situation = self.situation();
-        let reading = required_reading(&situation).ok()?;
+        let reading = required_reading(&situation, Goal::Recover).ok()?;
         let mut built = Vec::new();
         let surveys = self
             .open_hosts()
@@ -563,6 +564,7 @@ impl World {
                 origin,
                 revision: position.committed_revision,
                 successor: prefix(cluster).cluster,
+                first_revision: Some(cluster as u64 * BUMP),
             });
             self.join(host, cluster);
         }
@@ -600,7 +602,7 @@ impl World {
             );
             let is_any_hidden = self.hosts.iter().any(|host| host.access == Access::Throttled);
             assert!(
-                reading == Reading::Members || !is_any_hidden,
+                reading == Reading::Listings || !is_any_hidden,
                 "seed {seed}: a hidden host was given up"
             );
         }

@@ -17,3 +17,6 @@ pub(crate) use download::{DownloadError, download};
 pub(crate) use segment::Segment;
 pub(crate) use storage::{ArchiveStore, open};
 pub(crate) use writer::SegmentWriter;
+
+/// Once no entries have arrived for this long, empty segments are written only once per this interval.
+pub(crate) const IDLE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);

@@ -9,7 +9,6 @@ mod history;
 mod keygen;
 mod list;
 mod prune;
-pub(crate) mod restore;
 mod undo;
 mod verify;
 

@@ -6,7 +6,7 @@ use provision_base::text::align_columns;
 use serde_json::json;
 
 use super::source::{began_after, is_same_log, writes};
-use super::{Source, SourceKind, Survey, Unread, UnreadKind};
+use super::{Ancestor, Source, SourceKind, Survey, Unread, UnreadKind};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::StoragePrefix;
@@ -126,8 +126,8 @@ impl Comparison {
             ))
     }
 
-    /// What continuing with `chosen` loses from sources that cannot be read now. Damaged and lost members are left out:
-    /// to do without them is what every recovery asks the operator to confirm.
+    /// What continuing with `chosen` loses from sources that cannot be read now. Damaged and silent members are left out,
+    /// because the question of every recovery names them.
     pub(crate) fn unread_losses(&self, chosen: &Source) -> Vec<Loss> {
         let loss = |(host, unread): (&str, &Unread)| {
             let target = match unread.kind {
@@ -179,13 +179,17 @@ impl Comparison {
         if is_same_log(source.origin, chosen.origin) {
             return Some(chosen.position.revision);
         }
+        Some(self.ancestor(source, chosen)?.revision)
+    }
+
+    /// The point at which the cluster of `successor` was made from that of `former`.
+    pub(crate) fn ancestor(&self, former: &Source, successor: &Source) -> Option<Ancestor> {
         let ancestors = self.surveys.iter().filter_map(|(_, survey)| survey.ancestor);
         ancestors
             .filter(|ancestor| {
-                ancestor.successor == chosen.origin.cluster && is_same_log(ancestor.origin, source.origin)
+                ancestor.successor == successor.origin.cluster && is_same_log(ancestor.origin, former.origin)
             })
-            .map(|ancestor| ancestor.revision)
-            .min()
+            .min_by_key(|ancestor| ancestor.revision)
     }
 
     /// What a restore of `restored` discards: a sentence for each source that has more.
@@ -200,9 +204,9 @@ impl Comparison {
         self.sources().filter_map(describe).collect()
     }
 
-    /// Prints each source with what it would lose, and the sources that cannot be read.
+    /// Prints each source with what it lacks, and the sources that cannot be read.
     pub(crate) fn show(&self, chosen: &Found, output: &Output) {
-        let mut rows = vec![["HOST", "SOURCE", "REVISION", "WOULD LOSE"].map(str::to_owned)];
+        let mut rows = vec![["HOST", "SOURCE", "REVISION", "RESULT"].map(str::to_owned)];
         for (host, source) in self.sources() {
             let is_chosen = host == chosen.host && *source == chosen.source;
             let lacks = chosen.source.lead_over(source);
@@ -210,8 +214,17 @@ impl Comparison {
 
             let is_lower_bound = !source.is_verified && source.kind == SourceKind::BackupAndArchive;
             let revision = format!("{}{}", source.position.revision, if is_lower_bound { "+" } else { "" });
-            let verdict = if is_chosen { "the least: chosen" } else { "the same" };
-            let verdict = lacks.map_or(verdict.to_owned(), |lacks| format!("also {lacks}"));
+            let verdict = match lacks {
+                _ if is_chosen => "is chosen".to_owned(),
+                _ if !is_same_log(source.origin, chosen.source.origin) => {
+                    format!("belongs to cluster {}", source.origin.cluster)
+                }
+                Some(lacks) => format!("lacks {lacks}"),
+                None if source.position.revision > chosen.source.position.revision => {
+                    "has entries that a later leader has replaced".to_owned()
+                }
+                None => "has the same writes".to_owned(),
+            };
             rows.push([host.to_owned(), source.description.clone(), revision, verdict]);
         }
         output.line(&format!("\n{}\n", align_columns(&rows)));

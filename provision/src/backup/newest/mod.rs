@@ -7,7 +7,10 @@
 mod comparison;
 pub(crate) mod reader;
 pub(crate) mod search;
+mod snapshot;
 mod source;
+pub(crate) mod terms;
 
 pub(crate) use comparison::{Comparison, Found};
-pub(crate) use source::{Ancestor, Extent, Position, Source, SourceKind, Survey, Unread, UnreadKind};
+pub(crate) use snapshot::SelectedSnapshot;
+pub(crate) use source::{Ancestor, Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind, writes};

@@ -4,13 +4,12 @@ use std::path::{Path, PathBuf};
 
 use super::search::{self, ARCHIVE, FailedPart, ReadError, SourceReader};
 use super::source::{began_after, is_same_log};
-use super::{Extent, Position, Source, SourceKind, Survey, Unread, UnreadKind};
+use super::{Extent, Position, SelectedSnapshot, Source, SourceKind, Survey, Unread, UnreadKind, terms};
 use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{self, Incarnation, RestorePlan};
 use crate::backup::local_member::LocalMember;
 use crate::backup::locations::SCRATCH;
 use crate::backup::point_in_time::{BackupSelection, Recovery};
-use crate::backup::selection::SelectedSnapshot;
 use crate::backup::{BackupError, BackupMeta, ScratchDir, check_free_space};
 use crate::clock::Deadline;
 use crate::command::{CommandError, ErrorKind, Failure};
@@ -59,6 +58,8 @@ impl<'a> HostReader<'a> {
 
     /// Adds the member `name` to `survey`, if this host has its data.
     pub(crate) fn add_member(&mut self, name: &str, survey: &mut Survey) {
+        survey.terms = terms::read(self.member.data_dir());
+
         // The files of a serving member change all the time, and it reports its position itself.
         let status = self.member.status();
         if let Some(status) = status.as_ref().filter(|status| status.leader_id.is_some()) {

@@ -150,6 +150,7 @@ pub(crate) fn listed_source(plan: &RestorePlan<'_>) -> Source {
         origin: plan.id,
         position: Position::committed(0, start.max(end), meta.revision),
         is_verified: false,
+        ca_fingerprint: meta.ca_fingerprint.clone(),
     }
 }
 

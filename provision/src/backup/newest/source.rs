@@ -7,10 +7,22 @@ use std::cmp::Ordering;
 use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 
+use super::terms::TermWrites;
 use crate::backup::ahead::Ahead;
 use crate::backup::catalog::start_of;
 use crate::command::Hint;
 use crate::config::{ClusterId, StoragePrefix};
+
+/// What a survey covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// Only the member.
+    Member,
+    /// Also whether the listings of the backups and of the log archive are ahead of it.
+    Listings,
+    /// Also builds the newest snapshot that they give, which can take minutes.
+    Everything,
+}
 
 /// All that one host can read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -26,6 +38,9 @@ pub(crate) struct Survey {
     /// The stored writes that the member lacks, unless the operator has given them up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ahead: Option<Ahead>,
+    /// When the member's revisions were written, oldest first.
+    #[serde(default)]
+    pub(crate) terms: Vec<TermWrites>,
 }
 
 /// Data with which a cluster can continue.
@@ -37,6 +52,9 @@ pub(crate) struct Source {
     pub(crate) position: Position,
     /// Whether the data was read. If not, the position comes from a listing, and its revision is a lower bound.
     pub(crate) is_verified: bool,
+    /// The cluster's CA at the time of a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ca_fingerprint: Option<String>,
 }
 
 /// Of two sources with the same data, the first kind is preferred.
@@ -70,6 +88,9 @@ pub(crate) struct Ancestor {
     /// The last revision that both certainly have in common.
     pub(crate) revision: u64,
     pub(crate) successor: ClusterId,
+    /// The revision at which the successor began. Release 0.3.0 has not recorded it.
+    #[serde(default)]
+    pub(crate) first_revision: Option<u64>,
 }
 
 /// A source that cannot be used.
@@ -146,6 +167,7 @@ impl Source {
             origin,
             position,
             is_verified: true,
+            ca_fingerprint: None,
         }
     }
 
@@ -223,6 +245,6 @@ impl Unread {
     }
 }
 
-pub(super) fn writes(count: u64) -> String {
+pub(crate) fn writes(count: u64) -> String {
     pluralize(count as usize, "write")
 }

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::restore::{self, RestoreRequest, Source};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
@@ -55,13 +54,13 @@ pub(crate) struct DeployArguments {
     /// Restore the cluster: "latest", a time such as "10 minutes ago", the name of a backup, or a snapshot file on this
     /// machine
     #[arg(long, value_name = "WHAT", conflicts_with_all = ["recreate", "adopt", "replace", "remove"])]
-    restore: Option<String>,
+    pub(crate) restore: Option<String>,
     /// With --restore: the cluster in the bucket, if there is more than one candidate
     #[arg(long, value_name = "ID", requires = "restore")]
     from_cluster: Option<StoragePrefix>,
     /// With --restore: the cluster's name (cluster.token), to replace existing data without a prompt
     #[arg(long, value_name = "NAME", requires = "restore")]
-    confirm: Option<String>,
+    pub(crate) confirm: Option<String>,
     /// Overwrite settings and files that were changed on a host; a copy is kept as NAME.orig-TIME
     #[arg(long)]
     overwrite_drift: bool,
@@ -81,7 +80,7 @@ pub(crate) struct DeployArguments {
 
 impl DeployArguments {
     /// The cluster's file, and the cluster in the bucket.
-    fn file_and_source(&self) -> Result<(&Path, Option<StoragePrefix>), CommandError> {
+    pub(crate) fn file_and_source(&self) -> Result<(&Path, Option<StoragePrefix>), CommandError> {
         match (&self.file, &self.cluster) {
             (Some(file), None) => Ok((file, self.from_cluster)),
             (None, Some(file)) => Ok((Path::new(file), self.from_cluster)),
@@ -91,6 +90,14 @@ impl DeployArguments {
             _ => Err(CommandError::usage("name the cluster's file once")
                 .hint(Hint::run("as in", shell_command!["provision", "deploy", "FILE"]))),
         }
+    }
+
+    /// Logs in to the hosts.
+    pub(crate) fn open<'a>(&self, output: &'a Output) -> Result<(Context<'a>, Run), CommandError> {
+        let file = ClusterFile::read(self.file_and_source()?.0)?;
+        check_names(&file, self)?;
+        let context = Context::open(file, self.options(), output).map_err(DeployError::before_any_change)?;
+        Ok((context, Run::new(self.intent(), self.plan)))
     }
 
     fn options(&self) -> Options {
@@ -131,25 +138,8 @@ impl DeployArguments {
 }
 
 pub(crate) fn run(arguments: &DeployArguments, output: &Output) -> Result<Exit, CommandError> {
-    let (path, storage_prefix) = arguments.file_and_source()?;
-    let file = ClusterFile::read(path)?;
-    check_names(&file, arguments)?;
-    let source = arguments.restore.as_deref().map(Source::parse).transpose()?;
-    let mut run = Run::new(arguments.intent(), arguments.plan);
-    let context = Context::open(file, arguments.options(), output).map_err(DeployError::before_any_change)?;
-    let result = match &source {
-        Some(source) => {
-            let request = RestoreRequest {
-                source,
-                text: arguments.restore.as_deref().unwrap_or_default(),
-                storage_prefix,
-                confirmation: arguments.confirm.as_deref(),
-                may_repeat: arguments.again,
-            };
-            restore::restore(&context, &mut run, &request)
-        }
-        None => converge(&context, &mut run),
-    };
+    let (context, mut run) = arguments.open(output)?;
+    let result = converge(&context, &mut run);
     if arguments.plan {
         context.remove_staged_files();
     }

@@ -6,8 +6,6 @@ pub(crate) mod deploy;
 pub(crate) mod init_config;
 pub(crate) mod inspect;
 pub(crate) mod issue;
-pub(crate) mod recover;
-mod restore;
 pub(crate) mod rotate_ca;
 pub(crate) mod set_clients;
 pub(crate) mod starter;

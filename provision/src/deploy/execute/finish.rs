@@ -76,19 +76,30 @@ pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_first:
         .iter()
         .all(|host| host.state.observation().backup == Some(BackupAge::Missing));
     let first = if is_first || has_none { hosts.first() } else { None };
-    let host = recovery.map(|(host, _)| host).or(first);
-    let Some(host) = host.filter(|host| host.spec().backup.enabled) else {
+    match recovery.map(|(host, _)| host).or(first) {
+        Some(host) => back_up(context, host, "the first backup"),
+        None => Ok(()),
+    }
+}
+
+/// The cluster serves without it, so a failure is only a warning.
+pub(crate) fn back_up(context: &Context<'_>, host: &Host, description: &str) -> Result<(), DeployError> {
+    if !host.spec().backup.enabled {
         return Ok(());
-    };
+    }
     if host.remote.run(&Script::RunBackupUnit).is_err() {
-        let text = "the first backup failed; see on that host: journalctl -u holdfast-backup";
+        let text = &format!("{description} failed; see on that host: journalctl -u holdfast-backup");
         context.show(StepStatus::Warning, host.name(), "backup", text);
         return Ok(());
     }
     context.count_change();
-    context.show(StepStatus::Changed, host.name(), "backup", "made the first backup");
-    if let Some((_, record)) = recovery {
-        let mut record = record.clone();
+    context.show(
+        StepStatus::Changed,
+        host.name(),
+        "backup",
+        &format!("made {description}"),
+    );
+    if let Some(mut record) = host.recovery.clone() {
         record.has_backup = true;
         host.remote.write_record(RecoveryRecord::PATH, &record)?;
     }

@@ -5,7 +5,6 @@ mod check;
 mod credentials;
 mod describe;
 mod finish;
-pub(crate) mod new_cluster;
 mod record;
 mod retirement;
 
@@ -13,7 +12,7 @@ pub(crate) use certificates::{read_authority_file, save_ca, sign, write_authorit
 pub(crate) use credentials::Credentials;
 pub(crate) use describe::describe;
 pub(crate) use finish::{
-    end_recovery, finish_recovery_of_another_run, make_first_backup, save_secrets, set_clients, show_result,
+    back_up, end_recovery, finish_recovery_of_another_run, make_first_backup, save_secrets, set_clients, show_result,
     write_and_read_key,
 };
 pub(crate) use record::{record_deployment, recorded};

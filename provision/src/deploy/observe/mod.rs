@@ -61,11 +61,6 @@ impl Host {
         self.state.member.is_some() && self.state.protocol >= 3
     }
 
-    /// Whether its `provision` has the steps of `provision recover`.
-    pub(crate) fn has_recovery_steps(&self) -> bool {
-        self.state.protocol >= 4
-    }
-
     pub(crate) fn name(&self) -> &str {
         self.remote.name()
     }

@@ -11,7 +11,7 @@ pub(crate) use outcome::{Outcome, PROTOCOL, PlanWarning};
 pub(crate) use package::{Format, Package};
 use probe::Machine;
 pub(crate) use probe::Presence;
-pub(crate) use request::{Execution, Request};
+pub(crate) use request::Request;
 pub(crate) use script::{Readers, Script};
 pub(crate) use ssh::{ControlDir, HeldSession, Input, Reply};
 

@@ -22,7 +22,8 @@ use crate::setup::unit_overrides::{DISABLED_PHASE, DROP_IN_PHASE};
 /// version 1: their errors have no kind.
 /// Version 3 adds `check --settings-only`.
 /// Version 4 adds `recovery-step`, and `restore --allow`.
-pub(crate) const PROTOCOL: u32 = 4;
+/// Version 5 adds the steps for signs of life and for two histories.
+pub(crate) const PROTOCOL: u32 = 5;
 
 /// A warning in a host's plan, which `deploy` passes on.
 #[derive(Clone, Debug, PartialEq, Eq)]

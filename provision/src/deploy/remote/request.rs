@@ -5,19 +5,10 @@
 use std::fmt;
 
 use super::ssh::Input;
-use crate::config::{StoragePrefix, TimeSpan};
-use crate::recovery::decision::Reading;
+use crate::config::TimeSpan;
 
 /// A token is revoked after its use; this limits it if the run is interrupted.
 const TOKEN_TTL: &str = "10m";
-
-/// Whether a command that changes data runs, or only prints its plan.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Execution<'a> {
-    Preview,
-    /// With the cluster's name.
-    Confirmed(&'a str),
-}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request<'a> {
@@ -85,36 +76,9 @@ pub(crate) enum Request<'a> {
     },
     ListLocalBackups,
     ListBucket,
-    Restore {
-        /// The argument that selects the data.
-        source: &'a str,
-        storage_prefix: Option<StoragePrefix>,
-        /// Whether newer backups that cannot be read may be left out.
-        may_discard: bool,
-        execution: Execution<'a>,
-    },
-    Survey {
-        reading: Reading,
-        from_cluster: Option<StoragePrefix>,
-        is_read_only: bool,
-    },
-    /// Fails if the cluster runs without the host.
-    CheckClusterIsDown,
-    StopMember,
-    /// Makes the host a cluster of one, if its newest data has at least this revision.
-    Rebuild {
-        revision: u64,
-        from_cluster: Option<StoragePrefix>,
-    },
-    /// Verifies the stored writes that the host's member lacks. Hosts up to 0.3.0 know neither this nor the next three.
-    ReadAhead,
-    RestoreAhead,
-    DiscardAhead,
+    /// Records that the store was created empty on purpose. Hosts up to 0.3.0 do not know it.
     KeepNewStore,
-    /// This request and the next are for hosts before 0.3.0.
-    InspectSurvivor,
-    RecoverQuorum(Execution<'a>),
-    /// The operator's own command line.
+    /// The command line of the operator, or of a step of a recovery.
     Forwarded(&'a [String]),
 }
 
@@ -215,39 +179,7 @@ impl<'a> Request<'a> {
             Request::CreateBackup { is_local } => Line::new("backup create").switch("--local", is_local),
             Request::ListLocalBackups => Line::new("backup list"),
             Request::ListBucket => Line::new("backup list --remote"),
-            Request::Restore {
-                source,
-                storage_prefix,
-                may_discard,
-                execution,
-            } => Line::new("restore")
-                .word(source)
-                // Every release knows this spelling of `--from-cluster`.
-                .values("--cluster", storage_prefix)
-                .switch("--allow=discard:backups", may_discard)
-                .execution(execution),
-            Request::Survey {
-                reading,
-                from_cluster,
-                is_read_only,
-            } => Line::new("recovery-step")
-                .word(match reading {
-                    Reading::Members => "read-member",
-                    Reading::Everything => "read-all",
-                })
-                .values("--from-cluster", from_cluster)
-                .switch("--read-only", is_read_only),
-            Request::CheckClusterIsDown => Line::new("recovery-step check"),
-            Request::StopMember => Line::new("recovery-step stop"),
-            Request::Rebuild { revision, from_cluster } => Line::new("recovery-step rebuild")
-                .values("--revision", [revision])
-                .values("--from-cluster", from_cluster),
-            Request::ReadAhead => Line::new("recovery-step read-ahead --read-only"),
-            Request::RestoreAhead => Line::new("recovery-step restore-ahead"),
-            Request::DiscardAhead => Line::new("recovery-step discard-ahead"),
             Request::KeepNewStore => Line::new("recovery-step keep-new-store"),
-            Request::InspectSurvivor => Line::new("recover-quorum --look"),
-            Request::RecoverQuorum(execution) => Line::new("recover-quorum").execution(execution),
             Request::Forwarded(arguments) => Line(arguments.to_vec()),
         };
         line.0
@@ -279,12 +211,5 @@ impl Line {
     fn values(mut self, flag: &str, values: impl IntoIterator<Item = impl fmt::Display>) -> Line {
         self.0.extend(values.into_iter().map(|value| format!("{flag}={value}")));
         self
-    }
-
-    fn execution(self, execution: Execution<'_>) -> Line {
-        match execution {
-            Execution::Preview => self.word("--plan"),
-            Execution::Confirmed(name) => self.values("--confirm", [name]),
-        }
     }
 }

@@ -397,7 +397,7 @@ impl Situation {
         groups.into_iter().map(finding).collect()
     }
 
-    fn error_of<'a>(&'a self, member: &'a Member) -> Option<&'a NoResponse> {
+    pub(crate) fn error_of<'a>(&'a self, member: &'a Member) -> Option<&'a NoResponse> {
         self.probes_of(member).find_map(|(_, probe)| probe.peer_error.as_ref())
     }
 

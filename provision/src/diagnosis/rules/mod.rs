@@ -75,7 +75,7 @@ impl Situation {
         )
     }
 
-    fn is_outage(&self) -> bool {
+    pub(crate) fn is_outage(&self) -> bool {
         self.serving_clusters().is_empty()
     }
 
@@ -112,7 +112,7 @@ impl Situation {
         }
     }
 
-    fn recover(&self) -> ShellCommand {
+    pub(crate) fn recover(&self) -> ShellCommand {
         self.with_file(shell_command!["provision", "recover"])
     }
 

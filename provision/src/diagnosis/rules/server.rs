@@ -34,22 +34,7 @@ impl Situation {
         if observation.divergence.is_none() || self.is_of_other_cluster(member) {
             return None;
         }
-        let data_dir = &observation.settings.data_dir;
-        let export = shell_command![
-            "holdfast",
-            "snapshot",
-            "export",
-            "--data-dir",
-            data_dir,
-            "--output",
-            "/root/history.db"
-        ];
-        let remedy = Remedy::run(export)
-            .on(&[member])
-            .note("to save that history before you choose one")
-            .or(Hint::text(
-                "\"Disks that were rolled back\" in the guide \"Damaged data\" describes the choice",
-            ));
+        let remedy = Remedy::run(self.recover()).note("to choose which data continues");
         let cause = "the member has committed writes that its leader lacks";
         let finding = Finding::on(&member.name, State::Diverged, cause, &self.effect_of_absence(), remedy);
         Some(finding.detail("disks were probably rolled back"))

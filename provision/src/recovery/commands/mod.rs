@@ -1,5 +1,5 @@
-//! The commands that recover the member of this host.
+//! The commands, which only parse their arguments.
 
 pub(crate) mod recover;
-pub(crate) mod recover_quorum;
+pub(crate) mod restore;
 pub(crate) mod step;

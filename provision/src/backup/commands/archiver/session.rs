@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::backup::ahead::{self, Ahead, Records};
-use crate::backup::archive::{self, ArchiveStore, Segment, SegmentChain, SegmentWriter};
+use crate::backup::archive::{self, ArchiveStore, IDLE_INTERVAL, Segment, SegmentChain, SegmentWriter};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
 use crate::backup::commands::create::base_for_archive;
 use crate::backup::store::StoreError;
@@ -22,8 +22,6 @@ use crate::output::StepStatus;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of the entries that are buffered in memory before they are stored.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
-/// Once no entries have arrived for this long, empty segments are written only once per this interval.
-const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the final run before exit waits for a quorum to confirm that it has received all committed entries.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time between two rounds of pruning.

@@ -4,19 +4,19 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use super::rebuild::Rebuild;
 use crate::backup::locations::remote_of;
 use crate::backup::newest::reader::HostReader;
-use crate::backup::newest::{Position, Source, SourceKind, Survey};
+use crate::backup::newest::{Position, SelectedSnapshot, Survey};
 use crate::backup::point_in_time::{BackupSelection, Recovery, RestoreTarget};
-use crate::backup::rebuild::Rebuild;
-use crate::backup::{self, BackupError, BackupMeta, ScratchDir};
+use crate::backup::{self, BackupError, BackupMeta};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint};
 use crate::config::StoragePrefix;
 use crate::host::ServerTool;
 
 #[derive(Debug, Args)]
-pub(super) struct SourceArguments {
+pub(crate) struct SourceArguments {
     /// Name of the backup; defaults to the newest one, with the log archive that follows it
     #[arg(value_name = "NAME")]
     name: Option<String>,
@@ -35,46 +35,6 @@ pub(super) struct SourceArguments {
     cluster: Option<StoragePrefix>,
 }
 
-/// A verified snapshot.
-pub(crate) struct SelectedSnapshot {
-    pub(crate) snapshot: PathBuf,
-    pub(crate) description: String,
-    /// Part of the new cluster's token: the same on all hosts that restore the same backup.
-    pub(crate) token_suffix: String,
-    /// `None` for `--file`.
-    pub(crate) origin: Option<StoragePrefix>,
-    pub(crate) position: Position,
-    /// Unknown with the server of an earlier release.
-    pub(crate) keys: Option<u64>,
-    /// The backup that the snapshot is, or was built from.
-    pub(crate) base: Option<BackupMeta>,
-    /// The scratch directory that holds the snapshot, if it was fetched.
-    pub(crate) _scratch: Option<ScratchDir>,
-}
-
-impl SelectedSnapshot {
-    /// A file does not say where it is from, so it counts as a backup of the cluster `present`.
-    pub(crate) fn source(&self, present: StoragePrefix) -> Source {
-        Source {
-            kind: SourceKind::Backup,
-            description: self.description.clone(),
-            origin: self.origin.unwrap_or(present),
-            position: self.position,
-            is_verified: true,
-        }
-    }
-
-    /// Refuses a backup without keys, unless the operator has named it: it is likely that of a member that started empty.
-    pub(crate) fn require_keys(&self, recovery: &Recovery<'_>, deadline: Deadline) -> Result<u64, CommandError> {
-        let description = &self.description;
-        match recovery.tool.count_keys(&self.snapshot, deadline.remaining()) {
-            Err(error) => Err(recovery.ambiguous(&format!("the keys in {description} cannot be counted ({error})"))),
-            Ok(0) => Err(recovery.ambiguous(&format!("there are no keys in {description}"))),
-            Ok(keys) => Ok(keys),
-        }
-    }
-}
-
 impl SourceArguments {
     /// Whether the restore fails if the bucket does.
     pub(super) fn needs_bucket(&self, dir: &Path) -> bool {
@@ -85,7 +45,7 @@ impl SourceArguments {
     }
 
     /// Refuses a choice that each host would make differently: their members would not form one cluster.
-    pub(super) fn require_same_on_all_hosts(&self) -> Result<(), CommandError> {
+    pub(crate) fn require_same_on_all_hosts(&self) -> Result<(), CommandError> {
         match self.at.as_deref() {
             None if self.name.is_some() || self.file.is_some() => Ok(()),
             None | Some("latest") => Err(
@@ -98,7 +58,7 @@ impl SourceArguments {
     }
 
     /// Whether the operator asks for the newest stored data, and not for a certain state.
-    pub(super) fn is_latest(&self) -> bool {
+    pub(crate) fn is_latest(&self) -> bool {
         self.file.is_none() && self.name.is_none() && self.at.as_deref().is_none_or(|at| at == "latest")
     }
 

@@ -2,16 +2,18 @@
 //! brain: both clusters would accept writes, and the members of one cluster would tell the members of the other that
 //! they were removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::client::contact::own_peer;
+use crate::client::net::Reason;
 use crate::client::{
     MemberAddress, MemberClient, PeerMember, ProbeResult, client_urls, parallel_map, peer_address, probe_peer,
+    request_listing,
 };
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, HttpUrl, MEMBERS_MAX, MemberId, Spec, quorum};
-use crate::output::Output;
+use crate::recovery::liveness::{Contact, Response};
 
 /// Timeout for probing a member. A member that has just started on a slow host needs a while to respond, whereas a
 /// member that is down is detected at once.
@@ -22,8 +24,8 @@ const ADDRESSES_MAX: usize = 4 * MEMBERS_MAX;
 
 /// The state of the member at a peer URL.
 enum PeerState {
-    /// Nothing responds at the URL.
-    Unreachable,
+    /// No connection was established, for this reason.
+    Unreachable(String),
     /// The member runs, but has no leader.
     NoLeader { cluster: ClusterId },
     /// The member runs and has a leader.
@@ -42,51 +44,54 @@ pub(crate) struct NewCluster<'a> {
     pub(crate) own: &'a str,
 }
 
-/// Queries the members at `peers` and all members that they know, and refuses to continue if any member has a leader. A
-/// leader in the cluster `allowed` is accepted, but only if this host has never served in that cluster. Otherwise,
-/// replacing the data would make this host's member forget its votes.
+/// Queries the members at the URLs of `peers`, which maps them to names, and all members that those know. The members
+/// that the run is `stopping` do not count.
 ///
 /// # Errors
-/// When a member has a leader, or runs and its state cannot be determined. Also when the other members are
-/// enough to elect a leader.
-pub(crate) fn refuse_if_cluster_is_running(
+/// When a member has a leader, or the other members are enough to elect one. A leader in the cluster `allowed` is
+/// accepted, but only if this host has never served there: replacing the data would make its member forget its votes.
+pub(super) fn probe_members(
     spec: &Spec,
-    peers: Vec<String>,
+    peers: BTreeMap<String, String>,
+    stopping: &[String],
     allowed: Option<&NewCluster<'_>>,
-    output: &Output,
-) -> Result<(), CommandError> {
-    output.progress("Checking whether the cluster is running without this host");
-    let mut leaderless = BTreeSet::new();
-    let mut queried = BTreeSet::new();
-    let mut pending: BTreeSet<String> = peers.into_iter().collect();
+) -> Result<Vec<Contact>, CommandError> {
+    let (mut contacts, mut leaderless) = (Vec::new(), BTreeSet::new());
+    let (mut queried, mut pending) = (BTreeMap::new(), peers);
     while !pending.is_empty() {
-        let results = parallel_map(&pending, |peer| (peer.clone(), probe(spec, peer)));
+        let results = parallel_map(&pending, |(peer, name)| (peer.clone(), name.clone(), probe(spec, peer)));
         queried.append(&mut pending);
-        for (peer, (state, members)) in results {
-            let is_own = own_peer(spec).as_ref() == Some(&peer);
-            // The caller has asked this host's member. That rejects a peer connection from loopback, to which Debian
-            // maps the host's own name, and serves no client while it waits for a quorum.
-            let is_ignored = is_own && matches!(state, PeerState::Unknown(_));
-            if !is_ignored && let Some(refusal) = blocking_reason(&peer, &state, &members, allowed) {
+        for (peer, name, (state, members)) in results {
+            for member in &members {
+                let new = member.peer_urls.iter().filter(|url| !queried.contains_key(*url));
+                pending.extend(new.map(|url| (url.clone(), member.label())));
+            }
+            if stopping.contains(&name) {
+                continue;
+            }
+            if let Some(refusal) = blocking_reason(&peer, &state, &members, allowed) {
                 return Err(refusal);
             }
-            if let PeerState::NoLeader { cluster } = state
-                && !is_own
-                && allowed.is_none_or(|new| new.id != cluster)
-            {
-                leaderless.insert(peer);
-                if is_quorum(&leaderless, &members) {
-                    let why = format!(
-                        "a majority of cluster {cluster} is running without this host, and may be electing a leader"
-                    );
-                    return Err(CommandError::refused(why)
-                        .hint(Hint::run("see", shell_command!["provision", "members"]))
-                        .hint(abandon_cluster()));
+
+            let is_new = |cluster| allowed.is_some_and(|new| new.id == cluster);
+            let response = match state {
+                // The caller has asked this host's member. That rejects a peer connection from loopback, to which Debian
+                // maps the host's own name, and serves no client while it waits for a quorum.
+                _ if own_peer(spec).as_ref() == Some(&peer) => continue,
+                PeerState::Unreachable(why) => Response::Silent(why),
+                PeerState::Unknown(why) => Response::Unknown(why),
+                PeerState::NoLeader { cluster } if !is_new(cluster) => {
+                    leaderless.insert(peer);
+                    if is_quorum(&leaderless, &members) {
+                        return Err(majority_is_running(cluster));
+                    }
+                    Response::Running
                 }
-            }
-            let known = members.into_iter().flat_map(|member| member.peer_urls);
-            pending.extend(known.filter(|peer| !queried.contains(peer)));
+                PeerState::NoLeader { .. } | PeerState::HasLeader { .. } | PeerState::Starting { .. } => continue,
+            };
+            contacts.push(Contact { name, response });
         }
+
         if queried.len() + pending.len() > ADDRESSES_MAX {
             let why = format!("the members report more than {ADDRESSES_MAX} peer URLs, which no cluster has");
             return Err(CommandError::refused(why).hint(Hint::text(
@@ -94,7 +99,14 @@ pub(crate) fn refuse_if_cluster_is_running(
             )));
         }
     }
-    Ok(())
+    Ok(contacts)
+}
+
+fn majority_is_running(cluster: ClusterId) -> CommandError {
+    let why = format!("a majority of cluster {cluster} is running without this host, and may be electing a leader");
+    CommandError::refused(why)
+        .hint(Hint::run("see", shell_command!["provision", "members"]))
+        .hint(abandon_cluster())
 }
 
 /// Whether the members at `peers` are a majority of the voters.
@@ -116,7 +128,7 @@ fn blocking_reason(
     let is_own = |url: &String| own.split(',').any(|own| own == url);
     let has_served = |it: &PeerMember| !it.client_urls.is_empty() && it.peer_urls.iter().any(is_own);
     Some(match state {
-        PeerState::Unreachable | PeerState::NoLeader { .. } => return None,
+        PeerState::Unreachable(_) | PeerState::Unknown(_) | PeerState::NoLeader { .. } => return None,
         PeerState::HasLeader { cluster, .. } if is_new(cluster) && members.iter().any(has_served) => {
             CommandError::refused(format!(
                 "according to the member at {peer}, this host already serves in cluster {cluster}, which is the \
@@ -143,18 +155,11 @@ fn blocking_reason(
             "to bring this host back",
             shell_command!["provision", "recover"],
         ))
-.hint(Hint::text("if the server's log says that the members began from different data, first stop it, and move the directory member out of its data directory"))
-        .hint(abandon_cluster()),
-        PeerState::Unknown(why) => CommandError::refused(format!(
-            "a server responds at {peer}, but it is unknown whether it is a member with a leader ({why})"
-        ))
-        .hint(Hint::run(
-            "if this host's certificates have expired",
-            shell_command!["provision", "pki", "renew"],
-        ))
         .hint(Hint::text(
-            "otherwise make that server reachable, or stop it if its cluster is to be abandoned",
-        )),
+            "if the server's log says that the members began from different data, first stop it, and move the \
+             directory member out of its data directory",
+        ))
+        .hint(abandon_cluster()),
     })
 }
 
@@ -162,17 +167,28 @@ fn blocking_reason(
 fn probe(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
     // No server can listen on an invalid URL, so the peer counts as unreachable.
     let Ok(url) = peer.parse::<HttpUrl>() else {
-        return (PeerState::Unreachable, Vec::new());
+        return (PeerState::Unreachable("its URL is invalid".to_owned()), Vec::new());
     };
-    match probe_peer(&peer_address(spec, url), PROBE_TIMEOUT) {
-        ProbeResult::Member {
-            cluster_id: cluster,
-            members,
-        } if members.is_empty() => (PeerState::Starting { cluster }, members),
-        ProbeResult::Member { cluster_id, members } => (leader(spec, peer, cluster_id, &members), members),
-        ProbeResult::Unreachable(_) | ProbeResult::Ready(_) => (PeerState::Unreachable, Vec::new()),
-        ProbeResult::Unrecognized(why) => (PeerState::Unknown(why), Vec::new()),
-    }
+    let address = peer_address(spec, url);
+    let awaits_bootstrap = || matches!(probe_peer(&address, PROBE_TIMEOUT), ProbeResult::Ready(_));
+
+    let state = match request_listing(&address, PROBE_TIMEOUT) {
+        Ok(listing) if listing.members.is_empty() => PeerState::Starting {
+            cluster: listing.cluster_id,
+        },
+        Ok(listing) => {
+            return (
+                leader(spec, peer, listing.cluster_id, &listing.members),
+                listing.members,
+            );
+        }
+        Err(error) if error.reason.is_connect_failure() => PeerState::Unreachable(error.to_string()),
+        Err(error) if error.reason == Reason::Unresponsive && awaits_bootstrap() => {
+            PeerState::Unreachable("its host is empty".to_owned())
+        }
+        Err(error) => PeerState::Unknown(error.to_string()),
+    };
+    (state, Vec::new())
 }
 
 fn leader(spec: &Spec, peer: &str, cluster: ClusterId, members: &[PeerMember]) -> PeerState {

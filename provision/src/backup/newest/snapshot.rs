@@ -1,0 +1,39 @@
+//! The snapshot from which a new cluster is made.
+
+use std::path::PathBuf;
+
+use super::Position;
+use crate::backup::point_in_time::Recovery;
+use crate::backup::{BackupMeta, ScratchDir};
+use crate::clock::Deadline;
+use crate::command::CommandError;
+use crate::config::StoragePrefix;
+
+/// A verified snapshot.
+pub(crate) struct SelectedSnapshot {
+    pub(crate) snapshot: PathBuf,
+    pub(crate) description: String,
+    /// Part of the new cluster's token: the same on all hosts that restore the same backup.
+    pub(crate) token_suffix: String,
+    /// `None` for `--file`.
+    pub(crate) origin: Option<StoragePrefix>,
+    pub(crate) position: Position,
+    /// Unknown with the server of an earlier release.
+    pub(crate) keys: Option<u64>,
+    /// The backup that the snapshot is, or was built from.
+    pub(crate) base: Option<BackupMeta>,
+    /// The scratch directory that holds the snapshot, if it was fetched.
+    pub(crate) _scratch: Option<ScratchDir>,
+}
+
+impl SelectedSnapshot {
+    /// Refuses a backup without keys, unless the operator has named it: it is likely that of a member that started empty.
+    pub(crate) fn require_keys(&self, recovery: &Recovery<'_>, deadline: Deadline) -> Result<u64, CommandError> {
+        let description = &self.description;
+        match recovery.tool.count_keys(&self.snapshot, deadline.remaining()) {
+            Err(error) => Err(recovery.ambiguous(&format!("the keys in {description} cannot be counted ({error})"))),
+            Ok(0) => Err(recovery.ambiguous(&format!("there are no keys in {description}"))),
+            Ok(keys) => Ok(keys),
+        }
+    }
+}

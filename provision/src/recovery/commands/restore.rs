@@ -1,0 +1,96 @@
+//! `provision restore` and `provision deploy --restore`: take a member or a whole cluster back to a stored state.
+
+use clap::Args;
+
+use crate::command::CommandError;
+use crate::command::guard::Consent;
+use crate::deploy::commands::deploy::DeployArguments;
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{WhenMissing, configuration};
+use crate::output::Output;
+use crate::recovery::cluster::stored::Wanted;
+use crate::recovery::cluster::{self, Task};
+use crate::recovery::host::ThisHost;
+use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
+use crate::recovery::host::selection::SourceArguments;
+use crate::recovery::pipeline;
+use crate::recovery::request::{Goal, Request};
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArguments {
+    #[command(flatten)]
+    source: SourceArguments,
+    /// All members of the new cluster, the same on each of their hosts; defaults to this member alone
+    #[arg(long, value_name = "NAME=URL,...")]
+    initial_cluster: Option<String>,
+    /// Raise the revision by this number; 0 keeps it. By default it rises above any that a client has seen
+    #[arg(long, value_name = "N")]
+    bump_revision: Option<u64>,
+    /// Print the plan and change nothing; the cluster may be running
+    #[arg(long, visible_alias = "dry-run")]
+    plan: bool,
+    /// The cluster's name (cluster.token), to confirm without a prompt
+    #[arg(long, value_name = "NAME")]
+    confirm: Option<String>,
+    /// Consent to a loss without a prompt, as the refusal prints it; can be repeated
+    #[arg(long, value_name = "STEP:TARGET")]
+    allow: Vec<Consent>,
+    #[command(flatten)]
+    locations: LocationArguments,
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &RestoreArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    let mut rebuild = Rebuild::new(&spec, &arguments.locations, output)?;
+    rebuild.bump = arguments.bump_revision;
+    if let Some(members) = &arguments.initial_cluster {
+        rebuild.initial_cluster.clone_from(members);
+    }
+    if !rebuild.is_alone() {
+        arguments.source.require_same_on_all_hosts()?;
+    }
+
+    let request = Request {
+        goal: if arguments.source.is_latest() {
+            Goal::RestoreLatest
+        } else {
+            Goal::RestoreNamed
+        },
+        is_plan: arguments.plan,
+        from_cluster: None,
+        confirmation: arguments.confirm.clone(),
+        consents: arguments.allow.clone(),
+    };
+    pipeline::run(
+        &mut ThisHost::new(global, &request, &rebuild, Some(&arguments.source)),
+        &request,
+        output,
+    )
+}
+
+/// `what` is the value of `--restore`.
+pub(crate) fn run_on_cluster(arguments: &DeployArguments, what: &str, output: &Output) -> Result<Exit, CommandError> {
+    let (_, from_cluster) = arguments.file_and_source()?;
+    let wanted = Wanted::parse(what)?;
+    let (context, run) = arguments.open(output)?;
+
+    let request = Request {
+        goal: if wanted == Wanted::Latest {
+            Goal::RestoreLatest
+        } else {
+            Goal::RestoreNamed
+        },
+        is_plan: run.is_preview,
+        from_cluster,
+        confirmation: arguments.confirm.clone(),
+        consents: run.intent.consents.clone(),
+    };
+    let of_cluster = from_cluster.map(|id| format!(" of {id}")).unwrap_or_default();
+    let description = format!("restore {what}{of_cluster}");
+    cluster::run(&context, run, request, &Task::Restore { wanted, description })
+}

@@ -1,0 +1,101 @@
+//! What a host does with the history that the operator has given up.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use super::rebuild::Rebuild;
+use crate::backup::ahead::{self, Records};
+use crate::backup::catalog::HostIdentity;
+use crate::backup::newest::{Reading, SelectedSnapshot};
+use crate::clock;
+use crate::command::{CommandError, shell_command};
+use crate::config::StoragePrefix;
+use crate::host::{file_error, sync_parent};
+use crate::output::StepStatus;
+
+const PHASE: &str = "recover";
+
+impl Rebuild<'_> {
+    /// Saves the keys of the stopped member. Its data directory is kept too, so a failure need not prolong the outage.
+    pub(crate) fn save_member(&self) {
+        if let Err(error) = self
+            .read(Reading::Member, None)
+            .and_then(|data| self.keep(&data.snapshot?))
+        {
+            self.warn(&format!(
+                "the keys that are given up stay only in the data that is moved aside: {error}"
+            ));
+        }
+    }
+
+    /// Saves the stored writes that the incarnation `serving` lacks. They may be given up because they cannot be read.
+    pub(crate) fn save_ahead(&self, serving: Option<StoragePrefix>) {
+        if let Err(error) = self
+            .read_ahead(serving)
+            .and_then(|(_, data)| self.keep(&data.snapshot?))
+        {
+            self.warn(&format!(
+                "the keys that are given up stay only in the backups, until they expire: {error}"
+            ));
+        }
+    }
+
+    /// Moves the snapshot out of the scratch directory, under a name that no retention removes.
+    fn keep(&self, selected: &SelectedSnapshot) -> Result<(), CommandError> {
+        let name = format!("given-up-{}-r{}.db", clock::unix_seconds(), selected.position.revision);
+        let path = self.backup_dir().join(name);
+        std::fs::rename(&selected.snapshot, &path).map_err(file_error("rename to", path.display()))?;
+        sync_parent(&path)?;
+        self.output.log(
+            StepStatus::Changed,
+            PHASE,
+            &reading_advice(&path),
+            json!({ "given_up": path }),
+        );
+        Ok(())
+    }
+
+    /// Records that the operator keeps the data of this host's member, and passes that on to the other hosts.
+    pub(crate) fn discard_ahead(&self) -> Result<(), CommandError> {
+        let host = HostIdentity::query(self.spec, self.member.data_dir(), self.state_dir());
+        let Some(incarnation) = host.incarnation else {
+            return Ok(());
+        };
+        let mut records = Records::read(self.backup_dir(), incarnation);
+        records.keep(clock::unix_seconds())?;
+        self.output
+            .log(StepStatus::Changed, PHASE, "kept the serving data", json!({}));
+
+        if let Err(error) = records.share(&self.spec.backup) {
+            self.warn(&format!("the bucket gets this decision with the next backup: {error}"));
+        }
+        if self.had_other_members()
+            && let Err(error) = ahead::publish_decision(self.spec, &records)
+        {
+            self.warn(&format!(
+                "the other hosts were not notified, so repeat this command there: {error}"
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn warn(&self, text: &str) {
+        self.output.log(StepStatus::Warning, PHASE, text, json!({}));
+    }
+}
+
+fn reading_advice(path: &Path) -> String {
+    let undo = shell_command![
+        "holdfast",
+        "undo",
+        "--from-snapshot",
+        path.display(),
+        "--only-deleted",
+        "--prefix",
+        "/"
+    ];
+    format!(
+        "saved the keys that are given up. To list those that the cluster lacks, and then copy them, run on this host: {undo}"
+    )
+}

@@ -1,0 +1,359 @@
+//! The pipeline's target on the host where the command runs.
+
+mod archive_watch;
+mod given_up;
+mod peers;
+pub(super) mod rebuild;
+pub(super) mod selection;
+pub(super) mod stored;
+mod survey;
+pub(super) mod units;
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use self::rebuild::{Rebuild, Rebuilt};
+use self::selection::SourceArguments;
+use self::stored::RestorePreview;
+use self::survey::HostData;
+use self::units::Locks;
+use super::decision::{Data, Decision, Stored, Way};
+use super::liveness::{ArchiveActivity, Contact};
+use super::pipeline::Target;
+use super::plan::{Action, Plan, Step};
+use super::request::{Goal, Request};
+use crate::backup::ahead::Ahead;
+use crate::backup::newest::{Comparison, Reading, Source};
+use crate::command::{CommandError, Hint, shell_command};
+use crate::config::StoragePrefix;
+use crate::deploy::converge::RESTART_CLIENTS;
+use crate::diagnosis::{Condition, Member, Observer, Scope, Situation, State};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::output::StepStatus;
+use crate::pki;
+
+pub(super) struct ThisHost<'a> {
+    global: &'a GlobalArguments,
+    request: &'a Request,
+    rebuild: &'a Rebuild<'a>,
+    /// What a restore names.
+    wanted: Option<&'a SourceArguments>,
+    /// The host's member before any change.
+    own: Option<Member>,
+    preview: Option<RestorePreview>,
+    rebuilt: Option<Rebuilt>,
+    copy: Option<PathBuf>,
+    /// Dropped before the locks, which protect its files.
+    data: Option<HostData>,
+    locks: Locks,
+}
+
+impl<'a> ThisHost<'a> {
+    pub(super) fn new(
+        global: &'a GlobalArguments,
+        request: &'a Request,
+        rebuild: &'a Rebuild<'a>,
+        wanted: Option<&'a SourceArguments>,
+    ) -> ThisHost<'a> {
+        ThisHost {
+            global,
+            request,
+            rebuild,
+            wanted,
+            own: None,
+            preview: None,
+            rebuilt: None,
+            copy: None,
+            data: None,
+            locks: Locks::default(),
+        }
+    }
+
+    fn situation(&self) -> Situation {
+        let (spec, dirs) = (self.rebuild.spec, self.rebuild.member.dirs());
+        let own = Member::observed(&self.rebuild.own.name, Observer { spec, dirs }.observe(Scope::Basic));
+        Situation::new(None, vec![own])
+    }
+
+    /// Whether the member needs the data of a leader.
+    fn must_join(&self, decision: &Decision) -> bool {
+        let is_empty = self.own.as_ref().is_some_and(|own| own.condition == Condition::Empty);
+        decision.way != Way::Rebuild && (is_empty || decision.replaces_data())
+    }
+
+    /// A restore on one host cannot stop the other members, so the operator must have stopped all of them.
+    fn refuse_restore_of_serving_member(&self) -> Result<(), CommandError> {
+        if self.request.goal.is_restore()
+            && let Some(description) = self.rebuild.member.describe_if_has_leader()
+        {
+            let url = self.rebuild.spec.local_client();
+            let cause = format!("the server answers at {url} ({description}), and a restore would replace its data");
+            let stop = shell_command!["systemctl", "disable", "--now", "holdfast.service"];
+            return Err(CommandError::refused(cause).hint(Hint::run(
+                "to restore anyway, first run on all hosts of the cluster",
+                stop,
+            )));
+        }
+        Ok(())
+    }
+
+    /// The snapshot of the chosen data. The member has stopped.
+    fn chosen_data(&mut self, decision: &Decision) -> Result<HostData, CommandError> {
+        // A member that was running may have received entries since the survey.
+        let is_final = matches!(decision.data, Data::Stored | Data::Ahead(_)) || !self.rebuild.member.is_active();
+        let is_chosen = |data: &HostData| {
+            data.snapshot
+                .as_ref()
+                .is_ok_and(|snapshot| snapshot.position == decision.newest.source.position)
+        };
+        if let Some(data) = self.data.take()
+            && is_final
+            && is_chosen(&data)
+        {
+            return Ok(data);
+        }
+
+        match &decision.data {
+            Data::Newest => self.rebuild.read(Reading::Everything, decision.comparison.wanted),
+            Data::Member => self.rebuild.read(Reading::Member, None),
+            Data::Ahead(ahead) => Ok(self.rebuild.read_ahead(Some(ahead.serving))?.1),
+            Data::Stored => unreachable!("a restore keeps its snapshot"),
+        }
+    }
+
+    fn install(&mut self, decision: &Decision) -> Result<(), CommandError> {
+        // The unit of a host without data may be waiting for its next start.
+        self.rebuild.member.stop()?;
+
+        let had_others = self.rebuild.is_alone() && self.rebuild.had_other_members();
+        let data = self.chosen_data(decision)?;
+        self.rebuilt = Some(self.rebuild.install(data, decision.newest.source.position.revision)?);
+        if had_others {
+            self.rebuild.output.progress(
+                "Do not start the other members with their old data: they would form a second cluster. On each of their \
+                 hosts, run: provision recover",
+            );
+        }
+        Ok(())
+    }
+
+    /// The remaining steps are operations that take the locks themselves.
+    fn unlock(&mut self) {
+        self.data = None;
+        self.locks = Locks::default();
+    }
+
+    /// What a restore with `--initial-cluster` or `--bump-revision` does.
+    fn describe_custom_rebuild(&self, source: &Source) -> String {
+        let revision = match self.rebuild.bump {
+            None => "at a higher revision".to_owned(),
+            Some(0) => "at the same revision, so that clients that have seen later ones miss changes".to_owned(),
+            Some(bump) => format!("with the revision raised by {bump}"),
+        };
+        let members = &self.rebuild.initial_cluster;
+        format!(
+            "start as a member of {members} from {}, {revision}; any old data is kept",
+            source.description
+        )
+    }
+}
+
+impl Target for ThisHost<'_> {
+    fn cluster_name(&self) -> &str {
+        self.rebuild.spec.token.as_str()
+    }
+
+    fn observe(&mut self) -> Result<Situation, CommandError> {
+        if self.request.is_plan {
+            self.locks.take_for_reading(self.rebuild)?;
+        } else {
+            self.refuse_restore_of_serving_member()?;
+            self.locks.take(self.global, self.rebuild)?;
+        }
+        let situation = self.situation();
+        self.own = situation.members.first().cloned();
+        Ok(situation)
+    }
+
+    fn plan_setup(&mut self, _reading: Reading) -> Result<Plan, CommandError> {
+        Ok(units::plan_setup(self.rebuild))
+    }
+
+    fn set_up(&mut self) -> Result<(), CommandError> {
+        units::set_up(self.global, self.rebuild.output)
+    }
+
+    fn read(&mut self, reading: Reading) -> Result<Comparison, CommandError> {
+        let wanted = self.request.from_cluster;
+        let data = self.data.insert(self.rebuild.read(reading, wanted)?);
+        Ok(Comparison {
+            wanted,
+            ..Comparison::of_host(&self.rebuild.own.name, data.survey.clone())
+        })
+    }
+
+    fn fetch_stored(&mut self, members: &Comparison) -> Result<Stored, CommandError> {
+        self.data = None;
+        let present = members.sources().next().map(|(_, member)| member.origin);
+        let (stored, preview, data) =
+            stored::fetch(self.rebuild, self.wanted.expect("a restore names its data"), present)?;
+        (self.preview, self.data) = (Some(preview), Some(data));
+        Ok(stored)
+    }
+
+    fn fetch_ahead(&mut self, _host: &str, ahead: &Ahead) -> Result<Source, CommandError> {
+        self.data = None;
+        let (source, data) = self.rebuild.read_ahead(Some(ahead.serving))?;
+        self.data = Some(data);
+        Ok(source)
+    }
+
+    fn probe_members(&self, _host: &str, stopping: &[String]) -> Result<Vec<Contact>, CommandError> {
+        self.refuse_restore_of_serving_member()?;
+        let selected = self.data.as_ref().and_then(|data| data.snapshot.as_ref().ok());
+        self.rebuild.probe_members(stopping, selected)
+    }
+
+    fn watch_archive(&self, _host: &str, origin: StoragePrefix) -> Result<ArchiveActivity, CommandError> {
+        Ok(self.rebuild.watch_archive(origin))
+    }
+
+    fn complete_plan(&mut self, plan: &mut Plan, decision: &Decision) -> Result<(), CommandError> {
+        let ThisHost { rebuild, global, .. } = *self;
+        if self.must_join(decision) && !rebuild.member.has_service() {
+            return Err(CommandError::usage(
+                "a member can join its cluster only under holdfast.service",
+            ));
+        }
+
+        let source = &decision.newest.source;
+        if let Some(step) = plan.step_mut(&Action::Rebuild) {
+            if rebuild.bump.is_some() || !rebuild.is_alone() {
+                *step = Step::new(
+                    Action::Rebuild,
+                    step.hosts.clone(),
+                    &self.describe_custom_rebuild(source),
+                );
+            }
+            plan.compare_ca(source, &pki::trusted_cas(rebuild.spec));
+        }
+
+        // The units need a quorum, and use the host's own configuration. `deploy --restore` passes another one, and
+        // starts them itself.
+        let has_other_config = self.request.goal != Goal::Recover && !global.flags().is_empty();
+        let has_units = rebuild.member.has_service() && rebuild.is_alone() && !has_other_config;
+        plan.steps.retain(|step| match step.action {
+            Action::Assemble => !step.lines.is_empty() && (has_units || decision.way != Way::Rebuild),
+            Action::BackUp => has_units && rebuild.spec.backup.enabled,
+            _ => true,
+        });
+        Ok(())
+    }
+
+    fn execute(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError> {
+        let rebuild = self.rebuild;
+        match &step.action {
+            Action::SetUp => self.set_up()?,
+            Action::Stop => rebuild.member.stop()?,
+            Action::SaveMember => {
+                self.data = None;
+                rebuild.save_member();
+            }
+            Action::SaveAhead(ahead) => {
+                self.data = None;
+                rebuild.save_ahead(Some(ahead.serving));
+            }
+            Action::CopyData => {
+                let copy = self.copy.insert(rebuild.copy_data()?);
+                let text = format!("the member's previous data is in {}", copy.display());
+                rebuild
+                    .output
+                    .log(StepStatus::Changed, "recover", &text, json!({ "copy": copy }));
+            }
+            Action::Rebuild => self.install(decision)?,
+            Action::Assemble if self.must_join(decision) => {
+                rebuild.member.stop()?;
+                self.unlock();
+                let own = self.own.as_ref().expect("the host was observed");
+                units::rejoin(self.global, own, decision.newest.source.origin.cluster, rebuild.output)?;
+            }
+            Action::Assemble => {
+                rebuild.member.start(true)?;
+                self.unlock();
+                units::start_timers(rebuild, self.request.goal)?;
+            }
+            Action::DiscardAhead => rebuild.discard_ahead()?,
+            Action::BackUp => {
+                self.unlock();
+                units::back_up(rebuild);
+            }
+        }
+        Ok(())
+    }
+
+    fn plan_result(&self, plan: &Plan) -> Value {
+        match self.preview.clone() {
+            Some(mut preview) => {
+                preview.obstacle.clone_from(&plan.obstacle);
+                json!(preview)
+            }
+            None if plan.steps.is_empty() => {
+                json!({ "diagnosis": self.situation().diagnose().json(), "revision": null })
+            }
+            None => json!({}),
+        }
+    }
+
+    fn finish(&mut self, plan: &Plan) -> Result<Exit, CommandError> {
+        let Rebuild { member, output, .. } = self.rebuild;
+        let is_stopped = !member.has_service() && member.status().is_none();
+        if is_stopped {
+            output.line("Start the server, then restart the clients that watch.");
+        } else if plan.steps.is_empty() {
+            output.line("There is nothing to recover on this host.");
+        } else if !self.rebuild.is_alone() {
+            output.line(
+                "Run the same command on the other hosts. The cluster serves once a majority of them has started.",
+            );
+        } else if self.rebuilt.is_some() {
+            output.line(RESTART_CLIENTS);
+        }
+
+        let mut result = match &self.rebuilt {
+            Some(Rebuilt {
+                source,
+                data,
+                token,
+                member,
+                cluster,
+            }) => json!({
+                "backup": source,
+                "revision": data.revision,
+                "keys": data.keys,
+                "kept": data.kept,
+                "token": token,
+                "member": member,
+                "cluster": cluster,
+                "copy": self.copy,
+            }),
+            None => json!({ "revision": null }),
+        };
+
+        // The other commands promise only the new member. A recovery is complete when the other hosts have rejoined.
+        let mut exit = Exit::Done;
+        if self.request.goal == Goal::Recover && !is_stopped {
+            let diagnosis = self.situation().diagnose();
+            output.line(&diagnosis.headline());
+            result["diagnosis"] = diagnosis.json();
+            if diagnosis.find(State::MembersMissing).is_some() {
+                exit = Exit::PartlyDone;
+            } else if diagnosis.findings.iter().any(|finding| finding.state.affects_service()) {
+                exit = Exit::Unhealthy;
+            }
+        }
+        output.result(result);
+        Ok(exit)
+    }
+}

@@ -1,0 +1,184 @@
+//! The steps that set this host up, lock it, and start its units.
+
+use std::path::Path;
+
+use provision_base::subprocess::Subprocess;
+use serde_json::json;
+
+use super::rebuild::Rebuild;
+use crate::command::guard::{Consent, Loss};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::config::{Cluster, ClusterId, TimeSpan};
+use crate::diagnosis::{Condition, Member};
+use crate::exit_code::Exit;
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
+use crate::host::is_data_disk_unmounted;
+use crate::host::lock::FileLock;
+use crate::host::maintenance::lock::wait_for_maintenance_lock;
+use crate::host::prepare::{WhenMissing, prepare};
+use crate::output::{Output, StepStatus};
+use crate::pki::{self, CertDir};
+use crate::recovery::plan::{Action, Plan, Step};
+use crate::recovery::request::Goal;
+use crate::setup::commands::bootstrap::{self, BootstrapArguments};
+use crate::setup::commands::join::{self, MembershipArguments, ReplaceArguments};
+use crate::setup::{self, planning};
+use crate::{clock, paths};
+
+/// How long a run waits for a running backup, and for the other members.
+const WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
+
+#[derive(Default)]
+pub(crate) struct Locks {
+    host: Option<FileLock>,
+    maintenance: Option<FileLock>,
+}
+
+impl Locks {
+    /// Also mounts the data disk, and creates the directories that were lost. A new host has neither the service's account
+    /// nor the directory of the maintenance lock, so it needs another call after its setup.
+    pub(crate) fn take(&mut self, global: &GlobalArguments, rebuild: &Rebuild<'_>) -> Result<(), CommandError> {
+        if self.host.is_none() {
+            self.host = rebuild.member.lock(global)?;
+        }
+        if self.maintenance.is_none() && !is_new_host(rebuild) {
+            rebuild.member.prepare_dirs()?;
+            self.maintenance = Some(wait_for_maintenance_lock(
+                rebuild.state_dir(),
+                WAIT.as_duration(),
+                rebuild.output,
+            )?);
+        }
+        Ok(())
+    }
+
+    /// Only protects the scratch directory.
+    pub(crate) fn take_for_reading(&mut self, rebuild: &Rebuild<'_>) -> Result<(), CommandError> {
+        if !rebuild.state_dir().exists() || is_data_disk_unmounted(rebuild.spec) {
+            let cause = "the comparison needs this host's directories and its data disk, which --plan does not set up";
+            return Err(CommandError::usage(cause).hint(Hint::text(
+                "without --plan, the command still asks before it replaces data",
+            )));
+        }
+        self.maintenance = Some(wait_for_maintenance_lock(
+            rebuild.state_dir(),
+            WAIT.as_duration(),
+            rebuild.output,
+        )?);
+        Ok(())
+    }
+}
+
+pub(crate) fn is_new_host(rebuild: &Rebuild<'_>) -> bool {
+    rebuild.member.has_service() && !Path::new(paths::UNIT_DIR).join(paths::SERVER_UNIT).exists()
+}
+
+pub(super) fn plan_setup(rebuild: &Rebuild<'_>) -> Plan {
+    let (spec, mut plan) = (rebuild.spec, Plan::default());
+
+    // A member of a cluster gets its certificates from another host instead.
+    let missing = pki::missing_certificates(
+        spec,
+        &CertDir::for_host(&spec.tls),
+        &pki::host_name(),
+        clock::unix_seconds(),
+    );
+    if rebuild.member.has_service()
+        && spec.cluster == Cluster::Single
+        && missing.is_some_and(|missing| missing.creates_ca)
+    {
+        plan.losses.push(Loss {
+            consent: Consent::NewCa(spec.token.to_string()),
+            text: format!(
+                "this host lacks its CA. With a new one, all clients are locked out until they have new files. To keep the \
+                 CA, first put a copy of {} back",
+                spec.tls.dir
+            ),
+        });
+    }
+
+    if is_new_host(rebuild) || !plan.losses.is_empty() {
+        let text = "install the files, the units and the certificates that this host lacks";
+        plan.steps
+            .push(Step::new(Action::SetUp, vec![rebuild.own.name.clone()], text));
+    }
+    plan
+}
+
+pub(crate) fn set_up(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
+    planning::apply(
+        &mut prepare(global, WhenMissing::Refuse)?,
+        setup::plan::Goal::Configured,
+        output,
+    )
+}
+
+/// Replaces this host's member with a new member of `cluster`.
+pub(super) fn rejoin(
+    global: &GlobalArguments,
+    own: &Member,
+    cluster: ClusterId,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    // Other peers may still serve a former cluster.
+    let via = own
+        .observation
+        .iter()
+        .flat_map(|observation| &observation.peers)
+        .find(|peer| peer.condition == Condition::Serving && peer.cluster == Some(cluster));
+
+    let membership = MembershipArguments {
+        peer: via.and_then(|peer| peer.url.parse().ok()),
+        checked: true,
+        ..MembershipArguments::default()
+    };
+    let arguments = ReplaceArguments {
+        name: own.name.clone(),
+        membership,
+        yes: true,
+    };
+    join::run_replace(global, &arguments, output)
+}
+
+/// Starts the timers and the archiver, and records the membership. No failing check may hold up a recovery.
+pub(super) fn start_timers(rebuild: &Rebuild<'_>, goal: Goal) -> Result<(), CommandError> {
+    let arguments = BootstrapArguments {
+        verbose: true,
+        plan: false,
+        overwrite_drift: false,
+        wait: WAIT,
+        recreate: None,
+        checked: true,
+        is_first_boot: false,
+        is_recovery: true,
+    };
+    let applied = GlobalArguments::for_this_host(ConfigVersion::Applied);
+    if !rebuild.member.has_service() || bootstrap::run(&applied, &arguments, rebuild.output)? == Exit::Done {
+        return Ok(());
+    }
+
+    let cause = "the member serves, but its timers were not started because of the conflicts above";
+    let error = CommandError::new(ErrorKind::PartlyDone, cause).hint(Hint::run(
+        "resolve them, and run",
+        shell_command!["provision", "bootstrap"],
+    ));
+    if goal == Goal::Recover {
+        return Err(error);
+    }
+
+    // The exit code would invite a script to replace the data once more.
+    rebuild.warn(&error.to_string());
+    Ok(())
+}
+
+pub(super) fn back_up(rebuild: &Rebuild<'_>) {
+    let unit = Subprocess::new("systemctl").args(["start", "holdfast-backup.service"]);
+    let (status, text) = match unit.timeout(rebuild.spec.backup.timeout.as_duration()).run() {
+        Ok(_) => (StepStatus::Changed, "made a backup"),
+        Err(_) => (
+            StepStatus::Warning,
+            "the backup failed; see: journalctl -u holdfast-backup",
+        ),
+    };
+    rebuild.output.log(status, "backup", text, json!({}));
+}

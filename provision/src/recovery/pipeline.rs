@@ -1,0 +1,196 @@
+//! The one order of every restore and recovery: survey, choose, plan, confirm, execute.
+
+use serde_json::{Value, json};
+
+use super::decision::{self, Decision, Stored, Way};
+use super::fork::{Continuation, Fork};
+use super::liveness::{ArchiveActivity, Contact, Liveness};
+use super::plan::{Plan, Step};
+use super::request::{Goal, Request};
+use crate::backup::ahead::Ahead;
+use crate::backup::newest::{Comparison, Found, Reading, Source};
+use crate::command::CommandError;
+use crate::command::guard::{self, Consent};
+use crate::config::StoragePrefix;
+use crate::diagnosis::Situation;
+use crate::exit_code::Exit;
+use crate::output::Output;
+
+/// The hosts on which the pipeline runs. A target gathers and executes, but decides nothing.
+pub(super) trait Target {
+    /// The value of `cluster.token`.
+    fn cluster_name(&self) -> &str;
+
+    fn observe(&mut self) -> Result<Situation, CommandError>;
+
+    /// The steps that a reinstalled host needs before it can read data. They start no server, and replace no data.
+    fn plan_setup(&mut self, reading: Reading) -> Result<Plan, CommandError>;
+
+    fn set_up(&mut self) -> Result<(), CommandError>;
+
+    fn read(&mut self, reading: Reading) -> Result<Comparison, CommandError>;
+
+    /// Fetches and verifies the data that a restore names.
+    fn fetch_stored(&mut self, members: &Comparison) -> Result<Stored, CommandError>;
+
+    /// Fetches and verifies the stored writes that the members lack.
+    fn fetch_ahead(&mut self, host: &str, ahead: &Ahead) -> Result<Source, CommandError>;
+
+    /// Probes the other members from `host`. Fails if any has a leader, except those that the run is `stopping`.
+    fn probe_members(&self, host: &str, stopping: &[String]) -> Result<Vec<Contact>, CommandError>;
+
+    fn watch_archive(&self, host: &str, origin: StoragePrefix) -> Result<ArchiveActivity, CommandError>;
+
+    /// Adds the steps, losses and refusals that depend on how the hosts are set up.
+    fn complete_plan(&mut self, plan: &mut Plan, decision: &Decision) -> Result<(), CommandError>;
+
+    fn execute(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError>;
+
+    /// Passes on the consents that the operator has typed, so that no later step asks again.
+    fn accept(&mut self, _consents: &[Consent]) {}
+
+    /// The keys of the result of `--plan` that only this command has.
+    fn plan_result(&self, _plan: &Plan) -> Value {
+        json!({})
+    }
+
+    /// Prints the state in which the run has left the cluster.
+    fn finish(&mut self, plan: &Plan) -> Result<Exit, CommandError>;
+}
+
+pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -> Result<Exit, CommandError> {
+    let mut request = request.clone();
+
+    // 1. Survey.
+    let (mut situation, mut reading) = observe(target, &request)?;
+    let setup = target.plan_setup(reading)?;
+    if !setup.steps.is_empty() {
+        if request.is_plan {
+            output.line("The data is read after these steps, which start no server.");
+            setup.show(&situation, request.goal, output);
+            return end_with_plan(&setup, json!({ "partial": true }), &request, output);
+        }
+        setup.show_notes(request.goal, output);
+        guard::require_consent(&setup.losses, &mut request.consents, target.cluster_name(), output)?;
+        target.set_up()?;
+        (situation, reading) = observe(target, &request)?;
+    }
+    let comparison = target.read(reading)?;
+
+    // 2. Choose.
+    let decision = choose(target, &situation, comparison, &request, output)?;
+    decision.show(output);
+
+    // 3. Plan.
+    let mut plan = Plan::new(&situation, &decision, request.goal)?;
+    target.complete_plan(&mut plan, &decision)?;
+    let liveness = Liveness::check(target, &situation, &decision, &request, None);
+    let liveness = match liveness {
+        // An operator wants to see the plan of a restore before stopping the cluster.
+        Err(refusal) if request.is_plan && request.goal.is_restore() => {
+            plan.obstacle = Some(refusal.to_string());
+            Liveness::default()
+        }
+        liveness => liveness?,
+    };
+    plan.notes.extend(liveness.note(&situation));
+    plan.show(&situation, request.goal, output);
+    if request.is_plan {
+        return end_with_plan(&plan, target.plan_result(&plan), &request, output);
+    }
+
+    // 4. Confirm.
+    let (name, consents) = (target.cluster_name(), &mut request.consents);
+    if plan.needs_confirmation {
+        let what = liveness.question(request.goal);
+        guard::require_confirmation(
+            name,
+            request.confirmation.as_deref(),
+            &what,
+            &plan.losses,
+            consents,
+            output,
+        )?;
+    } else {
+        guard::require_consent(&plan.losses, consents, name, output)?;
+    }
+    target.accept(consents);
+
+    // The other hosts may have returned while the operator was reading.
+    Liveness::check(target, &situation, &decision, &request, Some(&liveness))?;
+
+    // 5. Execute.
+    for step in &plan.steps {
+        target.execute(step, &decision)?;
+    }
+    let exit = target.finish(&plan)?;
+    if decision.choice.is_some() && decision.way != Way::Rebuild {
+        output.line("Clients may have seen revisions of the other history, so restart those that watch.");
+    }
+    Ok(exit)
+}
+
+/// The first two steps alone, for `recover-quorum --look`.
+pub(super) fn look(target: &mut dyn Target, request: &Request, output: &Output) -> Result<Found, CommandError> {
+    let (situation, reading) = observe(target, request)?;
+    let comparison = target.read(reading)?;
+    let decision = choose(target, &situation, comparison, request, output)?;
+    decision.show(output);
+    Ok(decision.newest)
+}
+
+fn observe(target: &mut dyn Target, request: &Request) -> Result<(Situation, Reading), CommandError> {
+    let mut situation = target.observe()?;
+    decision::forget_discarded_hosts(&mut situation, request);
+    let reading = decision::required_reading(&situation, request.goal)?;
+    Ok((situation, reading))
+}
+
+fn choose(
+    target: &mut dyn Target,
+    situation: &Situation,
+    comparison: Comparison,
+    request: &Request,
+    output: &Output,
+) -> Result<Decision, CommandError> {
+    if request.goal.is_restore() {
+        let stored = target.fetch_stored(&comparison)?;
+        return Ok(Decision::restore(situation, comparison, stored, request.goal));
+    }
+
+    let newest = decision::decide(situation, comparison, request.goal == Goal::RecoverQuorum)?;
+    let Some(fork) = Fork::find(situation, &newest, request) else {
+        return Ok(newest);
+    };
+
+    output.event(json!({ "histories": fork }));
+    let choice = fork.choice(request, situation, target.cluster_name())?;
+    let mut decision = match choice.continuation(situation, newest, request.goal)? {
+        Continuation::Members(decision) => decision,
+        Continuation::Ahead {
+            host,
+            ahead,
+            comparison,
+        } => {
+            let source = target.fetch_ahead(&host, &ahead)?;
+            Decision::restore_ahead(situation, comparison, Found { host, source }, ahead)
+        }
+    };
+    decision::refuse_unobserved_service(situation, &decision)?;
+    decision.choice = Some(choice);
+    Ok(decision)
+}
+
+/// Fails, after the steps are shown, if the run itself would need further flags.
+fn end_with_plan(plan: &Plan, mut result: Value, request: &Request, output: &Output) -> Result<Exit, CommandError> {
+    guard::require_flags(&plan.losses, &request.consents)?;
+
+    let count = plan.lines().count();
+    (result["in_sync"], result["steps"]) = (json!(count == 0), json!(count));
+    output.result(result);
+    if count > 0 {
+        return Ok(Exit::ChangesPending);
+    }
+    output.line("There is nothing to recover.");
+    Ok(Exit::Done)
+}
