@@ -5,13 +5,14 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use crate::backup::{BackupError, RemoteBackups};
-use crate::command::{CommandError, Failure, Hint, shell_command};
+use crate::backup::newest::Survey;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Cluster, Stage};
 use crate::host::prepare::PreparedTarget;
 use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
 use crate::output::{Output, StepStatus};
 use crate::paths;
+use crate::setup::wait_for_members;
 
 /// Whether the host has a database or a log. The server itself refuses to start with only one of them.
 pub(crate) fn exists(prepared: &PreparedTarget) -> bool {
@@ -120,28 +121,22 @@ pub(crate) fn check_start(prepared: &PreparedTarget, recreate: Option<&str>) -> 
     }
 }
 
-/// The time of the newest backup with this single host's name in its bucket, if the host has never had a store. After a
-/// reinstallation, only the bucket remembers.
-pub(crate) fn backup_of_lost_host(prepared: &PreparedTarget, output: &Output) -> Result<Option<String>, BackupError> {
+/// Fails if this host would create an empty store in place of one that a recovery can bring back. After a
+/// reinstallation, only the backups remember it.
+pub(crate) fn check_backups(prepared: &PreparedTarget, output: &Output) -> Result<(), CommandError> {
     let spec = &prepared.configuration.spec;
-    let is_new = spec.cluster == Cluster::Single && !has_existed(prepared) && !request_path(prepared).exists();
-    let (Some(bucket), true) = (&spec.backup.remote, is_new) else {
-        return Ok(None);
-    };
-    let backups = RemoteBackups::open(bucket, output.bar("backup"))?.list(None)?;
-    let mut metas = backups.into_iter().filter_map(|backup| backup.meta);
-    Ok(metas
-        .rfind(|meta| meta.cluster_name.as_deref() == Some(spec.token.as_str()))
-        .map(|meta| meta.time))
-}
+    let can_create = !matches!(spec.cluster, Cluster::Join { .. } | Cluster::Unset);
+    let has_begun = has_existed(prepared) || request_path(prepared).exists() || prepared.record().is_some();
+    if !can_create || has_begun {
+        return Ok(());
+    }
 
-/// Fails if an empty store would take the place of one that the bucket can bring back.
-pub(crate) fn check_bucket(prepared: &PreparedTarget, output: &Output) -> Result<(), CommandError> {
-    let name = prepared.configuration.spec.token.as_str();
-    match backup_of_lost_host(prepared, output) {
-        Ok(None) => Ok(()),
-        Ok(Some(time)) => Err(CommandError::refused(format!(
-            "this host has no data, but the bucket has backups of {name} up to {time}"
+    let (survey, name) = (Survey::of_listings(spec, output), spec.token.as_str());
+    match survey.earlier_data() {
+        // A first member that starts late gets the data of the others.
+        Some(_) if wait_for_members::is_any_running(spec) => Ok(()),
+        Some(earlier) => Err(CommandError::refused(format!(
+            "this host has no data, but {name} has existed before: there is {earlier}"
         ))
         .hint(Hint::run(
             "to bring that data back",
@@ -153,12 +148,14 @@ pub(crate) fn check_bucket(prepared: &PreparedTarget, output: &Output) -> Result
             shell_command!["provision", "bootstrap", "--recreate", name],
         ))),
         // A new host may get its credentials only later.
-        Err(error) => {
-            let text = format!(
-                "it is unknown whether the bucket has backups of {name}: {}",
-                error.with_advice()
-            );
-            output.log(StepStatus::Warning, "backup", &text, json!({}));
+        None => {
+            for unread in &survey.unread {
+                let text = format!(
+                    "it is unknown whether {} has backups of {name}: {}",
+                    unread.description, unread.why
+                );
+                output.log(StepStatus::Warning, "backup", &text, json!({}));
+            }
             Ok(())
         }
     }

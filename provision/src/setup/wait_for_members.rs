@@ -193,6 +193,18 @@ pub(crate) fn refuse_existing_cluster(spec: &Spec) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Whether a server responds at the peer URL of one of the first members.
+pub(crate) fn is_any_running(spec: &Spec) -> bool {
+    let members = match &spec.cluster {
+        Cluster::Srv { domain, .. } => listed_by_dns(spec, domain.as_str()).unwrap_or_default(),
+        cluster => cluster.listed().to_vec(),
+    };
+    let probes = probe_all(spec, &Vec::from_iter(&members));
+    probes
+        .iter()
+        .any(|(_, probe)| matches!(probe, ProbeResult::Member { .. }))
+}
+
 fn poll_until_ready(
     spec: &Spec,
     bootstrap: &BootstrapSpec<'_>,

@@ -104,7 +104,7 @@ single_host_loses_its_disk() {
 
     # After a reinstallation, only the bucket remembers.
     install_single_host
-    expect 8 "the bucket has backups" db-4 provision bootstrap
+    expect 8 "the bucket's backup" db-4 provision bootstrap
     expect 6 "Next: provision recover" db-4 provision status
     expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster
     expect 0 x db-4 holdfast get /load/12

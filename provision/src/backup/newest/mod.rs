@@ -5,6 +5,7 @@
 //! 2. A [`Comparison`] of the surveys says which source is the newest, and what each of the others would lose.
 
 mod comparison;
+mod earlier;
 pub(crate) mod reader;
 pub(crate) mod search;
 mod snapshot;

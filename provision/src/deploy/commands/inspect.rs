@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::backup::newest::Survey;
 use crate::checks::{has_data, own_addresses};
 use crate::client::access::AccessState;
 use crate::client::contact::contact_any;
@@ -69,6 +70,9 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         kernel_problem: kernel_fallback::problem(),
         ..HostState::default()
     };
+    if !state.has_data {
+        state.earlier_data = Survey::of_backup_dir(&wanted, output).earlier_data().map(str::to_owned);
+    }
     if state.running_version.is_some() {
         clock::wait_for(LEADER_TIMEOUT, || query_member(spec, &mut state));
     } else {

@@ -47,6 +47,9 @@ pub(crate) struct HostState {
     pub(crate) name: Option<String>,
     /// Whether there is data, or a data disk that is not mounted yet.
     pub(crate) has_data: bool,
+    /// On a host without data: the newest backup of the intended cluster on its own disks. Absent up to 0.3.0.
+    #[serde(default)]
+    pub(crate) earlier_data: Option<String>,
     pub(crate) record: Option<ClusterRecord>,
     /// The version of the server's process, if it runs.
     pub(crate) running_version: Option<String>,

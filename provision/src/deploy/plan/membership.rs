@@ -151,7 +151,7 @@ impl<'a> Planner<'a, '_> {
         self.plan.together(Action::Bootstrap, &all);
     }
 
-    /// After a total loss, the hosts look like new ones. Only the bucket and the operator's machine know better.
+    /// After a total loss, the hosts look like new ones. Only the backups and the operator's machine know better.
     fn guard_recreation(&mut self) {
         let name = &self.hosts[0].spec().token;
         let restore = format!(
@@ -159,14 +159,19 @@ impl<'a> Planner<'a, '_> {
             self.intent.recover_command()
         );
 
-        // A bare `--recreate` overrides the record on this machine, but not the bucket.
+        // A bare `--recreate` overrides the record on this machine, but no backup.
         let has_flag_without_name = self.intent.consents.contains(&Consent::Recreate(String::new()));
         let was_deployed = self.intent.known_cluster.is_some() && !has_flag_without_name;
+        let on_host = self
+            .hosts
+            .iter()
+            .find_map(|host| Some((host.name(), host.state.earlier_data.as_ref()?)));
         let earlier = match &self.intent.backups {
             Backups::Newest(backup) => {
                 let time = timespec::format_utc(backup.time);
                 format!("the bucket has backups of it up to {time}. {restore}")
             }
+            _ if let Some((host, backup)) = on_host => format!("{host} has {backup}. {restore}"),
             _ if was_deployed => format!("it was deployed from this file before. Check the addresses. {restore}"),
             Backups::Unknown(why) => format!("the bucket may have backups of it, and cannot be listed: {why}"),
             Backups::None => return,

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use super::{Scope, TIMEOUT, join};
 use crate::backup::catalog::{BackupRepository, HostIdentity};
+use crate::backup::newest::Survey;
 use crate::backup::{self, BackupError};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::{CommandError, Failure};
+use crate::config::Cluster;
 use crate::config::Spec;
 use crate::diagnosis::observation::{Drift, Extended, InvalidConfiguration, Observed};
 use crate::host::arguments::GlobalArguments;
@@ -192,9 +194,6 @@ fn restorable_span(spec: &Spec) -> Observed<String> {
     }
 }
 
-pub(super) fn has_backup_of_lost_host(global: &GlobalArguments) -> bool {
-    let Ok(prepared) = prepare(global, WhenMissing::Refuse) else {
-        return false;
-    };
-    store::backup_of_lost_host(&prepared, &quiet()).is_ok_and(|time| time.is_some())
+pub(super) fn has_backup_of_lost_host(spec: &Spec) -> bool {
+    spec.cluster == Cluster::Single && Survey::of_listings(spec, &quiet()).earlier_data().is_some()
 }

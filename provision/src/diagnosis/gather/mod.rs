@@ -75,11 +75,8 @@ impl<'a> Observer<'a> {
 
         // After a reinstallation, only the bucket remembers that the host has served.
         let has_bucket = matches!(observation.extended.bucket, Some(Ok(_)));
-        if let Scope::Bucket(global) = scope
-            && has_bucket
-            && !observation.has_served
-        {
-            observation.has_served = extended::has_backup_of_lost_host(global);
+        if has_bucket && !observation.has_served {
+            observation.has_served = extended::has_backup_of_lost_host(self.spec);
         }
         observation
     }

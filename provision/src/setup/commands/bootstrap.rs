@@ -52,8 +52,8 @@ pub(crate) struct BootstrapArguments {
 }
 
 impl BootstrapArguments {
-    /// `deploy` asks the bucket itself.
-    fn asks_bucket(&self) -> bool {
+    /// `deploy` does that itself.
+    fn looks_for_backups(&self) -> bool {
         self.recreate.is_none() && !self.checked
     }
 }
@@ -78,8 +78,8 @@ pub(crate) fn run(
         show_notes(&prepared, output);
         if plan.conflicts.is_empty() {
             store::check_start(&prepared, recreate)?;
-            if arguments.asks_bucket() && !is_data_disk_unmounted(&prepared.configuration.spec) {
-                store::check_bucket(&prepared, output)?;
+            if arguments.looks_for_backups() && !is_data_disk_unmounted(&prepared.configuration.spec) {
+                store::check_backups(&prepared, output)?;
             }
         }
         show_check(&prepared, &plan, output);
@@ -122,8 +122,8 @@ fn check_and_execute(
     store::check_start(&ready.prepared, recreate)?;
     ready.mount_disk(output)?;
     store::check_start(&ready.prepared, recreate)?;
-    if arguments.asks_bucket() {
-        store::check_bucket(&ready.prepared, output)?;
+    if arguments.looks_for_backups() {
+        store::check_backups(&ready.prepared, output)?;
     }
 
     let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
