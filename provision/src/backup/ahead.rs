@@ -17,7 +17,7 @@ use super::archive::{ArchiveStore, Segment, SegmentChain};
 use super::catalog::{BackupRepository, Incarnation};
 use super::local_member::OwnUrls;
 use super::newest::{Source, SourceKind};
-use super::{BackupError, BackupInfo, BackupMeta};
+use super::{BackupError, BackupInfo, BackupMeta, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::clock;
 use crate::config::{Spec, StoragePrefix, cluster_id_from_flags};
@@ -27,8 +27,8 @@ const DECISION_KEY: &str = "/provision/rollback/kept";
 /// The member has just responded to the caller.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
-/// By how many seconds clock skew may date an entry after a backup that contains it.
-const SKEW_MAX: u64 = 60;
+/// By how much clock skew may date an entry after a backup that contains it.
+const SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// A backup, or the end of a chain of the log archive, with writes that the serving cluster lacks.
 ///
@@ -83,7 +83,7 @@ impl Ahead {
             stored: Stored::Backup {
                 name: meta.name.clone(),
             },
-            index: meta.log_index.unwrap_or(0),
+            index: meta.log_index.unwrap_or_default().0,
             revision: Some(meta.revision),
             time: meta.unix_seconds(),
             found_at: position.now.max(meta.unix_seconds()),
@@ -98,10 +98,10 @@ impl Ahead {
             stored: Stored::Archive {
                 last_segment: head.to_string(),
             },
-            index: head.last,
+            index: head.last.0,
             revision: storage.revision_at(head),
-            time: head.to,
-            found_at: position.now.max(head.end()),
+            time: head.to.0,
+            found_at: position.now.max(head.end().0),
         }
     }
 
@@ -135,13 +135,13 @@ impl Ahead {
             Stored::Backup { .. } => None,
             Stored::Archive { last_segment } => Segment::parse(last_segment),
         };
-        let end = last.map_or(self.time, |last| last.end());
+        let end = last.map_or(self.time, |last| last.end().0);
         origin.bases.retain(|base| base.meta.unix_seconds() <= end);
         origin.unusable.retain(|backup| backup.name.unix_seconds <= end);
         origin.chains.retain(|chain| match last {
             Some(last) => chain.segments().contains(&last),
             // The archiver may not have run since the rollback.
-            None => chain.segments()[0].end() < end,
+            None => chain.segments()[0].end().0 < end,
         });
         origin
     }
@@ -212,7 +212,7 @@ pub(crate) fn check_listings(
     // That check has made a linearizable read since the listing, so the member has all that its cluster has archived.
     let position = member.position()?;
     if let Some(head) = stored.chains.last().map(SegmentChain::head)
-        && head.last > position.applied_index
+        && head.last.0 > position.applied_index
     {
         records.add(Ahead::of_archive(&repository.storage(stored.id)?, head, &position))?;
         adopt_decision(&mut member, records)?;
@@ -322,13 +322,13 @@ fn has_started_empty(spec: &Spec, position: &LogPosition) -> bool {
 
 /// Whether the member has overwritten the backup's last entry. That is unknown once its log no longer has the entry.
 fn has_other_history(meta: &BackupMeta, member: &mut MemberClient) -> bool {
-    let Some(index @ 1..) = meta.log_index else {
+    let Some(LogIndex(index @ 1..)) = meta.log_index else {
         return false;
     };
     let message = member.log(index - 1, 0).and_then(|mut log| log.next(MEMBER_TIMEOUT));
     let moments = message.map(|message| message.moments).unwrap_or_default();
     let written_at = match moments.first() {
-        Some(moment) if moment.after_index < index => moment.second.cast_unsigned(),
+        Some(moment) if moment.after_index < index => UnixTime(moment.second.cast_unsigned()),
         _ => return false,
     };
     if written_at < meta.usable_from() {

@@ -13,7 +13,9 @@ pub(crate) mod locations;
 mod member_data;
 mod name;
 pub(crate) mod newest;
+mod numbers;
 pub(crate) mod point_in_time;
+mod pruning;
 mod remote;
 mod retention;
 pub(crate) mod revision;
@@ -27,11 +29,12 @@ pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::BackupError;
 pub(crate) use member_data::{MemberDirs, NewMember, RestoreOutcome, copy_aside, restore_from_backup};
 pub(crate) use name::BackupName;
+pub(crate) use numbers::{LogIndex, TimeRange, UnixTime};
 pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 #[cfg(test)]
 pub(crate) use snapshot::tests::meta as example_meta;
 pub(crate) use snapshot::{
     BackupInfo, BackupMeta, BackupOptions, CreatedBackup, check_free_space, cluster_of_newest, create, hash_file, list,
-    prune, verify,
+    verify,
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};

@@ -9,7 +9,8 @@ use serde_json::json;
 use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage, RestorePlan};
 use crate::backup::locations::SCRATCH;
-use crate::backup::{self, BackupError, BackupMeta, ScratchDir, archive, catalog};
+use crate::backup::numbers::to_seconds;
+use crate::backup::{self, BackupError, BackupMeta, ScratchDir, UnixTime, archive, catalog};
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, Spec, StoragePrefix};
@@ -272,15 +273,15 @@ impl<'a> Recovery<'a> {
         deadline: Deadline,
     ) -> Result<RestoredSnapshot, CommandError> {
         let lineage = self.lineage(selection, |own| match target {
-            RestoreTarget::Second(second) => own.restore_plan(second).is_some(),
+            RestoreTarget::Second(second) => own.restore_plan(UnixTime(second)).is_some(),
             RestoreTarget::Latest => false,
         })?;
         let plan = match target {
             RestoreTarget::Second(second) => lineage
-                .restore_plan(second)
-                .ok_or_else(|| unrestorable_reason(&lineage, second)),
+                .restore_plan(UnixTime(second))
+                .ok_or_else(|| unrestorable_reason(&lineage, UnixTime(second))),
             RestoreTarget::Latest => lineage.plan_to_end().map_err(|why| {
-                let nearest = timespec::timeline::describe_nearest(&lineage.spans(), u64::MAX);
+                let nearest = timespec::timeline::describe_nearest(&to_seconds(&lineage.spans()), u64::MAX);
                 (
                     format!("the newest data cannot be restored: {why}; {nearest}"),
                     Vec::new(),
@@ -370,7 +371,7 @@ impl<'a> Recovery<'a> {
 
         // Skip empty segments, except at the end: only there does an empty segment extend the covered time.
         let mut needed = segments.to_vec();
-        needed.retain(|segment| segment.first <= segment.last || Some(segment) == segments.last());
+        needed.retain(|segment| segment.has_entries() || Some(segment) == segments.last());
         needed.extend(duplicates);
         needed.sort_by_key(|segment| (segment.first, segment.last));
 
@@ -388,15 +389,15 @@ impl<'a> Recovery<'a> {
             .map_err(|error| *error.cause)?;
         let sources = LogSources {
             backup,
-            backup_time: plan.base.meta.usable_from() - 1,
+            backup_time: plan.base.meta.finished().0,
             log,
         };
         Ok(FetchedBackup { scratch, sources })
     }
 }
 
-/// Explains why the Unix time `second` cannot be restored.
-fn unrestorable_reason(lineage: &Lineage, second: u64) -> (String, Vec<Hint>) {
+/// Explains why `second` cannot be restored.
+fn unrestorable_reason(lineage: &Lineage, second: UnixTime) -> (String, Vec<Hint>) {
     let spans = lineage.spans();
     let mut bases = lineage.incarnations.iter().flat_map(|it| &it.bases);
     let has_later_log = lineage.incarnations.iter().any(|it| it.has_log_from(second));
@@ -422,11 +423,10 @@ fn unrestorable_reason(lineage: &Lineage, second: u64) -> (String, Vec<Hint>) {
         ),
         (None, _) => ("no log archive continues a backup; see backup.archive", Vec::new()),
     };
-    let nearest = timespec::timeline::describe_nearest(&spans, second);
-    let time = timespec::format_utc(second);
+    let nearest = timespec::timeline::describe_nearest(&to_seconds(&spans), second.0);
     let list = Hint::run("see", shell_command!["provision", "backup", "list"]);
     (
-        format!("{time} cannot be restored: {cause}; {nearest}"),
+        format!("{second} cannot be restored: {cause}; {nearest}"),
         [vec![list], advice].concat(),
     )
 }

@@ -5,7 +5,7 @@
 //! and their hashes matched; a removal deletes that file first. The hosts of a cluster share one directory. A backup
 //! that another host is still writing has no `SHA256SUMS` yet, and is too recent to be pruned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::path::Path;
@@ -19,10 +19,11 @@ use sha2::{Digest, Sha256};
 
 use super::BackupError;
 use super::name::BackupName;
-use super::retention::obsolete;
+use super::retention::{self, Expired, Quality};
 use super::snapshot::{
     BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, hash_file, new_file, sums_text, verify_snapshot,
 };
+use crate::backup::UnixTime;
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
 use crate::clock::{self, Deadline};
@@ -432,16 +433,8 @@ impl<'a> RemoteBackups<'a> {
         result
     }
 
-    /// Removes the backups of `cluster` that `retention` does not keep, oldest first. Always keeps the last verified
-    /// backup, and the backups in `needed`, which the log archive depends on. With `dry_run`, removes nothing and only
-    /// returns the names.
-    pub(crate) fn prune(
-        &self,
-        cluster: StoragePrefix,
-        retention: Retention,
-        needed: &BTreeSet<String>,
-        dry_run: bool,
-    ) -> Result<Vec<String>, BackupError> {
+    /// The backups of `cluster` that `retention` does not keep.
+    pub(crate) fn expired(&self, cluster: StoragePrefix, retention: Retention) -> Result<Expired, BackupError> {
         let existing = self.list(Some(cluster))?;
         // An unreadable backup may be the best one, or a base of the log archive. It stays, and replaces no other.
         let backups = existing
@@ -450,21 +443,15 @@ impl<'a> RemoteBackups<'a> {
             .filter_map(|backup| {
                 Some((
                     BackupName::parse(&backup.name)?,
-                    backup.meta.as_ref().filter(|_| backup.verified),
+                    Quality::of(if backup.verified { backup.meta.as_ref() } else { None }),
                 ))
             })
             .collect();
-        let mut removed = Vec::new();
-        for name in obsolete(&backups, retention, clock::unix_seconds()) {
-            if needed.contains(&name.to_string()) {
-                continue;
-            }
-            if !dry_run {
-                self.remove(cluster, &name.to_string())?;
-            }
-            removed.push(name.to_string());
-        }
-        Ok(removed)
+        Ok(retention::expired(&backups, retention, UnixTime::now()))
+    }
+
+    pub(crate) fn remove_expired(&self, cluster: StoragePrefix, expired: &Expired) -> Result<(), BackupError> {
+        expired.names().iter().try_for_each(|name| self.remove(cluster, name))
     }
 
     fn remove(&self, cluster: StoragePrefix, name: &str) -> Result<(), BackupError> {

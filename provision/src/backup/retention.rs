@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::name::BackupName;
-use crate::backup::BackupMeta;
+use crate::backup::{BackupMeta, UnixTime};
 use crate::config::Retention;
 
 const HOUR: u64 = 3600;
@@ -12,69 +12,144 @@ const WEEK: u64 = 7 * DAY;
 /// The offset that makes weeks start on a Monday, given that 1970 started on a Thursday.
 const MONDAY_SHIFT: u64 = 3 * DAY;
 
-/// The backups to remove, oldest first. Each has its metadata if it is valid.
-///
-/// The schedule goes by time, but a later backup need not be a better one: its member may have been cut off, or have
-/// started empty, or a clock was wrong. So a backup that no quorum confirms competes only with its like, and no backup
-/// is removed unless the next one that stays has reached its revision.
-pub(super) fn obsolete(
-    backups: &BTreeMap<BackupName, Option<&BackupMeta>>,
-    retention: Retention,
-    now: u64,
-) -> BTreeSet<BackupName> {
-    let trusted = backups
-        .iter()
-        .map(|(name, meta)| (*name, meta.is_some_and(|meta| meta.doubt().is_none())))
-        .collect();
-    let doubtful = backups
-        .iter()
-        .filter(|(_, meta)| meta.and_then(BackupMeta::doubt).is_some())
-        .map(|(name, _)| (*name, true))
-        .collect();
-    let mut obsolete = &to_prune(&trusted, retention, now) | &to_prune(&doubtful, retention, now);
-    let mut next: Option<&BackupMeta> = None;
-    for (name, meta) in backups.iter().rev().filter_map(|(name, meta)| Some((name, (*meta)?))) {
-        if next.is_none_or(|next| next.revision < meta.revision) {
-            obsolete.remove(name);
-        }
-        if !obsolete.contains(name) {
-            next = Some(meta);
-        }
-    }
-    obsolete
+/// What is known about the content of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Quality {
+    /// It is verified, and a quorum has confirmed its data.
+    Trusted { revision: u64 },
+    /// It is intact, but its member may have been cut off, or have had other data than the majority.
+    Doubtful { revision: u64 },
+    /// It is incomplete or damaged.
+    Invalid,
 }
 
-/// The backups that `retention` does not keep, oldest first. The map's value says whether a backup is valid: verified,
-/// and not found damaged since.
+/// Whether a backup can fill a slot of a schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Slot {
+    Eligible,
+    /// It stays only while a backup that is older does.
+    Ineligible,
+}
+
+/// Backups that the retention does not keep, oldest first. Only this module creates the value, and a removal needs it.
+#[derive(Debug, Default)]
+pub(crate) struct Expired(BTreeSet<BackupName>);
+
+impl Quality {
+    pub(super) fn of(verified: Option<&BackupMeta>) -> Quality {
+        match verified {
+            Some(meta) if meta.doubt().is_none() => Quality::Trusted {
+                revision: meta.revision,
+            },
+            Some(meta) => Quality::Doubtful {
+                revision: meta.revision,
+            },
+            None => Quality::Invalid,
+        }
+    }
+
+    fn revision(self) -> Option<u64> {
+        match self {
+            Quality::Trusted { revision } | Quality::Doubtful { revision } => Some(revision),
+            Quality::Invalid => None,
+        }
+    }
+}
+
+impl Expired {
+    pub(super) fn except(mut self, needed: &BTreeSet<String>) -> Expired {
+        self.0.retain(|name| !needed.contains(&name.to_string()));
+        self
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        self.0.iter().map(ToString::to_string).collect()
+    }
+}
+
+/// The schedule goes by time, but a later backup need not be a better one: its member may have been cut off, or have
+/// started empty, or a clock was wrong.
+pub(super) fn expired(backups: &BTreeMap<BackupName, Quality>, retention: Retention, now: UnixTime) -> Expired {
+    // A doubtful backup competes only with its like.
+    let (mut all, mut doubtful) = (BTreeMap::new(), BTreeMap::new());
+    for (name, quality) in backups {
+        let is_trusted = matches!(quality, Quality::Trusted { .. });
+        all.insert(*name, if is_trusted { Slot::Eligible } else { Slot::Ineligible });
+        if let Quality::Doubtful { .. } = quality {
+            doubtful.insert(*name, Slot::Eligible);
+        }
+    }
+    let mut expired = &off_schedule(&all, retention, now) | &off_schedule(&doubtful, retention, now);
+
+    // No backup is removed unless the next one that stays has reached its revision.
+    let mut next_kept = None;
+    for (name, quality) in backups.iter().rev() {
+        let Some(revision) = quality.revision() else { continue };
+        if next_kept < Some(revision) {
+            expired.remove(name);
+        }
+        if !expired.contains(name) {
+            next_kept = Some(revision);
+        }
+    }
+
+    assert_best_backups_stay(backups, &expired, now);
+    Expired(expired)
+}
+
+/// These hold for any set of backups, so a failure is a bug, and ends the run before anything is removed.
+fn assert_best_backups_stay(backups: &BTreeMap<BackupName, Quality>, expired: &BTreeSet<BackupName>, now: UnixTime) {
+    let kept = backups.iter().filter(|(name, _)| !expired.contains(name));
+    let highest = backups.values().filter_map(|quality| quality.revision()).max();
+    assert_eq!(
+        kept.filter_map(|(_, quality)| quality.revision()).max(),
+        highest,
+        "the highest revision is removed"
+    );
+
+    let newest_trusted = backups
+        .iter()
+        .rfind(|(_, quality)| matches!(quality, Quality::Trusted { .. }));
+    assert!(
+        newest_trusted.is_none_or(|(name, _)| !expired.contains(name)),
+        "the newest trusted backup is removed"
+    );
+    assert!(
+        expired.iter().all(|name| name.unix_seconds <= now.0),
+        "a future-dated backup is removed"
+    );
+}
+
+/// The backups that `retention` does not keep.
 ///
 /// For each of hours, days and weeks, the newest backup of each of the last N periods *that have one* is kept. So a
-/// host that was off for a month does not lose its old backups when it makes a new one. The newest valid backup is
-/// always kept. An invalid one uses no retention slot, and is removed once it is older than all kept backups.
+/// host that was off for a month does not lose its old backups when it makes a new one. The newest eligible backup is
+/// always kept.
 ///
 /// Backups dated after `now` are ignored: the clock has been changed, and it is unknown which of the two times is
 /// correct. Such backups are kept and use no slot; otherwise the backup just made would be removed as the oldest.
-fn to_prune(backups: &BTreeMap<BackupName, bool>, retention: Retention, now: u64) -> BTreeSet<BackupName> {
-    let mut backups = backups.clone();
-    backups.retain(|name, _| name.unix_seconds <= now);
-    let valid: BTreeSet<BackupName> = backups
-        .iter()
-        .filter_map(|(name, is_valid)| is_valid.then_some(*name))
+fn off_schedule(backups: &BTreeMap<BackupName, Slot>, retention: Retention, now: UnixTime) -> BTreeSet<BackupName> {
+    let past = || backups.iter().filter(|(name, _)| name.unix_seconds <= now.0);
+    let eligible: BTreeSet<BackupName> = past()
+        .filter(|(_, slot)| **slot == Slot::Eligible)
+        .map(|(name, _)| *name)
         .collect();
-    let mut kept: BTreeSet<BackupName> = valid.last().copied().into_iter().collect();
-    keep_newest_per_period(&valid, retention.hourly, |time| time / HOUR, &mut kept);
-    keep_newest_per_period(&valid, retention.daily, |time| time / DAY, &mut kept);
-    let week = |time| (time + MONDAY_SHIFT) / WEEK;
-    keep_newest_per_period(&valid, retention.weekly, week, &mut kept);
-    let Some(oldest) = kept.first() else {
-        return BTreeSet::new();
+
+    let mut kept = BTreeSet::from_iter(eligible.last().copied());
+    keep_newest_per_period(&eligible, retention.hourly, |time| time / HOUR, &mut kept);
+    keep_newest_per_period(&eligible, retention.daily, |time| time / DAY, &mut kept);
+    keep_newest_per_period(
+        &eligible,
+        retention.weekly,
+        |time| (time + MONDAY_SHIFT) / WEEK,
+        &mut kept,
+    );
+
+    let is_off_schedule = |(name, slot): &(&BackupName, &Slot)| match slot {
+        Slot::Eligible => !kept.contains(name),
+        Slot::Ineligible => kept.first().is_some_and(|oldest| *name < oldest),
     };
-    let should_prune = |name: &BackupName, is_valid: bool| {
-        if is_valid { !kept.contains(name) } else { name < oldest }
-    };
-    backups
-        .iter()
-        .filter_map(|(name, is_valid)| should_prune(name, *is_valid).then_some(*name))
-        .collect()
+    past().filter(is_off_schedule).map(|(name, _)| *name).collect()
 }
 
 fn keep_newest_per_period(
@@ -110,6 +185,22 @@ mod tests {
             unix_seconds,
             revision: 1,
         }
+    }
+
+    /// Each backup has whether it is valid.
+    fn to_prune(backups: &BTreeMap<BackupName, bool>, retention: Retention, now: u64) -> BTreeSet<BackupName> {
+        let quality = |is_valid| {
+            if is_valid {
+                Quality::Trusted { revision: 1 }
+            } else {
+                Quality::Invalid
+            }
+        };
+        let backups = backups
+            .iter()
+            .map(|(name, is_valid)| (*name, quality(*is_valid)))
+            .collect();
+        expired(&backups, retention, UnixTime(now)).0
     }
 
     fn left(backups: &BTreeMap<BackupName, bool>, retention: Retention) -> BTreeMap<BackupName, bool> {
@@ -217,14 +308,14 @@ mod tests {
                     ..crate::backup::snapshot::tests::meta("c", "")
                 })
                 .collect();
-            let backups = (0..).map(at).zip(metas.iter().map(Some)).collect();
+            let backups = (0..).map(at).zip(metas.iter().map(Some).map(Quality::of)).collect();
             let retention = Retention {
                 hourly: 1,
                 daily: 0,
                 weekly: 0,
             };
             assert_eq!(
-                obsolete(&backups, retention, NOW),
+                expired(&backups, retention, UnixTime(NOW)).0,
                 removed.iter().copied().map(at).collect()
             );
         }

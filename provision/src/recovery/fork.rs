@@ -135,7 +135,7 @@ impl Fork {
             .zip(later_source.origin.incarnation)
             .map(|(ancestor, incarnation)| Moment {
                 revision: ancestor.revision,
-                time: start_of(incarnation),
+                time: start_of(incarnation).0,
             });
         former.count_from(ancestor.map(|ancestor| ancestor.revision));
         later.count_from(ancestor.and_then(|ancestor| ancestor.first_revision));

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::decision::{Decision, Way};
 use super::pipeline::Target;
 use super::request::{Goal, Request};
+use crate::backup::UnixTime;
 use crate::backup::newest::{SourceKind, UnreadKind};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, rerun, shell_command};
@@ -38,8 +39,8 @@ pub(super) enum Response {
 /// What the log archive in the bucket says about its cluster. It grows only while there is a quorum.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ArchiveActivity {
-    /// The Unix time up to which it reaches.
-    pub(super) end: Option<u64>,
+    /// The time up to which it reaches.
+    pub(super) end: Option<UnixTime>,
     pub(super) has_grown: bool,
 }
 

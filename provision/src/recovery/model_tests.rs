@@ -11,11 +11,11 @@ use timespec::timeline::ClockId;
 
 use super::decision::{Decision, Way, decide, required_reading};
 use super::request::Goal;
-use crate::backup::archive::{Segment, SegmentChain};
+use crate::backup::archive::{Segment, SegmentChain, SegmentChecksum};
 use crate::backup::catalog::{BaseBackup, Incarnation, RestorePlan};
 use crate::backup::newest::search::{FailedPart, ReadError, SourceReader, listed_source, search};
 use crate::backup::newest::{Ancestor, Comparison, Position, Reading, Source, SourceKind, Survey, UnreadKind};
-use crate::backup::{BackupName, example_meta};
+use crate::backup::{BackupName, LogIndex, UnixTime, example_meta};
 use crate::command::guard::Consent;
 use crate::command::shell_command;
 use crate::config::{ClusterId, StoragePrefix, quorum};
@@ -146,8 +146,8 @@ impl Reader<'_> {
                     why: String::new(),
                 });
             }
-            assert!(segment.first <= end + 1, "the search has offered segments with a gap");
-            end = end.max(segment.last);
+            assert!(segment.first.0 <= end + 1, "the search has offered segments with a gap");
+            end = end.max(segment.last.0);
         }
 
         let committed = &self.cluster.acknowledged[..end as usize];
@@ -197,7 +197,7 @@ impl SourceReader for Reader<'_> {
         }
         self.replay(
             listed_source(plan),
-            meta.log_index.expect("an index"),
+            meta.log_index.expect("an index").0,
             &plan.segments,
             &[],
         )
@@ -304,7 +304,7 @@ impl World {
             revision: id as u64 * BUMP + index,
         };
         let mut meta = example_meta("c", &name.to_string());
-        (meta.revision, meta.log_index, meta.completed) = (name.revision, Some(index), Some(time));
+        (meta.revision, meta.log_index, meta.completed) = (name.revision, Some(LogIndex(index)), Some(time));
         self.clusters[id]
             .backups
             .push((BaseBackup { meta, remote: None }, true));
@@ -313,18 +313,18 @@ impl World {
     fn archive(&mut self, id: usize) {
         let cluster = &mut self.clusters[id];
         let previous = cluster.last_segment;
-        let entries = &cluster.acknowledged[previous.last as usize..];
+        let entries = &cluster.acknowledged[previous.last.0 as usize..];
         let Some((first, last)) = entries.first().zip(entries.last()) else {
             return;
         };
         let segment = Segment {
-            first: previous.last + 1,
-            last: cluster.acknowledged.len() as u64,
+            first: previous.last.next(),
+            last: LogIndex(cluster.acknowledged.len() as u64),
             clock: Some(ClockId::for_leader(2, 0)),
-            from: first.time,
-            to: last.time,
+            from: UnixTime(first.time),
+            to: UnixTime(last.time),
             // A real archive begins before its first backup.
-            previous: previous.checksum.max(1),
+            previous: previous.checksum.or(SegmentChecksum::decode(1)),
             ..Segment::default()
         };
         cluster.last_segment = segment.with_checksum("c", b"");
@@ -486,7 +486,7 @@ impl World {
             };
             let member = own.as_ref().filter(|own| own.origin == prefix(id));
             search(
-                Incarnation::new(prefix(id), bases, chains, self.clock),
+                Incarnation::new(prefix(id), bases, chains, UnixTime(self.clock)),
                 member,
                 &mut reader,
                 &mut survey,
@@ -643,8 +643,8 @@ impl World {
         let with_archive = |start: u64| {
             let readable = cluster.segments.iter().filter(|(_, is_readable)| *is_readable);
             readable.fold(start, |end, (segment, _)| {
-                if segment.first <= end + 1 {
-                    end.max(segment.last)
+                if segment.first.0 <= end + 1 {
+                    end.max(segment.last.0)
                 } else {
                     end
                 }
@@ -658,7 +658,11 @@ impl World {
         let of_members = members.map(|data| with_archive(data.commit as u64).max(self.acknowledged_in(data).len()));
         let backups = cluster.backups.iter().filter(|(_, is_readable)| *is_readable);
         of_members
-            .chain(backups.filter_map(|(base, _)| base.meta.log_index).map(with_archive))
+            .chain(
+                backups
+                    .filter_map(|(base, _)| base.meta.log_index)
+                    .map(|index| with_archive(index.0)),
+            )
             .max()
     }
 

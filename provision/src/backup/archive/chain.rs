@@ -1,14 +1,15 @@
 //! Unbroken sequences of log segments, and the time spans that they cover. No I/O.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::RangeInclusive;
+use std::time::Duration;
 
-use timespec::timeline::{ClockId, ClockReading, Timeline};
+use timespec::timeline::{ClockReading, Timeline};
 
-use super::Segment;
+use super::{Segment, SegmentChecksum, format_v2};
+use crate::backup::{LogIndex, TimeRange, UnixTime, numbers};
 
-/// The maximum delay, in seconds, between timestamping an entry and committing it, while a quorum confirms reads.
-const COMMIT_TIME_MAX: u64 = 5;
+/// The maximum delay between timestamping an entry and committing it, while a quorum confirms reads.
+const COMMIT_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// A sequence of segments in which each segment continues the previous one.
 #[derive(Clone, Debug)]
@@ -16,85 +17,89 @@ pub(crate) struct SegmentChain {
     /// The segments in log order; never empty.
     segments: Vec<Segment>,
     timeline: Timeline,
-    /// For each clock reading in `timeline`: its Unix time, and the index of its segment in `segments`.
-    readings: Vec<(u64, usize)>,
+    /// For each clock reading in `timeline`: its time, and the position of its segment in `segments`.
+    readings: Vec<(UnixTime, usize)>,
     /// The segments of shorter branches that fork from this chain.
     branches: Vec<Segment>,
-    /// The Unix time after which a branch contradicts this chain, if one does.
-    diverged_at: Option<u64>,
+    /// The time after which a branch contradicts this chain, if one does.
+    diverged_at: Option<UnixTime>,
 }
 
 impl SegmentChain {
     /// Groups the segments of one incarnation into chains, ordered from oldest to newest.
-    ///
-    /// Two hosts that archive at the same time continue the same segment, so the segments form trees. The longest
-    /// branch of a tree becomes the chain. Shorter branches hold the same entries, unless a copy of the data directory
-    /// has run alongside the original.
     pub(crate) fn all(segments: &[Segment]) -> Vec<SegmentChain> {
-        let (mut legacy, mut linked): (Vec<Segment>, Vec<Segment>) =
-            segments.iter().partition(|it| it.legacy_term.is_some());
-        let by_checksum: HashMap<u64, Segment> = linked.iter().map(|it| (it.checksum, *it)).collect();
-        let continued: HashSet<u64> = linked.iter().map(|it| it.previous).collect();
-        linked.retain(|it| !continued.contains(&it.checksum));
-        linked.sort_by_key(|leaf| std::cmp::Reverse((leaf.last, leaf.end())));
-        // Maps the checksum of each visited segment to the index of its chain in `chains`.
-        let mut visited: HashMap<u64, usize> = HashMap::new();
-        let mut chains: Vec<SegmentChain> = Vec::new();
-        for leaf in linked {
-            let mut branch = Vec::new();
-            let mut next = Some(leaf);
-            while let Some(segment) = next.filter(|it| !visited.contains_key(&it.checksum)) {
-                branch.push(segment);
-                next = by_checksum.get(&segment.previous).copied();
-            }
-            branch.reverse();
-            let number = next.map_or(chains.len(), |fork| visited[&fork.checksum]);
-            visited.extend(branch.iter().map(|segment| (segment.checksum, number)));
-            match next {
-                Some(fork) => chains[number].add_branch(fork, branch),
-                None => chains.push(SegmentChain::new(branch)),
-            }
-        }
-
-        // Segments in format version 2 are linked only by their entry indexes, and may overlap.
-        legacy.sort();
-        let mut runs: Vec<(u64, Vec<Segment>)> = Vec::new();
-        for segment in legacy {
-            match runs.last_mut() {
-                Some((last, run)) if segment.first <= *last + 1 => {
-                    *last = segment.last.max(*last);
-                    run.push(segment);
-                }
-                _ => runs.push((segment.last, vec![segment])),
-            }
-        }
-        chains.extend(runs.into_iter().map(|(_, run)| SegmentChain::new(run)));
+        let (legacy, linked): (Vec<Segment>, Vec<Segment>) =
+            segments.iter().partition(|segment| segment.legacy_term.is_some());
+        let mut chains = SegmentChain::link(&linked);
+        chains.extend(format_v2::sequences(legacy).into_iter().map(SegmentChain::new));
         chains.sort_by_key(|chain| (chain.head().end(), chain.head().last));
         chains
     }
 
+    /// Two hosts that archive at the same time continue the same segment, so the segments form trees. The longest
+    /// branch of a tree becomes the chain. Shorter branches hold the same entries, unless a copy of the data directory
+    /// has run alongside the original.
+    fn link(segments: &[Segment]) -> Vec<SegmentChain> {
+        let by_checksum: HashMap<SegmentChecksum, Segment> = segments
+            .iter()
+            .filter_map(|segment| Some((segment.checksum?, *segment)))
+            .collect();
+        let parent = |segment: Segment| by_checksum.get(&segment.previous?).copied();
+
+        let continued: HashSet<_> = segments.iter().map(|segment| segment.previous).collect();
+        let mut leaves: Vec<&Segment> = segments
+            .iter()
+            .filter(|segment| !continued.contains(&segment.checksum))
+            .collect();
+        leaves.sort_by_key(|leaf| std::cmp::Reverse((leaf.last, leaf.end())));
+
+        let mut chains: Vec<SegmentChain> = Vec::new();
+        let mut chain_of: HashMap<Option<SegmentChecksum>, usize> = HashMap::new();
+        for leaf in leaves {
+            // Walk towards the root, up to a segment that a longer branch has. Only wrong names can form a cycle.
+            let (mut branch, mut next) = (Vec::new(), Some(*leaf));
+            while let Some(segment) = next
+                && !chain_of.contains_key(&segment.checksum)
+                && branch.len() < segments.len()
+            {
+                branch.push(segment);
+                next = parent(segment);
+            }
+            branch.reverse();
+
+            let fork = next.and_then(|fork| Some((fork, *chain_of.get(&fork.checksum)?)));
+            let number = fork.map_or(chains.len(), |(_, number)| number);
+            chain_of.extend(branch.iter().map(|segment| (segment.checksum, number)));
+            match fork {
+                Some((fork, _)) => chains[number].add_branch(fork, branch),
+                None => chains.push(SegmentChain::new(branch)),
+            }
+        }
+        chains
+    }
+
     fn new(segments: Vec<Segment>) -> SegmentChain {
-        let (mut timeline, mut readings) = (Timeline::default(), Vec::new());
-        let mut last = 0;
+        assert!(!segments.is_empty(), "a chain has segments");
+        let is_linked = segments.windows(2).all(|pair| pair[1].previous == pair[0].checksum);
+        assert!(
+            is_linked || segments[0].legacy_term.is_some(),
+            "a segment does not continue the one before it"
+        );
+
+        let (mut timeline, mut readings, mut reached) = (Timeline::default(), Vec::new(), None);
         for (position, segment) in segments.iter().enumerate() {
-            let seconds = match (segment.clock, segment.legacy_term) {
-                (None, _) => {
-                    timeline.interrupt();
-                    continue;
-                }
-                (_, None) => vec![segment.from, segment.to],
-                // The name of a version 2 segment lacks the time of its first entry, so 0 is used. This is safe because
-                // a restore needs a backup anyway, and the backup's time is the lower bound.
-                _ if position == 0 && segment.last < segment.first => vec![0],
-                _ if position == 0 => vec![0, segment.to],
-                _ if segment.last > last && segment.last >= segment.first => vec![segment.to],
-                _ => continue,
+            let Some(clock) = segment.clock else {
+                timeline.interrupt();
+                continue;
             };
-            last = segment.last;
-            for second in seconds {
-                let clock = segment.clock.unwrap_or(ClockId::LOCAL);
-                timeline.push(ClockReading { clock, second });
-                readings.push((second, position));
+            let times = match segment.legacy_term {
+                None => vec![segment.from, segment.to],
+                Some(_) => format_v2::times(segment, reached),
+            };
+            for time in times {
+                timeline.push(ClockReading { clock, second: time.0 });
+                readings.push((time, position));
+                reached = Some(segment.last);
             }
         }
         SegmentChain {
@@ -107,27 +112,11 @@ impl SegmentChain {
     }
 
     fn add_branch(&mut self, fork: Segment, branch: Vec<Segment>) {
-        let start = self.segments.partition_point(|it| it.last < fork.last);
-        let own = &self.segments[start..];
-        // Two branches contradict each other in two cases: one branch has an additional entry from a period in which
-        // the other branch claims that nothing was committed, or their entries at the same index have different
-        // checksums.
-        let contradicts = |claims: &[Segment], other: &[Segment]| {
-            claims.iter().any(|claim| {
-                let later = other.partition_point(|it| it.first <= claim.last);
-                let is_early = other[later..]
-                    .iter()
-                    .find(|it| it.to > claim.to && it.first <= it.last)
-                    .is_some_and(|it| it.to + COMMIT_TIME_MAX < claim.until);
-                let differs = other[..later].last().is_some_and(|it| {
-                    let checksums = [it.entry_checksum, claim.entry_checksum];
-                    it.last == claim.last && checksums[0] != checksums[1] && !checksums.contains(&0)
-                });
-                is_early || differs
-            })
-        };
+        let own = &self.segments[self.segments.partition_point(|segment| segment.last < fork.last)..];
+        let contradicts =
+            |claims: &[Segment], other: &[Segment]| claims.iter().any(|claim| is_contradicted(claim, other));
         if contradicts(&branch, own) || contradicts(own, &branch) {
-            self.diverged_at = Some(self.diverged_at.unwrap_or(u64::MAX).min(fork.end()));
+            self.diverged_at = Some(self.diverged_at.unwrap_or(UnixTime::MAX).min(fork.end()));
         }
         self.branches.extend(branch);
     }
@@ -138,13 +127,17 @@ impl SegmentChain {
         &self.branches
     }
 
-    /// The Unix time after which two different logs were written to this chain, if that has happened.
-    pub(crate) fn diverged_at(&self) -> Option<u64> {
+    /// The time after which two different logs were written to this chain, if that has happened.
+    pub(crate) fn diverged_at(&self) -> Option<UnixTime> {
         self.diverged_at
     }
 
     pub(crate) fn segments(&self) -> &[Segment] {
         &self.segments
+    }
+
+    pub(crate) fn last_position(&self) -> usize {
+        self.segments.len() - 1
     }
 
     /// The segment with the last entry.
@@ -158,46 +151,69 @@ impl SegmentChain {
     }
 
     /// The time spans in which every timestamp can be mapped to a position in the log.
-    pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
-        self.timeline.spans(self.segments[self.segments.len() - 1].until)
+    pub(crate) fn spans(&self) -> Vec<TimeRange> {
+        numbers::from_seconds(&self.timeline.spans(self.complete_until().0))
     }
 
-    /// The index of the segment that determines which entries were committed at the start of the Unix time `second`.
-    pub(crate) fn locate(&self, second: u64) -> Option<usize> {
-        let last = self.segments.len() - 1;
-        let period = self.timeline.locate(second, self.segments[last].until).ok()?;
-        let next = self.readings[period].iter().find(|it| it.0 >= second);
-        Some(next.map_or(last, |next| next.1))
+    fn complete_until(&self) -> UnixTime {
+        self.segments[self.last_position()].until.unwrap_or_default()
     }
 
-    /// The position in the chain of the first segment to replay on top of a backup. `index` is the backup's last log
-    /// index, and the backup was completed before the Unix time `time`. Returns `None` if the chain does not continue
-    /// that backup.
-    pub(crate) fn after_backup(&self, index: u64, time: u64) -> Option<usize> {
-        let position = self.segments.iter().position(|it| it.last >= index)?;
+    /// The position of the segment that determines which entries were committed at the start of `time`.
+    pub(crate) fn locate(&self, time: UnixTime) -> Option<usize> {
+        let period = self.timeline.locate(time.0, self.complete_until().0).ok()?;
+        let next = self.readings[period].iter().find(|(read, _)| *read >= time);
+        Some(next.map_or(self.last_position(), |(_, position)| *position))
+    }
+
+    /// The position of the first segment to replay on top of a backup that ends at `index`, and was completed before
+    /// `time`. Returns `None` if the chain does not continue that backup.
+    pub(crate) fn after_backup(&self, index: LogIndex, time: UnixTime) -> Option<usize> {
+        let position = self.segments.iter().position(|segment| segment.last >= index)?;
         let segment = self.segments[position];
-        // After a rollback of the data directory, an older backup has different entries at the same indexes, so the
-        // chain does not continue that backup.
-        let is_older = !self.is_legacy() && segment.first <= index && time < segment.from;
-        let is_before_root = segment.previous == 0 && !self.is_legacy() && time < segment.from;
-        (segment.first <= index + 1 && !is_older && !is_before_root).then_some(position)
+
+        // A backup cannot be older than its own last entry, nor than the start of a chain that began with it. If it is,
+        // the data directory was rolled back in between, and has other entries at the same indexes.
+        let must_precede_backup = segment.first <= index || segment.previous.is_none();
+        let is_other_history = must_precede_backup && time < segment.from && !self.is_legacy();
+        (segment.follows(index) && !is_other_history).then_some(position)
     }
+}
+
+/// Whether the names of another `branch` prove that it has other entries than the segment `claim`.
+fn is_contradicted(claim: &Segment, branch: &[Segment]) -> bool {
+    let (earlier, later) = branch.split_at(branch.partition_point(|segment| segment.first <= claim.last));
+
+    // It has a further entry from a time at which, according to the claim, nothing was committed.
+    let next = later
+        .iter()
+        .find(|segment| segment.has_entries() && segment.to > claim.to);
+    let has_unknown_entry = next.is_some_and(|next| Some(next.to + COMMIT_DELAY_MAX) < claim.until);
+
+    // Or it has another entry at the same index.
+    let same_end = earlier.last().filter(|segment| segment.last == claim.last);
+    let checksums = same_end.and_then(|segment| segment.entry_checksum.zip(claim.entry_checksum));
+    has_unknown_entry || checksums.is_some_and(|(its, own)| its != own)
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::ops::RangeInclusive;
+
+    use timespec::timeline::ClockId;
+
     use super::*;
 
     /// Builds the segment that follows `previous` and holds the entries up to index `last`, with timestamps from `from`
     /// to `to`.
     pub(crate) fn after(previous: Segment, last: u64, from: u64, to: u64) -> Segment {
         let segment = Segment {
-            first: previous.last + 1,
-            last,
+            first: previous.last.next(),
+            last: LogIndex(last),
             clock: Some(ClockId::for_leader(2, 0)),
-            from,
-            to,
-            until: to,
+            from: UnixTime(from),
+            to: UnixTime(to),
+            until: Some(UnixTime(to)),
             previous: previous.checksum,
             ..Segment::default()
         };
@@ -205,7 +221,10 @@ pub(crate) mod tests {
     }
 
     fn spans(segments: &[Segment]) -> Vec<Vec<RangeInclusive<u64>>> {
-        SegmentChain::all(segments).iter().map(SegmentChain::spans).collect()
+        SegmentChain::all(segments)
+            .iter()
+            .map(|chain| numbers::to_seconds(&chain.spans()))
+            .collect()
     }
 
     #[test]
@@ -223,11 +242,11 @@ pub(crate) mod tests {
     fn chain_diverges_if_one_segment_has_writes_while_another_records_idle_time() {
         let one = after(Segment::default(), 10, 100, 110);
         let idle = Segment {
-            until: 130,
+            until: Some(UnixTime(130)),
             ..after(one, 10, 110, 110)
         };
         let diverged_at = |two| SegmentChain::all(&[one, idle, two])[0].diverged_at();
-        assert_eq!(diverged_at(after(one, 20, 111, 120)), Some(110));
+        assert_eq!(diverged_at(after(one, 20, 111, 120)), Some(UnixTime(110)));
         assert_eq!(diverged_at(after(one, 20, 129, 140)), None);
     }
 
@@ -240,7 +259,7 @@ pub(crate) mod tests {
         let chains = SegmentChain::all(&[one, abandoned, two, three]);
         assert_eq!(chains.len(), 1);
         assert_eq!(chains[0].segments(), [one, two, three]);
-        let found = [110, 111, 121, 131].map(|second| chains[0].locate(second));
+        let found = [110, 111, 121, 131].map(|second| chains[0].locate(UnixTime(second)));
         assert_eq!(found, [Some(0), Some(1), Some(2), None]);
     }
 }

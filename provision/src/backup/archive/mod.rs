@@ -8,13 +8,14 @@
 
 mod chain;
 mod download;
+pub(super) mod format_v2;
 mod segment;
 mod storage;
 mod writer;
 
 pub(crate) use chain::SegmentChain;
 pub(crate) use download::{DownloadError, download};
-pub(crate) use segment::Segment;
+pub(crate) use segment::{EntryChecksum, Segment, SegmentChecksum};
 pub(crate) use storage::{ArchiveStore, open};
 pub(crate) use writer::SegmentWriter;
 

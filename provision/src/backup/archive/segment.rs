@@ -1,19 +1,22 @@
 //! The names of segments.
 //!
 //! ```text
-//! FIRST-ENTRIES-CLOCK-FROM-SECONDS-UNTIL-ENTRY-PREVIOUS-CHECKSUM.log.gz    see the fields of `Segment`
-//! FIRST-LAST-TERM-TIME.log.gz                                              format version 2, in log/CLUSTER
+//! FIRST-ENTRIES-CLOCK-FROM-SECONDS-UNTIL-ENTRY-PREVIOUS-CHECKSUM.log.gz
 //! ```
 //!
-//! `FROM` and `TIME` are in UTC, the rest is hexadecimal. Names are kept short: some stores derive a file name from the
+//! The parts are the fields of [`Segment`].
+//! `FROM` is in UTC, the rest is hexadecimal. Names are kept short: some stores derive a file name from the
 //! whole key.
 
 use std::fmt;
+use std::num::{NonZeroU32, NonZeroU64};
 
 use sha2::{Digest, Sha256};
 use timespec::timeline::ClockId;
 
-use super::super::name::{format_compact, parse_compact};
+use super::format_v2;
+use crate::backup::name::{format_compact, parse_compact};
+use crate::backup::{LogIndex, UnixTime};
 
 const SUFFIX: &str = ".log.gz";
 const NO_CLOCK: &str = "none";
@@ -23,40 +26,66 @@ const NO_CLOCK: &str = "none";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Segment {
     /// The index of the first entry. It is `last + 1` in an empty segment, which only records that nothing was written.
-    pub(crate) first: u64,
-    pub(crate) last: u64,
+    pub(crate) first: LogIndex,
+    pub(crate) last: LogIndex,
     /// The clock that timestamped the requests, or `None` if they have no timestamps. A segment without requests
     /// inherits the clock and the times of the previous segment.
     pub(crate) clock: Option<ClockId>,
-    /// `from` and `to` are the timestamps of the first and the last request, in Unix seconds.
-    pub(crate) from: u64,
-    pub(crate) to: u64,
-    /// The Unix time before which no entry after `last` was committed; 0 if unknown.
-    pub(crate) until: u64,
-    /// The checksum of the entry at index `last`, which the member compares with its own log; 0 if unknown.
-    pub(crate) entry_checksum: u32,
-    /// The checksum of the previous segment; 0 at the start of the archive.
-    pub(crate) previous: u64,
-    /// This segment's checksum: 48 bits of the SHA-256 over the directory name, the other fields and the content.
-    pub(crate) checksum: u64,
-    /// The Raft term in the name of a format version 2 segment; `None` in the current format. Version 2 has no
-    /// checksums, and its only timestamp is the time at which one member applied the last entry.
+    /// `from` and `to` are the timestamps of the first and the last request.
+    pub(crate) from: UnixTime,
+    pub(crate) to: UnixTime,
+    /// A quorum has confirmed that no entry after `last` was committed before this time.
+    pub(crate) until: Option<UnixTime>,
+    /// That of the entry at index `last`, if it is known.
+    pub(crate) entry_checksum: Option<EntryChecksum>,
+    /// `None` at the start of a chain.
+    pub(crate) previous: Option<SegmentChecksum>,
+    /// `None` until the segment is stored.
+    pub(crate) checksum: Option<SegmentChecksum>,
+    /// Only a segment of [`format_v2`] has a term. It has no checksums.
     pub(crate) legacy_term: Option<u64>,
+}
+
+/// The checksum of a log entry, which the member compares with its own log. Names and requests have 0 for none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EntryChecksum(NonZeroU32);
+
+/// 48 bits of the SHA-256 over the directory name, the other fields and the content. Names have 0 for none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct SegmentChecksum(NonZeroU64);
+
+impl EntryChecksum {
+    pub(crate) fn decode(number: u32) -> Option<EntryChecksum> {
+        NonZeroU32::new(number).map(EntryChecksum)
+    }
+
+    pub(crate) fn encode(checksum: Option<EntryChecksum>) -> u32 {
+        checksum.map_or(0, |checksum| checksum.0.get())
+    }
+}
+
+impl SegmentChecksum {
+    pub(crate) fn decode(number: u64) -> Option<SegmentChecksum> {
+        NonZeroU64::new(number).map(SegmentChecksum)
+    }
+
+    fn encode(checksum: Option<SegmentChecksum>) -> u64 {
+        checksum.map_or(0, |checksum| checksum.0.get())
+    }
 }
 
 impl fmt::Display for Segment {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Segment {
-            first, last, from, to, ..
-        } = *self;
         if let Some(term) = self.legacy_term {
-            return write!(
-                formatter,
-                "{first:016x}-{last:016x}-{term:x}-{}{SUFFIX}",
-                format_compact(to)
-            );
+            return write!(formatter, "{}{SUFFIX}", format_v2::name(self, term));
         }
-        write!(formatter, "{first:012x}-{:x}-", last + 1 - first)?;
+
+        write!(
+            formatter,
+            "{:012x}-{:x}-",
+            self.first.0,
+            self.last.next().0 - self.first.0
+        )?;
         match self.clock {
             Some(clock) => write!(formatter, "{:x}", clock.0)?,
             None => formatter.write_str(NO_CLOCK)?,
@@ -64,12 +93,12 @@ impl fmt::Display for Segment {
         write!(
             formatter,
             "-{}-{:x}-{:x}-{:x}-{:x}-{:x}{SUFFIX}",
-            format_compact(from),
-            to - from,
-            self.until,
-            self.entry_checksum,
-            self.previous,
-            self.checksum
+            format_compact(self.from.0),
+            self.to.since(self.from).as_secs(),
+            self.until.unwrap_or_default().0,
+            EntryChecksum::encode(self.entry_checksum),
+            SegmentChecksum::encode(self.previous),
+            SegmentChecksum::encode(self.checksum)
         )
     }
 }
@@ -80,47 +109,47 @@ impl Segment {
         let number = |text| u64::from_str_radix(text, 16).ok();
         let parts: Vec<&str> = name.strip_suffix(SUFFIX)?.split('-').collect();
         let segment = match parts[..] {
-            [first, last, term, time] => Segment {
-                first: number(first)?,
-                last: number(last)?,
-                clock: Some(ClockId::LOCAL),
-                from: parse_compact(time)?,
-                to: parse_compact(time)?,
-                legacy_term: Some(number(term)?),
-                ..Segment::default()
-            },
             [first, entries, clock, from, seconds, until, entry, previous, checksum] => Segment {
-                first: number(first)?,
-                last: number(first)?.checked_add(number(entries)?)?.checked_sub(1)?,
+                first: LogIndex(number(first)?),
+                last: LogIndex(number(first)?.checked_add(number(entries)?)?.checked_sub(1)?),
                 clock: number(clock).map(ClockId),
-                from: parse_compact(from)?,
-                to: parse_compact(from)?.checked_add(number(seconds)?)?,
-                until: number(until)?,
-                entry_checksum: u32::from_str_radix(entry, 16).ok()?,
-                previous: number(previous)?,
-                checksum: number(checksum)?,
+                from: UnixTime(parse_compact(from)?),
+                to: UnixTime(parse_compact(from)?.checked_add(number(seconds)?)?),
+                until: NonZeroU64::new(number(until)?).map(|until| UnixTime(until.get())),
+                entry_checksum: EntryChecksum::decode(u32::from_str_radix(entry, 16).ok()?),
+                previous: SegmentChecksum::decode(number(previous)?),
+                checksum: SegmentChecksum::decode(number(checksum)?),
                 legacy_term: None,
             },
-            _ => return None,
+            _ => format_v2::parse(&parts)?,
         };
         (segment.to_string() == name).then_some(segment)
     }
 
     /// Returns this segment with its checksum, computed over `content` and the directory name `cluster`.
     pub(crate) fn with_checksum(self, cluster: &str, content: &[u8]) -> Segment {
-        let unsealed = Segment { checksum: 0, ..self };
+        let unsealed = Segment { checksum: None, ..self };
         let hash = Sha256::new_with_prefix(format!("{cluster}/{unsealed}"))
             .chain_update(content)
             .finalize();
         Segment {
-            checksum: u64::from_be_bytes(*hash.first_chunk().expect("32 bytes")) >> 16,
+            checksum: SegmentChecksum::decode(u64::from_be_bytes(*hash.first_chunk().expect("32 bytes")) >> 16),
             ..self
         }
     }
 
-    /// The latest Unix time that the segment covers.
-    pub(crate) fn end(&self) -> u64 {
-        self.to.max(self.until)
+    /// The latest time that the segment covers.
+    pub(crate) fn end(&self) -> UnixTime {
+        self.to.max(self.until.unwrap_or_default())
+    }
+
+    pub(crate) fn has_entries(&self) -> bool {
+        self.first <= self.last
+    }
+
+    /// Whether no entry is missing between a log that ends at `index` and this segment.
+    pub(crate) fn follows(&self, index: LogIndex) -> bool {
+        self.first <= index.next()
     }
 }
 
@@ -132,7 +161,7 @@ mod tests {
     fn segment_names_round_trip_in_both_formats() {
         let old = "0000000000000001-0000000000001234-11-20260131T020000Z.log.gz";
         let parsed = Segment::parse(old).expect("version 2");
-        assert_eq!((parsed.last, parsed.to), (0x1234, 1_769_824_800));
+        assert_eq!((parsed.last.0, parsed.to.0), (0x1234, 1_769_824_800));
         for clock in [None, Some(ClockId::for_leader(2, 1))] {
             let segment = Segment {
                 clock,

@@ -8,8 +8,8 @@ use prost::Message;
 use proto::holdfastpb::{PastLogResponse, PastMoment};
 use timespec::timeline::{ClockId, ClockReading};
 
-use super::super::BackupError;
-use super::{ArchiveStore, Segment};
+use super::{ArchiveStore, EntryChecksum, Segment, SegmentChecksum};
+use crate::backup::{BackupError, LogIndex, UnixTime};
 
 /// Appends segments to a chain.
 pub(crate) struct SegmentWriter<'s> {
@@ -22,7 +22,7 @@ pub(crate) struct SegmentWriter<'s> {
     /// Whether `open` contains requests. While `open` has no requests, it inherits the clock and end time of `head`.
     has_requests: bool,
     /// The checksums of the segments that were stored since the last call to [`SegmentWriter::take_stored`].
-    stored: Vec<u64>,
+    stored: Vec<SegmentChecksum>,
 }
 
 impl<'s> SegmentWriter<'s> {
@@ -31,7 +31,7 @@ impl<'s> SegmentWriter<'s> {
             storage,
             head,
             open: Segment {
-                first: head.last + 1,
+                first: head.last.next(),
                 from: head.to,
                 previous: head.checksum,
                 ..head
@@ -42,14 +42,14 @@ impl<'s> SegmentWriter<'s> {
         }
     }
 
-    /// Starts a new chain after the log entry `index`, which was written before the Unix time `time`.
+    /// Starts a new chain after the log entry `index`, which was written before `time`.
     ///
     /// # Errors
     /// When the chain's first segment cannot be stored.
     pub(crate) fn start_chain(
         storage: &'s ArchiveStore<'s>,
-        index: u64,
-        time: u64,
+        index: LogIndex,
+        time: UnixTime,
     ) -> Result<SegmentWriter<'s>, BackupError> {
         let before = Segment {
             last: index,
@@ -66,7 +66,7 @@ impl<'s> SegmentWriter<'s> {
         self.head
     }
 
-    pub(crate) fn take_stored(&mut self) -> Vec<u64> {
+    pub(crate) fn take_stored(&mut self) -> Vec<SegmentChecksum> {
         std::mem::take(&mut self.stored)
     }
 
@@ -79,22 +79,25 @@ impl<'s> SegmentWriter<'s> {
             let time = reading(&moment);
             let last = self.open.clock.map(|clock| ClockReading {
                 clock,
-                second: self.open.to,
+                second: self.open.to.0,
             });
             let continues = match (last, time) {
                 (Some(last), Some(time)) => time.continues(last),
                 (last, time) => last == time,
             };
+
+            // The name of a segment has one clock, and one range of times.
             if self.has_requests && !continues {
                 self.append(&split_off_up_to(&mut message, moment.after_index));
                 self.seal()?;
             }
-            let second = time.map_or(self.open.to, |time| time.second);
+
+            let second = time.map_or(self.open.to, |time| UnixTime(time.second));
             if !std::mem::replace(&mut self.has_requests, true) {
                 self.open.clock = time.map(|time| time.clock);
                 self.open.from = second;
             }
-            (self.open.to, self.open.until) = (second, 0);
+            (self.open.to, self.open.until) = (second, None);
             message.moments.push(moment);
         }
         self.append(&message);
@@ -103,11 +106,11 @@ impl<'s> SegmentWriter<'s> {
 
     fn append(&mut self, message: &PastLogResponse) {
         if let Some(last) = message.entries.last() {
-            self.open.last = last.index;
-            self.open.entry_checksum = message.last_checksum;
+            self.open.last = LogIndex(last.index);
+            self.open.entry_checksum = EntryChecksum::decode(message.last_checksum);
         }
         if message.complete_until != 0 {
-            self.open.until = message.complete_until;
+            self.open.until = Some(UnixTime(message.complete_until));
         }
         self.content.extend(message.encode_length_delimited_to_vec());
     }
@@ -133,6 +136,13 @@ impl<'s> SegmentWriter<'s> {
     }
 
     fn seal(&mut self) -> Result<(), BackupError> {
+        let (open, head) = (self.open, self.head);
+        assert_eq!(
+            (open.first, open.previous),
+            (head.last.next(), head.checksum),
+            "a segment leaves a gap"
+        );
+
         // Use the fastest compression level: in a busy cluster, a higher one would take CPU time from the leader's
         // host.
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -142,7 +152,7 @@ impl<'s> SegmentWriter<'s> {
             .expect("memory can always be written");
         let segment = self.storage.put(self.open, &compressed)?;
         let mut stored = self.take_stored();
-        stored.push(segment.checksum);
+        stored.extend(segment.checksum);
         *self = SegmentWriter {
             stored,
             ..SegmentWriter::after(self.storage, segment)
@@ -202,12 +212,12 @@ mod tests {
     fn restorable_times_include_idle_time_but_skip_clock_jumps_and_untimed_entries() {
         let directory = tempfile::tempdir().expect("a directory");
         let storage = ArchiveStore::local(directory.path(), "c-1");
-        let mut writer = SegmentWriter::start_chain(&storage, 4, 100).expect("stored");
+        let mut writer = SegmentWriter::start_chain(&storage, LogIndex(4), UnixTime(100)).expect("stored");
         let mut spans_after = |message| {
             writer.push(message).and_then(|()| writer.flush()).expect("stored");
             let chains = SegmentChain::all(&storage.list().expect("listed"));
             assert_eq!(chains.len(), 1);
-            chains[0].spans()
+            crate::backup::numbers::to_seconds(&chains[0].spans())
         };
         assert_eq!(spans_after(message(5, &[], 105)), [101..=105]);
         let stepped = [(0, 106), (0, 108), (1, 200), (1, 202)];

@@ -7,11 +7,7 @@ use crate::backup::BackupMeta;
 use crate::backup::revision::BUMP_MIN;
 
 impl Incarnation {
-    fn metas(&self) -> impl DoubleEndedIterator<Item = &BackupMeta> {
-        self.bases.iter().map(|base| &base.meta)
-    }
-
-    /// The cluster's name; backups of earlier releases have none.
+    /// The cluster's name; backups from before release 0.1.0 have none.
     pub(crate) fn name(&self) -> Option<&str> {
         self.metas().rev().find_map(|meta| meta.cluster_name.as_deref())
     }
@@ -29,7 +25,7 @@ impl Incarnation {
     pub(crate) fn better_than(&self, chosen: &BackupMeta) -> Option<&BackupMeta> {
         let later = chosen.usable_from()..=self.last_seen();
         let went_back = |meta: &BackupMeta| {
-            meta.revision < chosen.revision && meta.has_quorum == Some(true) && later.contains(&meta.unix_seconds())
+            meta.revision < chosen.revision && meta.has_quorum == Some(true) && later.contains(&meta.started())
         };
         self.metas()
             .filter(|meta| !self.is_given_up(meta))
@@ -67,7 +63,7 @@ impl Incarnation {
 
 /// The incarnations that an operator can mean by the cluster `name`.
 pub(crate) fn candidates<'a>(all: &'a [Incarnation], name: &str) -> Vec<&'a Incarnation> {
-    let named = || all.iter().filter(|it| it.may_be_named(name));
+    let named = || all.iter().filter(|incarnation| incarnation.may_be_named(name));
     named()
         .filter(|old| old.may_have_keys() && !named().any(|new| new.replaces(old)))
         .collect()
@@ -123,11 +119,11 @@ pub(crate) fn describe<'a>(incarnations: impl IntoIterator<Item = &'a Incarnatio
         } else {
             "created"
         };
-        let start = timespec::format_utc(incarnation.start());
+        let start = incarnation.start();
         text += &format!("\n  --from-cluster {}: {name}, {origin} at {start}", incarnation.id);
         text += &format!("\n      newest backup: {}", backup.meta.describe());
         if let Some(span) = incarnation.spans().last() {
-            text += &format!("\n      log archive up to {}", timespec::format_utc(*span.end()));
+            text += &format!("\n      log archive up to {}", span.end());
         }
     }
     text

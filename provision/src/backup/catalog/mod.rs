@@ -5,26 +5,25 @@
 //! predecessors. [`choice`] has the rules by which a restore selects an incarnation without being told.
 
 mod choice;
+mod expiry;
 mod host;
 mod incarnation;
+mod restore_plan;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 use std::path::Path;
 
 pub(crate) use choice::{candidates, describe, rivals, successor};
 pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
-pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan, UnusableBackup, start_of};
+pub(crate) use incarnation::{BaseBackup, Incarnation, UnusableBackup, start_of};
+pub(crate) use restore_plan::{RestorePlan, Unrestorable};
 
 use super::archive::{self, ArchiveStore, SegmentChain};
-use super::{BackupError, BackupInfo, BackupName, RemoteBackupInfo, RemoteBackups};
+use super::{BackupError, BackupInfo, BackupName, RemoteBackupInfo, RemoteBackups, TimeRange, UnixTime, numbers};
 use crate::config::{Backup, StoragePrefix};
 use crate::progress::ProgressLine;
-
-/// How many seconds an incarnation's files may be dated after the start of its successor, to allow for clock skew.
-const OVERLAP_MAX: u64 = 60;
 
 /// Where backups and log are stored: a directory, and optionally a bucket.
 pub(crate) struct BackupRepository<'a> {
@@ -52,7 +51,7 @@ impl<'a> BackupRepository<'a> {
         Ok(BackupRepository {
             settings,
             directory,
-            remote: remote.map(|it| RemoteBackups::open(it, bar)).transpose()?,
+            remote: remote.map(|remote| RemoteBackups::open(remote, bar)).transpose()?,
             local: if directory.exists() {
                 super::list(directory)?
             } else {
@@ -92,6 +91,7 @@ impl<'a> BackupRepository<'a> {
             .transpose()?
             .unwrap_or_default();
         let unusable = self.unusable_backups(id, &remote);
+
         let remote = remote
             .into_iter()
             .filter(|backup| backup.verified)
@@ -110,8 +110,9 @@ impl<'a> BackupRepository<'a> {
                 meta: meta.clone(),
                 remote: None,
             });
+
         let chains = SegmentChain::all(&self.storage(id)?.list()?);
-        let mut incarnation = Incarnation::new(id, remote.chain(local).collect(), chains, crate::clock::unix_seconds());
+        let mut incarnation = Incarnation::new(id, remote.chain(local).collect(), chains, UnixTime::now());
         incarnation.unusable = unusable;
         Ok(incarnation)
     }
@@ -120,7 +121,7 @@ impl<'a> BackupRepository<'a> {
         // Without its metadata, a local backup may be of any incarnation that had begun by then.
         let may_belong = |backup: &BackupInfo| match &backup.meta {
             Some(meta) => meta.storage_prefix() == id,
-            None => id.incarnation.map(start_of) <= Some(backup.unix_seconds()),
+            None => id.incarnation.map(start_of) <= Some(UnixTime(backup.unix_seconds())),
         };
         let local = self
             .local
@@ -203,19 +204,25 @@ impl<'a> BackupRepository<'a> {
 
 impl Lineage {
     /// `started_at` is the start of the host's current incarnation, which may have no files yet.
-    fn new(mut incarnations: Vec<Incarnation>, current: Option<StoragePrefix>, started_at: Option<u64>) -> Lineage {
-        let is_current = |it: &Incarnation| Some(it.id) == current;
-        incarnations.sort_by_key(|it| (is_current(it), it.start()));
+    fn new(
+        mut incarnations: Vec<Incarnation>,
+        current: Option<StoragePrefix>,
+        started_at: Option<UnixTime>,
+    ) -> Lineage {
+        let is_current = |incarnation: &Incarnation| Some(incarnation.id) == current;
+        incarnations.sort_by_key(|incarnation| (is_current(incarnation), incarnation.start()));
+
+        // Each incarnation ends where the next one starts.
         let mut next = started_at.filter(|_| current.is_none());
         for incarnation in incarnations.iter_mut().rev() {
             incarnation.replaced_at = next;
-            next = Some(incarnation.start()).filter(|start| *start < u64::MAX).or(next);
+            next = incarnation.known_start().or(next);
         }
         Lineage { incarnations }
     }
 
     pub(crate) fn get(&self, id: StoragePrefix) -> Option<&Incarnation> {
-        self.incarnations.iter().find(|it| it.id == id)
+        self.incarnations.iter().find(|incarnation| incarnation.id == id)
     }
 
     /// Keeps only the backups for which `keep` returns true.
@@ -229,27 +236,30 @@ impl Lineage {
     pub(crate) fn has_data(&self) -> bool {
         self.incarnations
             .iter()
-            .flat_map(|it| &it.bases)
+            .flat_map(|incarnation| &incarnation.bases)
             .any(|base| !base.meta.is_empty())
     }
 
-    /// The restorable ranges of Unix time, in ascending order.
-    pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
-        timespec::timeline::merge(self.incarnations.iter().flat_map(Incarnation::spans))
+    /// The restorable times, in ascending order.
+    pub(crate) fn spans(&self) -> Vec<TimeRange> {
+        numbers::merge(self.incarnations.iter().flat_map(Incarnation::spans))
     }
 
-    /// The plan that restores the state at the Unix time `second`. Every time within [`Lineage::spans`] has a plan.
-    pub(crate) fn restore_plan(&self, second: u64) -> Option<RestorePlan<'_>> {
-        self.incarnations.iter().rev().find_map(|it| it.restore_plan(second))
-    }
-
-    /// The plan that restores the newest data.
-    pub(crate) fn plan_to_end(&self) -> Result<RestorePlan<'_>, &'static str> {
+    /// The plan that restores the state at `time`. Every time within [`Lineage::spans`] has a plan.
+    pub(crate) fn restore_plan(&self, time: UnixTime) -> Option<RestorePlan<'_>> {
         self.incarnations
             .iter()
             .rev()
-            .find_map(Incarnation::plan_to_end)
-            .unwrap_or(Err("this cluster has no backup"))
+            .find_map(|incarnation| incarnation.restore_plan(time))
+    }
+
+    /// The plan that restores the newest data.
+    pub(crate) fn plan_to_end(&self) -> Result<RestorePlan<'_>, Unrestorable> {
+        let last = self
+            .incarnations
+            .iter()
+            .rfind(|incarnation| incarnation.newest_backup().is_some());
+        last.ok_or(Unrestorable::NoBackup)?.plan_to_end()
     }
 
     pub(crate) fn newest_backup(&self) -> Option<&BaseBackup> {

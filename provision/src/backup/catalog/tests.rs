@@ -1,3 +1,5 @@
+use std::ops::RangeInclusive;
+
 use timespec::timeline::ClockId;
 
 use super::super::archive::Segment;
@@ -5,6 +7,8 @@ use super::super::name::BackupName;
 use super::super::revision::BUMP_MIN;
 use super::super::snapshot::tests::meta;
 use super::*;
+use crate::backup::LogIndex;
+use crate::backup::numbers::to_seconds;
 use crate::config::{ClusterId, StoragePrefix};
 
 /// A backup at log index `index` that is a valid base for restoring times after the Unix time `second`.
@@ -15,7 +19,7 @@ fn base(index: u64, second: u64, predecessors: &[StoragePrefix]) -> BaseBackup {
     };
     let mut meta = meta("c", &name.to_string());
     meta.revision = index;
-    meta.log_index = Some(index);
+    meta.log_index = Some(LogIndex(index));
     meta.completed = Some(second);
     meta.predecessors = predecessors.to_vec();
     BaseBackup { meta, remote: None }
@@ -24,14 +28,14 @@ fn base(index: u64, second: u64, predecessors: &[StoragePrefix]) -> BaseBackup {
 /// Segments of ten entries and ten seconds each. An entry's index equals its timestamp: entry 1000 is written at time
 /// 1000.
 fn segments(seconds: RangeInclusive<u64>) -> Vec<Segment> {
-    let mut previous = 0;
+    let mut previous = None;
     let next = |last: u64| {
         let segment = Segment {
-            first: last - 9,
-            last,
+            first: LogIndex(last - 9),
+            last: LogIndex(last),
             clock: Some(ClockId::for_leader(2, 0)),
-            from: last - 9,
-            to: last,
+            from: UnixTime(last - 9),
+            to: UnixTime(last),
             previous,
             ..Segment::default()
         };
@@ -50,23 +54,26 @@ fn id(start: u64) -> StoragePrefix {
 }
 
 fn incarnation(start: u64, bases: Vec<BaseBackup>, segments: &[Segment]) -> Incarnation {
-    Incarnation::new(id(start), bases, SegmentChain::all(segments), 3000)
+    Incarnation::new(id(start), bases, SegmentChain::all(segments), UnixTime(3000))
 }
 
 #[test]
 fn restore_plan_exists_exactly_for_times_listed_as_restorable() {
     let mut log = segments(1010..=1200);
-    log.retain(|segment| segment.last != 1100);
+    log.retain(|segment| segment.last.0 != 1100);
     let bases = [900, 1005, 1045, 1150].map(|at| base(at, at, &[]));
     let own = incarnation(800, bases.to_vec(), &log);
-    assert_eq!(own.spans(), [1006..=1090, 1151..=1200]);
-    for second in 800..1300 {
+    assert_eq!(to_seconds(&own.spans()), [1006..=1090, 1151..=1200]);
+    for second in (800..1300).map(UnixTime) {
         let is_listed = own.spans().iter().any(|span| span.contains(&second));
         assert_eq!(own.restore_plan(second).is_some(), is_listed, "{second}");
     }
-    let route = own.restore_plan(1062).expect("listed");
-    let ends: Vec<u64> = route.segments.iter().map(|it| it.last).collect();
-    assert_eq!((route.base.meta.log_index, ends), (Some(1045), vec![1050, 1060, 1070]));
+    let route = own.restore_plan(UnixTime(1062)).expect("listed");
+    let ends: Vec<u64> = route.segments.iter().map(|it| it.last.0).collect();
+    assert_eq!(
+        (route.base.meta.log_index, ends),
+        (Some(LogIndex(1045)), vec![1050, 1060, 1070])
+    );
 }
 
 #[test]
@@ -74,26 +81,28 @@ fn pruning_keeps_retention_window_restorable() {
     let log = segments(1010..=1200);
     let bases = [1005, 1045, 1150].map(|at| base(at, at, &[])).to_vec();
     let own = incarnation(800, bases.clone(), &log);
-    for since in 900..1300 {
+    for since in (900..1300).map(UnixTime) {
         let (backups, obsolete) = (own.needed_backups(since), own.obsolete_segments(&log, since));
         let (mut bases, mut log) = (bases.clone(), log.clone());
         bases.retain(|base| backups.contains(&base.meta.name));
         log.retain(|segment| !obsolete.contains(segment));
         let pruned = incarnation(800, bases, &log);
-        let promised = since.max(1006)..=1200;
+        let promised = since.0.max(1006)..=1200;
         assert!(
-            promised.into_iter().all(|second| pruned.restore_plan(second).is_some()),
+            promised
+                .into_iter()
+                .all(|second| pruned.restore_plan(UnixTime(second)).is_some()),
             "{since}"
         );
-        assert_eq!(log.is_empty(), since > 1200);
+        assert_eq!(log.is_empty(), since.0 > 1200);
     }
-    assert_eq!(own.obsolete_segments(&log, 1100).len(), 4);
+    assert_eq!(own.obsolete_segments(&log, UnixTime(1100)).len(), 4);
 }
 
 #[test]
 fn archived_log_is_not_replayed_onto_backup_taken_before_a_rollback() {
     let own = incarnation(800, vec![base(1050, 900, &[])], &segments(1010..=1100));
-    assert_eq!(own.spans(), []);
+    assert_eq!(to_seconds(&own.spans()), []);
 }
 
 #[test]
@@ -110,8 +119,11 @@ fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
     assert_eq!(candidates(&both(1090), "prod").len(), 1);
     assert_eq!(candidates(&both(1500), "prod").len(), 2);
     let lineage = Lineage::new(both(1500), Some(id(1100)), None);
-    assert_eq!(lineage.spans(), [1006..=1100]);
-    assert_eq!(lineage.newest_backup().map(|it| it.meta.log_index), Some(Some(5)));
+    assert_eq!(to_seconds(&lineage.spans()), [1006..=1100]);
+    assert_eq!(
+        lineage.newest_backup().map(|it| it.meta.log_index),
+        Some(Some(LogIndex(5)))
+    );
 }
 
 #[test]
@@ -123,10 +135,13 @@ fn legacy_format_archive_is_not_restorable_past_a_repeated_restore() {
     };
     let mut log: Vec<Segment> = segments(1010..=1050).into_iter().map(legacy).collect();
     let first = base(1005, 1005, &[]);
-    assert_eq!(incarnation(0, vec![first.clone()], &log).spans(), [1006..=1050]);
-    log[4].to = 2050;
+    assert_eq!(
+        to_seconds(&incarnation(0, vec![first.clone()], &log).spans()),
+        [1006..=1050]
+    );
+    log[4].to = UnixTime(2050);
     let bases = vec![first, base(1005, 2000, &[])];
-    assert_eq!(incarnation(0, bases, &log).spans(), [1006..=1040]);
+    assert_eq!(to_seconds(&incarnation(0, bases, &log).spans()), [1006..=1040]);
 }
 
 #[test]
@@ -134,16 +149,19 @@ fn restore_to_latest_fails_if_segments_are_missing() {
     let mut log = segments(1010..=1100);
     log.remove(3);
     let own = incarnation(800, vec![base(1005, 1005, &[])], &log);
-    assert!(own.plan_to_end().expect("a backup").is_err());
+    assert!(own.plan_to_end().is_err());
 }
 
 #[test]
 fn newest_backup_is_the_furthest_in_the_log_whatever_its_time() {
     let bases = vec![base(1005, 1005, &[]), base(1020, 9000, &[]), base(2, 2000, &[])];
     let own = incarnation(800, bases, &segments(1010..=1100));
-    let route = own.plan_to_end().expect("a backup").expect("no gap");
-    assert_eq!(route.segments.last().map(|it| it.last), Some(1100));
-    assert_eq!(own.newest_backup().map(|it| it.meta.log_index), Some(Some(1020)));
+    let route = own.plan_to_end().expect("no gap");
+    assert_eq!(route.segments.last().map(|it| it.last.0), Some(1100));
+    assert_eq!(
+        own.newest_backup().map(|it| it.meta.log_index),
+        Some(Some(LogIndex(1020)))
+    );
 }
 
 #[test]
@@ -171,6 +189,9 @@ fn only_a_cluster_that_may_have_newer_data_is_a_rival() {
 fn clock_that_jumps_ahead_expires_no_segment() {
     let own = incarnation(800, vec![base(1005, 1005, &[])], &segments(1010..=2000));
     let spec = crate::config::parse("[backup]\narchive = { enabled = true, keep = \"10m\" }", None).expect("valid");
-    assert_eq!(own.retained_since(&spec.backup.archive, 2000), 1400);
-    assert_eq!(own.retained_since(&spec.backup.archive, 9_000_000), 1500);
+    assert_eq!(own.retained_since(&spec.backup.archive, UnixTime(2000)), UnixTime(1400));
+    assert_eq!(
+        own.retained_since(&spec.backup.archive, UnixTime(9_000_000)),
+        UnixTime(1500)
+    );
 }

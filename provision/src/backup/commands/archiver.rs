@@ -204,9 +204,9 @@ impl Archiver<'_> {
                 };
                 head = newest.map(|newest| (id, newest));
                 let age = newest.map_or(start_time.elapsed().as_secs(), |it| {
-                    position.now.saturating_sub(it.end())
+                    position.now.saturating_sub(it.end().0)
                 });
-                let is_complete = newest.is_some_and(|it| it.last >= position.applied_index);
+                let is_complete = newest.is_some_and(|it| it.last.0 >= position.applied_index);
                 let limit = TAKEOVER_AFTER + spec.backup.archive.interval.as_duration();
                 if age > limit.as_secs() && status.leader_id.is_some() && !status.is_learner {
                     return Ok(Some((ArchiverRole::Fallback, position)));

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::common::PHASE;
-use super::prune::{prune_remote, remove_old};
 use crate::backup::ahead::{self, Records};
 use crate::backup::locations::{BackupDirArguments, SCRATCH};
+use crate::backup::pruning::{prune_bucket, prune_dir};
 use crate::backup::store::StoreError;
 use crate::backup::{
     self, BackupError, BackupMeta, BackupOptions, CreatedBackup, RemoteBackups, ScratchDir, SnapshotSource, catalog,
@@ -211,7 +211,7 @@ fn save(
     let created = match backup::create_confirmed(spec, &mut client, &backup_job) {
         // The previous run may have stopped after its backup, before it removed older backups. So prune now, and retry
         // if any backup was removed.
-        Err(error @ BackupError::InsufficientSpace { .. }) => match remove_old(backup_job.dir, spec, output)? {
+        Err(error @ BackupError::InsufficientSpace { .. }) => match prune_dir(spec, backup_job.dir, output)?.len() {
             0 => return Err(error.into()),
             _ => backup::create_confirmed(spec, &mut client, &backup_job)?,
         },
@@ -251,7 +251,7 @@ fn save(
             error.downcast_ref(),
             Some(BackupError::Remote(StoreError::Refused { .. }))
         ) {
-            for name in prune_remote(spec, backup_job.dir, meta.storage_prefix(), false, output).unwrap_or_default() {
+            for name in prune_bucket(spec, backup_job.dir, meta.storage_prefix(), output).unwrap_or_default() {
                 output.log(
                     StepStatus::Changed,
                     PHASE,
@@ -262,7 +262,7 @@ fn save(
         }
         // The local backup is valid even though the upload failed. Prune, so that local backups do not fill the disk
         // while the remote is unavailable.
-        remove_old(backup_job.dir, spec, output)?;
+        prune_dir(spec, backup_job.dir, output)?;
     }
     let uploaded = uploaded.transpose()?;
     Ok(SavedBackup {

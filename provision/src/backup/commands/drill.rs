@@ -3,7 +3,10 @@
 use clap::Args;
 use serde_json::json;
 
+use crate::backup::UnixTime;
+use crate::backup::catalog::Unrestorable;
 use crate::backup::locations::{BackupDirArguments, SCRATCH};
+use crate::backup::numbers::to_seconds;
 use crate::backup::point_in_time::{Recovery, RestoreTarget};
 use crate::backup::{self, BackupError, BackupMeta, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::client::MemberAddress;
@@ -28,7 +31,7 @@ const ARCHIVE_DELAY_MAX: u64 = 300;
 #[derive(Debug, thiserror::Error)]
 enum ReplayFailure {
     #[error("the newest data cannot be restored: {why}")]
-    EndUnreachable { why: &'static str },
+    EndUnreachable { why: Unrestorable },
     #[error("no point in time after this backup can be restored")]
     NothingAfterBackup,
     #[error("the hash at revision {revision} is {restored}, but the member has {hash}")]
@@ -202,19 +205,21 @@ fn test_point_in_time_restore(
     )?;
     let id = meta.storage_prefix();
     let incarnation = recovery.repository.incarnation(id)?;
-    if let Some(Err(why)) = incarnation.plan_to_end() {
+    if let Err(why) = incarnation.plan_to_end()
+        && why != Unrestorable::NoBackup
+    {
         return Ok(Err(ReplayFailure::EndUnreachable { why }));
     }
-    let spans = incarnation.spans();
+    let spans = to_seconds(&incarnation.spans());
     let is_overdue = clock::unix_seconds()
         > meta.unix_seconds() + ARCHIVE_DELAY_MAX + spec.backup.archive.interval.as_duration().as_secs();
-    if is_overdue && spans.last().is_none_or(|span| *span.end() < meta.usable_from()) {
+    if is_overdue && spans.last().is_none_or(|span| *span.end() < meta.usable_from().0) {
         return Ok(Err(ReplayFailure::NothingAfterBackup));
     }
     let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();
     let random = getrandom::u64().unwrap_or_default() % count.max(1);
     let second = spans.into_iter().flatten().nth(random as usize);
-    let Some((second, plan)) = second.and_then(|it| Some((it, incarnation.restore_plan(it)?))) else {
+    let Some((second, plan)) = second.and_then(|it| Some((it, incarnation.restore_plan(UnixTime(it))?))) else {
         return Ok(Ok(None));
     };
     let restored = match recovery.replay(&plan, RestoreTarget::Second(second), deadline) {

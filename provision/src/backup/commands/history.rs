@@ -4,6 +4,7 @@
 use clap::Args;
 
 use crate::backup::BackupError;
+use crate::backup::UnixTime;
 use crate::backup::archive::Segment;
 use crate::backup::catalog::{Lineage, RestorePlan};
 use crate::backup::locations::BackupDirArguments;
@@ -53,27 +54,25 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
         &arguments.test_paths,
         output,
     )?;
-    let end = until.unwrap_or(u64::MAX);
+    let (start, end) = (UnixTime(since), until.map_or(UnixTime::MAX, UnixTime));
     let lineage = recovery.lineage(BackupSelection::default(), |own| {
-        restore_plan(own, since, end).is_some()
+        restore_plan(own, start, end).is_some()
     })?;
-    let Some(plan) = restore_plan(&lineage, since, end) else {
+    let Some(plan) = restore_plan(&lineage, start, end) else {
         let text = "the log archive has nothing from that time";
         return Err(CommandError::refused(text).hint(Hint::run("see", shell_command!["provision", "backup", "list"])));
     };
     let first = plan.base.meta.usable_from();
-    if first > since {
+    if first > start {
         output.progress(&format!(
             "This part of the archive, of cluster {}, begins at {}; --until shows an earlier part, if there is one",
-            plan.id,
-            timespec::format_utc(first)
+            plan.id, first
         ));
     }
     let last = plan.segments.last().map_or(first, Segment::end);
-    if last < end && lineage.incarnations.iter().any(|it| it.has_log_from(last + 1)) {
+    if last < end && lineage.incarnations.iter().any(|it| it.has_log_from(last.next())) {
         output.progress(&format!(
-            "The archive has a gap after {}; later changes are not shown",
-            timespec::format_utc(last)
+            "The archive has a gap after {last}; later changes are not shown"
         ));
     }
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
@@ -96,7 +95,7 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
     Ok(Exit::Done)
 }
 
-fn restore_plan(lineage: &Lineage, since: u64, until: u64) -> Option<RestorePlan<'_>> {
+fn restore_plan(lineage: &Lineage, since: UnixTime, until: UnixTime) -> Option<RestorePlan<'_>> {
     lineage
         .incarnations
         .iter()

@@ -117,8 +117,8 @@ fn incarnations(recovery: &Recovery<'_>, is_remote: bool) -> Result<Vec<Incarnat
 
 fn show_spans(incarnation: &Incarnation, output: &Output) -> Vec<Value> {
     let id = &incarnation.id;
-    let show = |span: std::ops::RangeInclusive<u64>| {
-        let (from, until) = (timespec::format_utc(*span.start()), timespec::format_utc(*span.end()));
+    let show = |span: backup::TimeRange| {
+        let (from, until) = (span.start().to_string(), span.end().to_string());
         output.line(&format!(
             "with the log archive, any second from {from} to {until} can be restored (cluster {id})"
         ));

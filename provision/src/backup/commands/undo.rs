@@ -3,6 +3,7 @@
 use clap::Args;
 
 use crate::backup::BackupError;
+use crate::backup::UnixTime;
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::point_in_time::{BackupSelection, Recovery, RestoreTarget, parse_time};
 use crate::client::MemberAddress;
@@ -69,7 +70,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     let choice = BackupSelection {
         cluster: arguments
             .cluster
-            .or(Some(own).filter(|_| lineage.restore_plan(second).is_none())),
+            .or(Some(own).filter(|_| lineage.restore_plan(UnixTime(second)).is_none())),
         ..BackupSelection::default()
     };
     let deadline = Deadline::within(spec.backup.timeout.as_duration());

@@ -12,7 +12,7 @@ impl Survey {
         // A bucket that fails must not hide the directory.
         let mut survey = Survey::of_backup_dir(spec, output);
         if spec.backup.remote.is_some() {
-            // Backups of release 0.1.0 have no name, and clusters may share a bucket.
+            // Backups from before release 0.1.0 have no name, and clusters may share a bucket.
             survey.add_listed(
                 "the bucket",
                 &spec.backup,

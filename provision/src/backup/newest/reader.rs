@@ -351,7 +351,7 @@ impl SourceReader for HostReader<'_> {
         bar.message("applying the log");
         let sources = LogSources {
             backup,
-            backup_time: meta.usable_from() - 1,
+            backup_time: meta.finished().0,
             log,
         };
         let snapshot = attempt.path().join("snapshot.db");

@@ -4,8 +4,9 @@
 //! the part that has failed, and repeats.
 
 use super::{Extent, Position, Source, SourceKind, Survey, Unread, UnreadKind};
+use crate::backup::LogIndex;
 use crate::backup::archive::Segment;
-use crate::backup::catalog::{BaseBackup, Incarnation, RestorePlan};
+use crate::backup::catalog::{BaseBackup, Incarnation, RestorePlan, Unrestorable};
 
 pub(crate) const ARCHIVE: &str = "the log archive";
 
@@ -37,13 +38,17 @@ pub(crate) fn search(
     survey: &mut Survey,
 ) {
     survey.unread.extend(unusable_backups(&incarnation));
-    let (id, archive_end) = (incarnation.id, incarnation.archive_end());
-    let mut archive_problem = incarnation.plan_to_end().and_then(Result::err).map(str::to_owned);
+    let (id, archive_end) = (incarnation.id, incarnation.archive_end().map(|end| end.0));
+    let mut archive_problem = incarnation
+        .plan_to_end()
+        .err()
+        .filter(|why| *why != Unrestorable::NoBackup)
+        .map(|why| why.to_string());
 
     // 1. The member and the archive. This also crosses a gap that lies between the last backup and the member.
     let mut reached = member.map(|member| member.position);
     while let Some(member) = member
-        && let segments @ [_, ..] = incarnation.segments_after(member.position.committed_index)
+        && let segments @ [_, ..] = incarnation.segments_after(LogIndex(member.position.committed_index))
     {
         match reader.read_member(member, segments) {
             Ok(source) => {
@@ -133,8 +138,8 @@ pub(super) fn unusable_backups(incarnation: &Incarnation) -> impl Iterator<Item 
 pub(crate) fn listed_source(plan: &RestorePlan<'_>) -> Source {
     let meta = &plan.base.meta;
     let (start, end) = (
-        meta.log_index.unwrap_or(0),
-        plan.segments.last().map_or(0, |segment| segment.last),
+        meta.log_index.unwrap_or_default().0,
+        plan.segments.last().map_or(0, |segment| segment.last.0),
     );
     let (kind, description) = if end > start {
         (

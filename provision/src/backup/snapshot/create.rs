@@ -15,6 +15,7 @@ use super::meta::{BackupInfo, BackupMeta, META_SCHEMA};
 use super::prune::remove_leftovers;
 use super::verify::summarize_snapshot;
 use super::{CONFIG, META, PART, SNAPSHOT, SUMS, check_free_space, list, new_file, sums_text, write_private};
+use crate::backup::LogIndex;
 use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberClient};
 use crate::clock::{self, Deadline};
@@ -135,7 +136,7 @@ pub(crate) fn create(
             size,
             sha256,
             revision: summary.revision,
-            log_index: Some(status.applied_index),
+            log_index: Some(LogIndex(status.applied_index)),
             pairs: summary.pairs,
             content_hash: summary.content_hash,
             key_hash: summary.key_hash,

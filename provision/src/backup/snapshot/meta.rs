@@ -4,6 +4,7 @@ use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 
 use super::super::name::BackupName;
+use crate::backup::{LogIndex, UnixTime};
 use crate::client::KeyHash;
 use crate::config::{ByteSize, ClusterId, IncarnationId, MemberId, StoragePrefix};
 use crate::host::state::Sha256Hex;
@@ -11,7 +12,7 @@ use crate::host::state::Sha256Hex;
 /// The format version of `meta.json`. It is increased when a key changes its meaning.
 pub(super) const META_SCHEMA: u32 = 1;
 /// A backup without a completion time may contain entries up to this many seconds after the time in its name.
-const ASSUMED_SAVE_SECONDS: u64 = 5;
+const ASSUMED_SAVE_SECONDS: u64 = 4;
 
 /// Metadata recorded when the backup was verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +60,7 @@ pub(crate) struct BackupMeta {
     /// The index of a log entry that the snapshot includes. The snapshot may include later entries too. Not all backups
     /// record this index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) log_index: Option<u64>,
+    pub(crate) log_index: Option<LogIndex>,
     /// Number of key-value pairs in all database buckets, and their hash, as reported by `holdfast snapshot status`.
     pub(crate) pairs: u64,
     pub(crate) content_hash: u32,
@@ -117,10 +118,18 @@ impl BackupMeta {
         }
     }
 
-    /// The earliest Unix time that can be restored from this backup plus the log archive.
-    pub(crate) fn usable_from(&self) -> u64 {
-        self.completed
-            .map_or(self.unix_seconds() + ASSUMED_SAVE_SECONDS, |second| second + 1)
+    pub(crate) fn started(&self) -> UnixTime {
+        UnixTime(self.unix_seconds())
+    }
+
+    /// The snapshot contains no entry with a later timestamp.
+    pub(crate) fn finished(&self) -> UnixTime {
+        UnixTime(self.completed.unwrap_or(self.unix_seconds() + ASSUMED_SAVE_SECONDS))
+    }
+
+    /// The earliest time that can be restored from this backup plus the log archive.
+    pub(crate) fn usable_from(&self) -> UnixTime {
+        self.finished().next()
     }
 
     /// When the backup was started, in seconds since 1970, according to its name.

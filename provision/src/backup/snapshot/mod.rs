@@ -31,7 +31,7 @@ use crate::host::state::Sha256Hex;
 use crate::host::{Ownership, file_error, replace_file};
 pub(crate) use create::{BackupOptions, CreatedBackup, create};
 pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
-pub(crate) use prune::prune;
+pub(crate) use prune::{expired, remove_expired};
 pub(super) use verify::verify_snapshot;
 pub(crate) use verify::{hash_file, verify};
 

@@ -2,51 +2,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
 use super::super::BackupError;
 use super::super::name::BackupName;
-use super::super::retention::obsolete;
+use super::super::retention::{self, Expired, Quality};
 use super::meta::BackupInfo;
 use super::{PART, file_names, list};
-use crate::clock;
+use crate::backup::UnixTime;
 use crate::config::Retention;
 use crate::host::{file_error, sync_parent};
 
-/// Minimum retention of each cluster's last backup, in seconds.
-const LAST_BACKUP_MIN_RETENTION: u64 = 30 * 24 * 3600;
+/// How long the last backup of each cluster stays, because this host's present cluster may have been created by mistake.
+const LAST_BACKUP_MIN_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Removes the backups that `retention` does not keep, oldest first. Always keeps the last verified backup, and the
-/// backups in `needed`, which the log archive depends on. With `dry_run`, removes nothing and only returns the names.
-pub(crate) fn prune(
-    dir: &Path,
-    retention: Retention,
-    needed: &BTreeSet<String>,
-    dry_run: bool,
-) -> Result<Vec<String>, BackupError> {
-    let existing = list(dir)?;
-    let backups = existing
+/// The backups in `dir` that `retention` does not keep.
+pub(crate) fn expired(dir: &Path, retention: Retention) -> Result<Expired, BackupError> {
+    let (existing, now) = (list(dir)?, UnixTime::now());
+    let qualities = existing
         .iter()
-        .filter_map(|backup| Some((BackupName::parse(&backup.name)?, backup.verified_meta())))
+        .filter_map(|backup| Some((BackupName::parse(&backup.name)?, Quality::of(backup.verified_meta()))))
         .collect();
-    // Keep the last backup of each cluster, because this host's present cluster may have been created by mistake.
-    let mut last_per_cluster = BTreeMap::new();
-    for meta in existing.iter().filter_map(BackupInfo::verified_meta) {
-        last_per_cluster.insert(meta.storage_prefix(), meta.name.as_str());
-    }
-    let now = clock::unix_seconds();
-    let mut removed = Vec::new();
-    for name in obsolete(&backups, retention, now) {
-        let is_last = last_per_cluster.values().any(|last| *last == name.to_string());
-        let is_recent = now.saturating_sub(name.unix_seconds) < LAST_BACKUP_MIN_RETENTION;
-        if is_last && is_recent || needed.contains(&name.to_string()) {
-            continue;
-        }
-        if !dry_run {
-            remove(dir, &name.to_string())?;
-        }
-        removed.push(name.to_string());
-    }
-    Ok(removed)
+
+    let verified = existing.iter().filter_map(BackupInfo::verified_meta);
+    let last_per_cluster: BTreeMap<_, _> = verified.map(|meta| (meta.storage_prefix(), meta)).collect();
+    let recent: BTreeSet<String> = last_per_cluster
+        .values()
+        .filter(|meta| now.since(meta.started()) < LAST_BACKUP_MIN_RETENTION)
+        .map(|meta| meta.name.clone())
+        .collect();
+    Ok(retention::expired(&qualities, retention, now).except(&recent))
+}
+
+pub(crate) fn remove_expired(dir: &Path, expired: &Expired) -> Result<(), BackupError> {
+    expired.names().iter().try_for_each(|name| remove(dir, name))
 }
 
 /// Removes a backup. Renames it first, so that a partly removed backup is not taken for a complete one.

@@ -1,6 +1,5 @@
 //! Backups from a mock member that speaks real gRPC and sends the given data.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -159,7 +158,11 @@ fn prune_to_days(dir: &Path, daily: u32, dry_run: bool) -> Vec<String> {
         daily,
         weekly: 0,
     };
-    prune(dir, retention, &BTreeSet::new(), dry_run).expect("prune")
+    let expired = expired(dir, retention).expect("listed");
+    if !dry_run {
+        remove_expired(dir, &expired).expect("removed");
+    }
+    expired.names()
 }
 
 /// Writes a backup that was never verified.

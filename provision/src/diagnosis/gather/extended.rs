@@ -176,7 +176,7 @@ fn restorable_span(spec: &Spec) -> Observed<String> {
         // The archiver of a new or recovered cluster first makes a backup.
         let age = host
             .incarnation
-            .map(|id| clock::unix_seconds().saturating_sub(backup::catalog::start_of(id)));
+            .map(|id| clock::unix_seconds().saturating_sub(backup::catalog::start_of(id).0));
         let is_new = age.is_some_and(|age| age < ARCHIVE_AGE_MAX.as_secs());
         if is_new && unit_state(ARCHIVE_UNIT).as_deref() == Some("active") {
             return Ok("the cluster is new, and its archive is just beginning".to_owned());
@@ -184,10 +184,10 @@ fn restorable_span(spec: &Spec) -> Observed<String> {
         return Err("no point in time of this member's incarnation of the cluster can be restored".to_owned());
     };
 
-    let (from, until) = (timespec::format_utc(*span.start()), timespec::format_utc(*span.end()));
+    let (from, until) = (span.start().to_string(), span.end().to_string());
     let now = position.map_or_else(clock::unix_seconds, |position| position.now);
     let age_max = ARCHIVE_AGE_MAX + spec.backup.archive.interval.as_duration();
-    if now.saturating_sub(*span.end()) > age_max.as_secs() {
+    if now.saturating_sub(span.end().0) > age_max.as_secs() {
         Err(format!("nothing after {until} can be restored"))
     } else {
         Ok(format!("any second from {from} to {until} can be restored"))

@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::backup::BackupError;
 use crate::backup::archive::{self, IDLE_INTERVAL, Segment};
-use crate::clock::{self, Deadline};
+use crate::backup::{BackupError, UnixTime};
+use crate::clock::Deadline;
 use crate::config::{Backup, StoragePrefix};
 use crate::output::Output;
 use crate::recovery::liveness::ArchiveActivity;
 
-/// How many seconds an election, and the start of the new leader's archiver, may add to the time between two segments.
-const FAILOVER_SECONDS: u64 = 20;
+/// How much an election, and the start of the new leader's archiver, may add to the time between two segments.
+const FAILOVER_DELAY: Duration = Duration::from_secs(20);
 /// A long interval must not prolong an outage.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,19 +27,19 @@ pub(super) fn watch(
     if settings.remote.is_none() {
         return Ok(ArchiveActivity::default());
     }
-    let started = clock::unix_seconds();
+    let started = UnixTime::now();
     let storage = archive::open(settings, dir, origin)?;
     let Some(head) = storage.list()?.into_iter().max_by_key(Segment::end) else {
         return Ok(ArchiveActivity::default());
     };
 
-    let mut interval = settings.archive.interval.as_duration().as_secs();
-    let becomes_idle = head.end() + interval >= head.to + IDLE_INTERVAL.as_secs();
+    let mut interval = settings.archive.interval.as_duration();
+    let becomes_idle = head.end() + interval >= head.to + IDLE_INTERVAL;
     if becomes_idle {
-        interval = interval.max(IDLE_INTERVAL.as_secs());
+        interval = interval.max(IDLE_INTERVAL);
     }
-    let overdue = head.end().min(started) + interval + FAILOVER_SECONDS;
-    let wait = Duration::from_secs(overdue.saturating_sub(started)).min(WAIT_MAX);
+    let overdue = head.end().min(started) + interval + FAILOVER_DELAY;
+    let wait = overdue.since(started).min(WAIT_MAX);
     if !wait.is_zero() {
         output.progress(&format!(
             "Waiting {} s to see whether the log archive still grows",
@@ -48,11 +48,15 @@ pub(super) fn watch(
     }
 
     // A survivor may store its last entries late, but those are dated before this run.
-    let has_grown = |end: u64| end > started.max(head.end());
+    let has_grown = |end: UnixTime| end > started.max(head.end());
     let (deadline, mut end) = (Deadline::within(wait), head.end());
     while !has_grown(end) && !deadline.remaining().is_zero() {
         std::thread::sleep(POLL_INTERVAL);
-        end = storage.list_after(head)?.iter().map(Segment::end).fold(end, u64::max);
+        end = storage
+            .list_after(head)?
+            .iter()
+            .map(Segment::end)
+            .fold(end, UnixTime::max);
     }
     Ok(ArchiveActivity {
         end: Some(end),

@@ -142,7 +142,7 @@ fn from_backup(meta: &BackupMeta, snapshot: PathBuf) -> SelectedSnapshot {
         description: meta.name.clone(),
         token_suffix: format!("{:08x}", meta.content_hash),
         origin: Some(meta.storage_prefix()),
-        position: Position::committed(0, meta.log_index.unwrap_or(0), meta.revision),
+        position: Position::committed(0, meta.log_index.unwrap_or_default().0, meta.revision),
         keys: meta.keys,
         base: Some(meta.clone()),
         _scratch: None,

@@ -16,7 +16,7 @@ use crate::recovery::decision::Stored;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RestorePreview {
     backup: String,
-    /// Has no default on purpose: a host of release 0.1.0 might choose the wrong backup.
+    /// Has no default on purpose: a host from before release 0.1.0 might choose the wrong backup.
     summary: String,
     revision: u64,
     pub(super) obstacle: Option<String>,

@@ -7,11 +7,11 @@ use serde_json::json;
 
 use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::backup::ahead::{self, Ahead, Records};
-use crate::backup::archive::{self, ArchiveStore, IDLE_INTERVAL, Segment, SegmentChain, SegmentWriter};
+use crate::backup::archive::{self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain, SegmentWriter};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
 use crate::backup::commands::create::base_for_archive;
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupMeta, BackupName};
+use crate::backup::{self, BackupError, BackupMeta, BackupName, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
 use crate::command::{CommandError, Failure};
@@ -30,8 +30,8 @@ const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const REMOVALS_MAX: usize = 5;
 /// The delay before a failed backup is retried. It is long, because each attempt reads the whole database.
 const BACKUP_RETRY: Duration = Duration::from_secs(1800);
-/// A margin, in seconds, for the delay between timestamping an entry and committing it.
-const COMMIT_MARGIN_SECONDS: u64 = 2;
+/// A margin for the delay between timestamping an entry and committing it.
+const COMMIT_MARGIN: Duration = Duration::from_secs(2);
 /// The number of consecutive checks that must find another host's segments before a conflict is reported. After a
 /// leader change, the previous archiver stops within two checks. A follower's archiver writes a segment when it stops,
 /// which up to two checks find, and an upgrade stops those of up to six followers in a row.
@@ -92,7 +92,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     fn archive(&mut self) -> Result<(), CommandError> {
         let mut writer = match SegmentChain::all(&self.storage.list()?).pop() {
             Some(chain) if chain.diverged_at().is_none() => SegmentWriter::after(self.storage, chain.head()),
-            diverged => self.start_chain(diverged.map_or(0, |chain| chain.head().end()))?,
+            diverged => self.start_chain(diverged.map_or(UnixTime::MIN, |chain| chain.head().end()))?,
         };
         let local = MemberAddress::local(&self.archiver.configuration.spec);
         let log_error = match self.follow(&local, &mut writer) {
@@ -121,7 +121,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.member.check_linearizable_read()?;
         let position = self.member.position()?;
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
-        if !is_contradicted && position.applied_index >= head.last {
+        if !is_contradicted && position.applied_index >= head.last.0 {
             return Ok(());
         }
 
@@ -134,46 +134,51 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         Ok(())
     }
 
-    /// Starts a new chain. The chain starts at the oldest backup that was taken after the Unix time `end` and that the
+    /// Starts a new chain. The chain starts at the oldest backup that was taken after `end` and that the
     /// member's log continues. Without such a backup, it starts at the member's applied index and needs a new backup.
     /// The first segment is then written before that backup is taken, so that no snapshot is wasted on a storage that
     /// rejects writes.
-    fn start_chain(&mut self, end: u64) -> Result<SegmentWriter<'a>, BackupError> {
+    fn start_chain(&mut self, end: UnixTime) -> Result<SegmentWriter<'a>, BackupError> {
         let position = self.member.position()?;
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
         let (index, time, base) = match self.continued_backup(end)? {
-            Some((index, meta)) => (index, meta.usable_from() - 1, meta.name),
-            None => (position.applied_index, position.now, "a new backup".to_owned()),
+            Some((index, meta)) => (index, meta.finished(), meta.name),
+            None => (
+                LogIndex(position.applied_index),
+                UnixTime(position.now),
+                "a new backup".to_owned(),
+            ),
         };
-        let writer = SegmentWriter::start_chain(self.storage, index, time.saturating_sub(COMMIT_MARGIN_SECONDS))?;
+        let writer = SegmentWriter::start_chain(self.storage, index, time - COMMIT_MARGIN)?;
         let text = format!("the archive begins after entry {index}, with {base}");
         self.archiver.output.log(StepStatus::Changed, PHASE, &text, json!({}));
         self.upkeep_due = clock::now();
         Ok(writer)
     }
 
-    fn continued_backup(&mut self, end: u64) -> Result<Option<(u64, BackupMeta)>, BackupError> {
+    fn continued_backup(&mut self, end: UnixTime) -> Result<Option<(LogIndex, BackupMeta)>, BackupError> {
         let spec = &self.archiver.configuration.spec;
         let directory = self.archiver.arguments.backup_dir.dir(spec);
         let repository = BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
-        let keep = spec.backup.archive.keep.as_duration().as_secs();
-        let after = end.max(self.position.now.saturating_sub(keep));
+        let keep = spec.backup.archive.keep.as_duration();
+        let after = end.max(UnixTime(self.position.now) - keep);
         for base in repository.incarnation(self.position.storage_prefix())?.bases {
             let BaseBackup { meta, remote } = base;
-            let is_candidate = remote.is_some() == spec.backup.remote.is_some() && meta.usable_from() > after + 1;
-            let Some(index @ 1..) = meta.log_index.filter(|_| is_candidate) else {
+            let is_candidate = remote.is_some() == spec.backup.remote.is_some() && meta.finished() > after;
+            let Some(LogIndex(index @ 1..)) = meta.log_index.filter(|_| is_candidate) else {
                 continue;
             };
             // Detect whether the data directory was rolled back after the backup was taken. In that case, the log entry
             // at the backup's last index is newer than the backup.
-            let is_newer = |it: &PastMoment| it.after_index < index && it.second.cast_unsigned() >= meta.usable_from();
+            let is_newer =
+                |it: &PastMoment| it.after_index < index && it.second.cast_unsigned() >= meta.usable_from().0;
             match self
                 .member
                 .log(index - 1, 0)
                 .and_then(|mut log| log.next(MESSAGE_TIMEOUT))
             {
                 Ok(first) if first.last_index >= index && !first.moments.iter().any(is_newer) => {
-                    return Ok(Some((index, meta)));
+                    return Ok(Some((LogIndex(index), meta)));
                 }
                 Err(error) if !error.is_other_log() => return Err(error.into()),
                 _ => {}
@@ -199,14 +204,14 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             let fill = || {
                 let mut source = backup::connect(&MemberAddress::new(spec, url))?;
                 let head = writer.head();
-                let mut log = source.log(head.last, head.entry_checksum)?;
+                let mut log = source.log(head.last.0, EntryChecksum::encode(head.entry_checksum))?;
                 let deadline = clock::now() + MESSAGE_TIMEOUT;
                 while clock::now() < deadline {
                     let message = log.next(MESSAGE_TIMEOUT)?;
                     self.check_incarnation(message.incarnation)?;
                     writer.push(message)?;
                     writer.flush()?;
-                    if writer.head().last >= applied {
+                    if writer.head().last.0 >= applied {
                         break;
                     }
                 }
@@ -234,7 +239,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let mut source = backup::connect(address).map_err(BackupError::from)?;
         let mut checked_head = writer.head();
         let mut log = source
-            .log(checked_head.last, checked_head.entry_checksum)
+            .log(checked_head.last.0, EntryChecksum::encode(checked_head.entry_checksum))
             .map_err(BackupError::from)?;
         let (mut stored, mut changed) = (clock::now(), clock::now());
         let mut checked: Option<Instant> = None;
@@ -315,8 +320,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let position = self.member.position().ok();
         let head = writer.head();
         let behind = position
-            .filter(|position| position.applied_index > head.last)
-            .map_or(0, |position| position.now.saturating_sub(head.end()));
+            .filter(|position| position.applied_index > head.last.0)
+            .map_or(0, |position| position.now.saturating_sub(head.end().0));
         let problem = if head.clock.is_none() {
             Some("the newest entries have no timestamps, because the leader runs etcd or an earlier release".to_owned())
         } else if self.contested >= CONTESTED_CHECKS {
@@ -334,8 +339,10 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         if self.role == ArchiverRole::Alone {
             return Ok(false);
         }
-        let recent = clock::unix_seconds().saturating_sub(2 * CHECK_INTERVAL.as_secs());
-        let is_other = |it: &Segment| !own.contains(&it.checksum) && it.end() >= recent.max(self.position.now);
+        let recent = (UnixTime::now() - 2 * CHECK_INTERVAL).max(UnixTime(self.position.now));
+        let is_other = |segment: &Segment| {
+            segment.checksum.is_none_or(|checksum| !own.contains(&checksum)) && segment.end() >= recent
+        };
         let has_other = self.storage.list_after(since)?.iter().any(is_other);
         self.contested = if has_other { self.contested + 1 } else { 0 };
         if self.role == ArchiverRole::Fallback {
@@ -360,11 +367,11 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let keep = spec.backup.archive.keep.as_duration();
         self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
         let position = self.member.position().map_err(BackupError::from)?;
-        let since = position.now.saturating_sub(keep.as_secs());
+        let since = UnixTime(position.now) - keep;
         let lineage = self.find_obsolete(&position)?;
         let own = lineage.get(position.storage_prefix());
-        let newest = own.and_then(|own| own.bases_of(own.chains.last()?).pop());
-        if newest.is_some_and(|(base, _)| base.meta.usable_from() > since) {
+        let newest = own.and_then(|own| own.starts_of(own.chains.last()?).pop());
+        if newest.is_some_and(|start| start.time() > since) {
             self.archiver.backup_failed = None;
             return Ok(());
         }
@@ -411,8 +418,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
 
         let own = position.storage_prefix();
         let since = match lineage.get(own) {
-            Some(own) => keep_segments_since(&repository, own, position.now)?,
-            None => 0,
+            Some(own) => keep_segments_since(&repository, own, UnixTime(position.now))?,
+            None => UnixTime::MIN,
         };
 
         // Another host may have found data that is ahead, or the operator may have given it up there.
@@ -432,7 +439,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             let obsolete = incarnation
                 .obsolete_segments(&all, since)
                 .into_iter()
-                .filter(|segment| Some(segment.end()) > protected_until);
+                .filter(|segment| Some(segment.end().0) > protected_until);
             self.obsolete.extend(obsolete.map(|it| (incarnation.id, it)));
         }
         self.obsolete.reverse();
@@ -467,9 +474,13 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     }
 }
 
-/// The Unix time from which on all segments stay. That is the start of the retention period, unless the backup before
+/// The time from which on all segments stay. That is the start of the retention period, unless the backup before
 /// that start could not be read: the segments that continue it are needed once it is readable again.
-fn keep_segments_since(repository: &BackupRepository<'_>, own: &Incarnation, now: u64) -> Result<u64, BackupError> {
+fn keep_segments_since(
+    repository: &BackupRepository<'_>,
+    own: &Incarnation,
+    now: UnixTime,
+) -> Result<UnixTime, BackupError> {
     let since = own.retained_since(&repository.settings.archive, now);
     let Some(remote) = &repository.remote else {
         return Ok(since);
@@ -477,10 +488,10 @@ fn keep_segments_since(repository: &BackupRepository<'_>, own: &Incarnation, now
 
     // A read may fail only once, so this listing is compared with the one from which `own` was built.
     for backup in remote.list(Some(own.id))?.iter().rev() {
-        let time = BackupName::parse(&backup.name).map_or(0, |name| name.unix_seconds);
+        let time = UnixTime(BackupName::parse(&backup.name).map_or(0, |name| name.unix_seconds));
         match own.bases.iter().find(|base| base.meta.name == backup.name) {
             Some(base) if base.meta.usable_from() <= since => break,
-            None if backup.may_be_valid() && time <= since => return Ok(time.saturating_sub(IDLE_INTERVAL.as_secs())),
+            None if backup.may_be_valid() && time <= since => return Ok(time - IDLE_INTERVAL),
             _ => {}
         }
     }

@@ -1,0 +1,119 @@
+//! Removes the backups that neither the retention, nor the log archive, nor an undecided rollback needs.
+//!
+//! For each place, one function finds them, and another removes what that one has found.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::ahead::Records;
+use super::catalog::{BackupRepository, HostIdentity, Incarnation};
+use super::retention::Expired;
+use super::store::StoreError;
+use super::{BackupError, BackupName, RemoteBackups, UnixTime, snapshot};
+use crate::command::Failure;
+use crate::config::{Spec, StoragePrefix};
+use crate::output::{Output, StepStatus};
+use crate::paths;
+
+const PHASE: &str = "backup";
+
+pub(super) fn expired_in_dir(spec: &Spec, dir: &Path, output: &Output) -> Result<Expired, BackupError> {
+    let mut expired = snapshot::expired(dir, spec.backup.retention)?;
+
+    // An archive in a bucket has its base backups there.
+    if spec.backup.archive.enabled && spec.backup.remote.is_none() {
+        for incarnation in BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?.incarnations()? {
+            expired = expired.except(&needed_by_archive(spec, &incarnation));
+        }
+    }
+    Ok(except_before_rollback(expired, spec, dir))
+}
+
+/// Returns the names of the removed backups.
+pub(super) fn prune_dir(spec: &Spec, dir: &Path, output: &Output) -> Result<Vec<String>, BackupError> {
+    let expired = expired_in_dir(spec, dir, output)?;
+    snapshot::remove_expired(dir, &expired)?;
+    for name in expired.names() {
+        output.log(
+            StepStatus::Changed,
+            PHASE,
+            &format!("removed {name}"),
+            json!({ "name": name }),
+        );
+    }
+    Ok(expired.names())
+}
+
+pub(super) fn expired_in_bucket(
+    spec: &Spec,
+    dir: &Path,
+    id: StoragePrefix,
+    output: &Output,
+) -> Result<Expired, BackupError> {
+    let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?;
+    let Some(remote) = &repository.remote else {
+        return Ok(Expired::default());
+    };
+
+    let mut needed = BTreeSet::new();
+    if spec.backup.archive.enabled {
+        let mut incarnation = repository.incarnation(id)?;
+        incarnation.bases.retain(|base| base.remote.is_some());
+        needed = needed_by_archive(spec, &incarnation);
+    }
+
+    for backup in remote.list(Some(id))? {
+        if backup.is_complete
+            && let Some(why) = backup.unreadable
+        {
+            let text = format!("{} stays in the remote, because it cannot be read: {why}", backup.name);
+            output.log(StepStatus::Warning, PHASE, &text, json!({ "name": backup.name }));
+        }
+    }
+
+    let expired = except_before_rollback(remote.expired(id, spec.backup.retention)?.except(&needed), spec, dir);
+    if !expired.names().is_empty()
+        && let Some(text) = remote.versioning_warning()
+    {
+        output.log(StepStatus::Warning, PHASE, text, json!({}));
+    }
+    Ok(expired)
+}
+
+/// Prunes the backups of the incarnation `id`, and returns their names.
+pub(super) fn prune_bucket(
+    spec: &Spec,
+    dir: &Path,
+    id: StoragePrefix,
+    output: &Output,
+) -> Result<Vec<String>, BackupError> {
+    let Some(remote) = &spec.backup.remote else {
+        return Ok(Vec::new());
+    };
+    let expired = expired_in_bucket(spec, dir, id, output)?;
+
+    // A bucket may refuse deletes by design. The listing has shown that the credentials are valid.
+    match RemoteBackups::open(remote, output.bar(PHASE))?.remove_expired(id, &expired) {
+        Err(error @ BackupError::Remote(StoreError::Refused { status: 400..500, .. })) => {
+            let text = format!("old backups stay in the remote: {}", error.with_advice());
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+            Ok(Vec::new())
+        }
+        removed => removed.map(|()| expired.names()),
+    }
+}
+
+fn needed_by_archive(spec: &Spec, incarnation: &Incarnation) -> BTreeSet<String> {
+    incarnation.needed_backups(incarnation.retained_since(&spec.backup.archive, UnixTime::now()))
+}
+
+/// Until the operator has decided about a rollback, any earlier backup may have the writes that the cluster lacks.
+fn except_before_rollback(expired: Expired, spec: &Spec, dir: &Path) -> Expired {
+    let own = || HostIdentity::query(spec, spec.data_dir.as_path(), paths::MAINTENANCE_DIR.as_ref()).incarnation;
+    let until = Records::protected_until(dir, own);
+    let is_protected = |name: &String| BackupName::parse(name).is_some_and(|name| Some(name.unix_seconds) <= until);
+    let protected = expired.names().into_iter().filter(is_protected).collect();
+    expired.except(&protected)
+}
