@@ -10,7 +10,9 @@ use fastrand::Rng;
 use timespec::timeline::ClockId;
 
 use super::decision::{Decision, Way, decide, required_reading};
-use super::request::Goal;
+use super::fork::{Continuation, Fork};
+use super::plan::{Action, Plan};
+use super::request::{Goal, Request};
 use crate::backup::archive::{Segment, SegmentChain, SegmentChecksum};
 use crate::backup::catalog::{BaseBackup, Incarnation, RestorePlan};
 use crate::backup::newest::search::{FailedPart, ReadError, SourceReader, listed_source, search};
@@ -525,6 +527,7 @@ impl World {
             .map(|(index, host)| (index.to_string(), self.survey(host, reading, &mut built)))
             .collect();
         let decision = decide(&situation, Comparison { surveys, wanted: None }, false).ok()?;
+        self.check_other_history(&situation, &decision);
 
         let Source {
             origin, position, kind, ..
@@ -585,6 +588,36 @@ impl World {
         }
         self.back_up(cluster);
         Some(())
+    }
+
+    /// If there are two histories, nothing happens without a choice, and the operator can also give up the newer one.
+    fn check_other_history(&mut self, situation: &Situation, newest: &Decision) {
+        let (seed, newer) = (self.seed, newest.newest.source.origin.cluster);
+        let choose = |consents| {
+            let request = Request { goal: Goal::Recover, is_plan: false, from_cluster: None, confirmation: None, consents };
+            Fork::find(situation, newest, &request).map(|fork| fork.choice(&request, situation, "c"))
+        };
+        Plan::new(situation, newest, Goal::Recover).expect("a plan");
+        let Some(undecided) = choose(Vec::new()) else {
+            return;
+        };
+        assert!(undecided.is_err(), "seed {seed}: a history was chosen for the operator");
+
+        let choice = choose(vec![Consent::Discard(newer.to_string())]).expect("a fork").expect("a choice");
+        let Ok(Continuation::Members(mut former)) = choice.continuation(situation, newest.clone(), Goal::Recover) else {
+            return;
+        };
+        assert_ne!(former.newest.source.origin.cluster, newer, "seed {seed}");
+        former.choice = Some(choice);
+        let mut plan = Plan::new(situation, &former, Goal::Recover).expect("a plan");
+
+        let has_newer = |(_, host): &(usize, &Host)| host.intact().is_some_and(|data| prefix(data.cluster).cluster == newer);
+        for (host, _) in self.open_hosts().filter(has_newer) {
+            let is_stopped = plan.step_mut(&Action::Stop).is_some_and(|step| step.hosts.contains(&host.to_string()));
+            assert!(is_stopped, "seed {seed}: both histories continue");
+            assert!(plan.step_mut(&Action::SaveMember).is_some(), "seed {seed}: the keys are not saved");
+        }
+        self.seen.insert("FormerKept".to_owned());
     }
 
     /// `kept` has the writes with which the cluster continues.
@@ -715,6 +748,7 @@ fn named_command_gives_one_healthy_cluster_with_every_readable_write() {
         "Backup",
         "BackupAndArchive",
         "TwoClusters",
+"FormerKept",
         "Unknown",
         "DataLost",
         "QuorumLost",

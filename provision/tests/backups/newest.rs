@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 
 use crate::archive::next_second;
 use crate::disaster::{run, run_restore};
-use crate::host::{CommandOutput, Host, flip_bit};
+use crate::host::{CommandOutput, Host, flip_bit, wait_for};
 use crate::member::{Member, cluster, single_member, start};
 
 const ARCHIVE: &str = "[backup]\narchive = { enabled = true, interval = \"1s\" }\n";
@@ -175,4 +175,27 @@ fn intact_log_of_a_damaged_member_continues_the_backup() {
     assert_eq!(chosen_kind(&recovered), "backup-and-member-log");
     member.restart();
     assert!(member.get("key-0").is_some() && member.get("only in the log").is_some());
+}
+
+#[test]
+fn silent_member_is_named_and_a_sign_of_life_needs_its_name() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut members = cluster(dir.path(), &[]);
+    members[0].put("a", "x");
+    let host = Host::for_member(&members[0], "");
+    for member in &mut members {
+        member.stop(Signal::SIGTERM);
+    }
+    let data = members[0].data.clone();
+    run(&host, "recover", &data, &[])
+        .expect(3)
+        .expect_text("without the data of n2 (connection refused) and n3 (connection refused)");
+
+    members[2].restart();
+    wait_for("a refusal", || {
+        let plan = run(&host, "recover", &data, &["--plan"]);
+        plan.text().contains("n3 may be alive").then_some(())
+    });
+    run(&host, "recover", &data, &[CONFIRM, "--allow=discard:n2"]).expect(8).expect_text("--allow discard:n3");
+    run(&host, "recover", &data, &[CONFIRM, "--allow=discard:n3"]).expect(0);
 }

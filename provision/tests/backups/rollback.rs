@@ -9,6 +9,7 @@ use crate::archive::next_second;
 use crate::disaster::{run, run_restore};
 use crate::host::{CommandOutput, Host, KEEP_ONE};
 use crate::member::{Member, cluster, single_member};
+use crate::member::tool;
 use crate::s3_server::{S3Server, SECRET, credentials};
 
 const CONFIRM: &str = "--confirm=holdfast-cluster";
@@ -59,7 +60,7 @@ fn expect_no_finding(host: &Host, member: &Member) {
 }
 
 /// Gives the consent that the refusal prints. Without a service, the test stops and starts the server.
-fn get_writes_back(host: &Host, member: &mut Member) {
+fn get_writes_back(host: &Host, member: &mut Member) -> CommandOutput {
     let refusal = recover(host, member, &[]).expect(8).text();
     let (_, rest) = refusal.rsplit_once("discard:").expect("a consent");
     let cluster: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
@@ -68,10 +69,19 @@ fn get_writes_back(host: &Host, member: &mut Member) {
     recover(host, member, &[&consent, "--plan"]).expect(4);
 
     member.stop(Signal::SIGTERM);
-    recover(host, member, &[&consent, CONFIRM]).expect(0);
+    let recovered = recover(host, member, &[&consent, CONFIRM]).expect(0);
     member.restart();
     member.wait_until_ready();
     expect_no_finding(host, member);
+    recovered
+}
+
+/// Runs the command that a recovery has printed for the keys that were given up.
+fn copy_given_up_keys(recovered: &CommandOutput, member: &Member) {
+    let text = recovered.lines.iter().find(|line| line["given_up"].is_string()).expect("a file");
+    let (_, arguments) = text["detail"].as_str().and_then(|text| text.split_once(": holdfast ")).expect("a command");
+    let words = arguments.split(' ').map(|word| word.trim_matches('\''));
+    tool(member, &Vec::from_iter(words.chain(["--yes"]))).expect("copied");
 }
 
 fn back_up_and_prune(host: &Host) {
@@ -105,11 +115,33 @@ fn archived_writes_come_back_after_the_cluster_has_passed_them() {
     back_up_and_prune(&other);
     for host in [&host, &other] {
         expect_finding(host, &member, "the log archive has writes up to revision 8");
+        expect_finding(host, &member, "the same up to revision 2,");
+        expect_finding(host, &member, "Only in the stored writes: 6 writes");
+        expect_finding(host, &member, "Only in the serving data: 20 writes");
     }
 
-    get_writes_back(&other, &mut member);
+    let recovered = get_writes_back(&other, &mut member);
     assert!(member.get("lost").is_some() && member.get("key-19").is_none());
     expect_no_finding(&host, &member);
+    copy_given_up_keys(&recovered, &member);
+    assert!(member.get("lost").is_some() && member.get("key-19").is_some());
+}
+
+#[test]
+fn serving_cluster_is_compared_with_the_archive_before_any_archiver_has_run() {
+    let (_dir, member) = single_member(1, 1);
+    let host = Host::for_member(&member, "[backup]\narchive = { enabled = true, interval = \"1s\" }\n");
+    let mut members = [member];
+    host.backup("archive", &["--once"]).expect(0);
+    copy_disks(&mut members);
+    members[0].fill(10, 1);
+    host.backup("archive", &["--once"]).expect(0);
+
+    roll_back(&mut members);
+    let [member] = members;
+    expect_finding(&host, &member, "Only in the stored writes: 10 writes");
+    copy_given_up_keys(&recover(&host, &member, &[KEEP, CONFIRM]), &member);
+    assert!(member.get("key-9").is_some());
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn reading_advice(path: &Path) -> String {
         path.display(),
         "--only-deleted",
         "--prefix",
-        "/"
+        ""
     ];
     format!(
         "saved the keys that are given up. To list those that the cluster lacks, and then copy them, run on this host: {undo}"
