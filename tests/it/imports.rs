@@ -61,7 +61,7 @@ fn provisioner_commands_have_no_import_cycles() {
         acyclic_imports(&format!("provision/src/{feature}/commands"));
     }
     let backup = imports("provision/src/backup/commands");
-    assert!(backup["create"].contains("prune"), "{backup:?}");
+    assert!(backup["archiver"].contains("create"), "{backup:?}");
 }
 
 fn is_production_code(path: &Path) -> bool {

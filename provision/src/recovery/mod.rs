@@ -21,4 +21,5 @@ mod liveness;
 mod model_tests;
 mod pipeline;
 mod plan;
+pub(crate) mod protocol;
 mod request;

@@ -594,7 +594,13 @@ impl World {
     fn check_other_history(&mut self, situation: &Situation, newest: &Decision) {
         let (seed, newer) = (self.seed, newest.newest.source.origin.cluster);
         let choose = |consents| {
-            let request = Request { goal: Goal::Recover, is_plan: false, from_cluster: None, confirmation: None, consents };
+            let request = Request {
+                goal: Goal::Recover,
+                is_plan: false,
+                from_cluster: None,
+                confirmation: None,
+                consents,
+            };
             Fork::find(situation, newest, &request).map(|fork| fork.choice(&request, situation, "c"))
         };
         Plan::new(situation, newest, Goal::Recover).expect("a plan");
@@ -603,19 +609,28 @@ impl World {
         };
         assert!(undecided.is_err(), "seed {seed}: a history was chosen for the operator");
 
-        let choice = choose(vec![Consent::Discard(newer.to_string())]).expect("a fork").expect("a choice");
-        let Ok(Continuation::Members(mut former)) = choice.continuation(situation, newest.clone(), Goal::Recover) else {
+        let choice = choose(vec![Consent::Discard(newer.to_string())])
+            .expect("a fork")
+            .expect("a choice");
+        let Ok(Continuation::Members(mut former)) = choice.continuation(situation, newest.clone(), Goal::Recover)
+        else {
             return;
         };
         assert_ne!(former.newest.source.origin.cluster, newer, "seed {seed}");
         former.choice = Some(choice);
         let mut plan = Plan::new(situation, &former, Goal::Recover).expect("a plan");
 
-        let has_newer = |(_, host): &(usize, &Host)| host.intact().is_some_and(|data| prefix(data.cluster).cluster == newer);
+        let has_newer =
+            |(_, host): &(usize, &Host)| host.intact().is_some_and(|data| prefix(data.cluster).cluster == newer);
         for (host, _) in self.open_hosts().filter(has_newer) {
-            let is_stopped = plan.step_mut(&Action::Stop).is_some_and(|step| step.hosts.contains(&host.to_string()));
+            let is_stopped = plan
+                .step_mut(&Action::Stop)
+                .is_some_and(|step| step.hosts.contains(&host.to_string()));
             assert!(is_stopped, "seed {seed}: both histories continue");
-            assert!(plan.step_mut(&Action::SaveMember).is_some(), "seed {seed}: the keys are not saved");
+            assert!(
+                plan.step_mut(&Action::SaveMember).is_some(),
+                "seed {seed}: the keys are not saved"
+            );
         }
         self.seen.insert("FormerKept".to_owned());
     }
@@ -748,7 +763,7 @@ fn named_command_gives_one_healthy_cluster_with_every_readable_write() {
         "Backup",
         "BackupAndArchive",
         "TwoClusters",
-"FormerKept",
+        "FormerKept",
         "Unknown",
         "DataLost",
         "QuorumLost",

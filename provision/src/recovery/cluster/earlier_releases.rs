@@ -12,8 +12,8 @@ use crate::command::{CommandError, Hint};
 use crate::config::StoragePrefix;
 use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
-use crate::recovery::commands::recover::SurvivorState;
-use crate::recovery::commands::step::RecoveryStep;
+use crate::recovery::protocol::RecoveryStep;
+use crate::recovery::protocol::SurvivorState;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Release {

@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 
 use self::earlier_releases::Release;
 use self::stored::Wanted;
-use super::commands::step::RecoveryStep;
 use super::decision::{Data, Decision, Stored, Way};
 use super::liveness::{ArchiveActivity, Contact};
 use super::pipeline::{self, Target};
 use super::plan::{Action, Plan, Step};
+use super::protocol::RecoveryStep;
 use super::request::{Goal, Request};
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::{Comparison, Reading, Source, Survey, UnreadKind};

@@ -12,9 +12,9 @@ use crate::deploy::remote::{Outcome, Request, Script};
 use crate::deploy::{DeployError, execute, plan};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
-use crate::recovery::commands::step::RecoveryStep;
 use crate::recovery::decision::{Data, Decision, Way};
 use crate::recovery::plan::{Action, Step};
+use crate::recovery::protocol::RecoveryStep;
 
 impl Cluster<'_> {
     pub(super) fn execute_step(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError> {

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::backup::newest::{Comparison, Reading};
@@ -24,6 +23,7 @@ use crate::recovery::host::ThisHost;
 use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::units::Locks;
 use crate::recovery::pipeline;
+use crate::recovery::protocol::SurvivorState;
 use crate::recovery::request::{Goal, Request};
 
 #[derive(Debug, Args)]
@@ -63,16 +63,6 @@ pub(crate) struct RecoverQuorumArguments {
     look: bool,
     #[command(flatten)]
     recover: RecoverArguments,
-}
-
-/// The result of `--look` on a host.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct SurvivorState {
-    term: u64,
-    applied: u64,
-    pub(crate) revision: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    keys: Option<u64>,
 }
 
 pub(crate) fn run(

@@ -1,6 +1,6 @@
 //! `provision recovery-step`: the parts of a recovery that `provision recover --cluster` runs on a host.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde_json::json;
 
 use crate::backup::ahead;
@@ -14,40 +14,7 @@ use crate::output::Output;
 use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::units::{self, Locks};
 use crate::recovery::liveness::Response;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum RecoveryStep {
-    /// Print the survey of the member
-    ReadMember,
-    /// Also compare it with the listings of the backups and of the log archive
-    ReadListings,
-    /// Print the survey of the member, the backups and the log archive
-    ReadAll,
-    /// Print how the other members respond, and fail if the cluster runs without this host
-    Probe,
-    /// Also fail if the state of a member is unknown; release 0.3.0 sends this
-    Check,
-    /// Print whether the log archive grows
-    WatchArchive,
-    /// Stop the member, and record the units that stop with it
-    Stop,
-    /// Continue alone with the newest data
-    Rebuild,
-    /// Continue alone with the data of the member
-    RebuildMember,
-    /// Save the keys of the stopped member
-    SaveMember,
-    /// Verify the stored writes that the member lacks, and print their source
-    ReadAhead,
-    /// Continue alone with those writes
-    RestoreAhead,
-    /// Save their keys
-    SaveAhead,
-    /// Give those writes up
-    DiscardAhead,
-    /// Record that the store was created empty on purpose
-    KeepNewStore,
-}
+use crate::recovery::protocol::RecoveryStep;
 
 #[derive(Debug, Args)]
 pub(crate) struct StepArguments {
@@ -123,24 +90,4 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &StepArguments, output: &
         RecoveryStep::KeepNewStore => ahead::keep_new_store(&spec)?,
     }
     Ok(Exit::Done)
-}
-
-impl RecoveryStep {
-    fn reads_data(self) -> bool {
-        !matches!(
-            self,
-            Self::Probe | Self::Check | Self::WatchArchive | Self::Stop | Self::DiscardAhead | Self::KeepNewStore
-        )
-    }
-
-    /// The command line that runs it.
-    pub(crate) fn words(self, cluster: Option<StoragePrefix>) -> Vec<String> {
-        let name = self
-            .to_possible_value()
-            .expect("no step is skipped")
-            .get_name()
-            .to_owned();
-        let cluster = cluster.map(|cluster| format!("--from-cluster={cluster}"));
-        ["recovery-step".to_owned(), name].into_iter().chain(cluster).collect()
-    }
 }
