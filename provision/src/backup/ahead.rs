@@ -16,7 +16,8 @@ pub(crate) use self::records::Records;
 use super::archive::{ArchiveStore, Segment, SegmentChain};
 use super::catalog::{BackupRepository, Incarnation};
 use super::local_member::OwnUrls;
-use super::newest::{Source, SourceKind};
+use super::newest::terms::{self, Moment, TermWrites};
+use super::newest::{Source, SourceKind, began_after};
 use super::{BackupError, BackupInfo, BackupMeta, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::clock;
@@ -76,9 +77,9 @@ impl fmt::Display for Ahead {
 }
 
 impl Ahead {
-    fn of_backup(meta: &BackupMeta, position: &LogPosition) -> Ahead {
+    fn of_backup(meta: &BackupMeta, serving: StoragePrefix, now: u64) -> Ahead {
         Ahead {
-            serving: position.storage_prefix(),
+            serving,
             origin: meta.storage_prefix(),
             stored: Stored::Backup {
                 name: meta.name.clone(),
@@ -86,22 +87,22 @@ impl Ahead {
             index: meta.log_index.unwrap_or_default().0,
             revision: Some(meta.revision),
             time: meta.unix_seconds(),
-            found_at: position.now.max(meta.unix_seconds()),
+            found_at: now.max(meta.unix_seconds()),
         }
     }
 
     /// `head` ends a chain that the member's log does not continue.
-    pub(super) fn of_archive(storage: &ArchiveStore<'_>, head: Segment, position: &LogPosition) -> Ahead {
+    pub(super) fn of_archive(storage: &ArchiveStore<'_>, head: Segment, serving: StoragePrefix, now: u64) -> Ahead {
         Ahead {
-            serving: position.storage_prefix(),
-            origin: position.storage_prefix(),
+            serving,
+            origin: serving,
             stored: Stored::Archive {
                 last_segment: head.to_string(),
             },
             index: head.last.0,
             revision: storage.revision_at(head),
             time: head.to.0,
-            found_at: position.now.max(head.end().0),
+            found_at: now.max(head.end().0),
         }
     }
 
@@ -188,7 +189,7 @@ pub(super) fn check_backups(
         && records.undecided().is_none()
         && has_other_history(last, member)
     {
-        records.add(Ahead::of_backup(last, &position))?;
+        records.add(Ahead::of_backup(last, position.storage_prefix(), position.now))?;
         adopt_decision(member, records)?;
     }
     Ok(())
@@ -214,10 +215,43 @@ pub(crate) fn check_listings(
     if let Some(head) = stored.chains.last().map(SegmentChain::head)
         && head.last.0 > position.applied_index
     {
-        records.add(Ahead::of_archive(&repository.storage(stored.id)?, head, &position))?;
+        records.add(Ahead::of_archive(
+            &repository.storage(stored.id)?,
+            head,
+            position.storage_prefix(),
+            position.now,
+        ))?;
         adopt_decision(&mut member, records)?;
     }
     Ok(())
+}
+
+/// Like [`check_listings`] for a member that does not serve, from the times of its writes. Stored data that merely
+/// continues the member is no finding, because a recovery takes it without a loss.
+pub(crate) fn check_write_times(
+    repository: &BackupRepository<'_>,
+    origin: StoragePrefix,
+    terms: &[TermWrites],
+    records: &mut Records,
+) -> Result<(), BackupError> {
+    let (stored, storage) = (repository.incarnation(origin)?, repository.storage(origin)?);
+    let now = clock::unix_seconds();
+    let backups = stored
+        .bases
+        .iter()
+        .map(|base| (Ahead::of_backup(&base.meta, origin, now), base.meta.usable_from()));
+    let heads = stored.chains.iter().map(SegmentChain::head);
+    let archives = heads.map(|head| (Ahead::of_archive(&storage, head, origin, now), head.end()));
+
+    let is_other_history = |(ahead, end): &(Ahead, UnixTime)| {
+        let is_rewritten = |revision| terms::has_rewritten(terms, Moment { revision, time: end.0 });
+        ahead.revision.is_some_and(is_rewritten) && !records.is_decided(ahead.time)
+    };
+    let furthest = backups
+        .chain(archives)
+        .filter(is_other_history)
+        .max_by_key(|(ahead, _)| ahead.reach());
+    furthest.map_or(Ok(()), |(ahead, _)| records.add(ahead))
 }
 
 /// Compares this host's backups with a store that `bootstrap` may have just created, before clients raise its revision.
@@ -275,7 +309,7 @@ fn compare_revisions(
     let position = member.position()?;
 
     let added = match backup_ahead(spec, backups, records, &position) {
-        Some(meta) => records.add(Ahead::of_backup(meta, &position)),
+        Some(meta) => records.add(Ahead::of_backup(meta, position.storage_prefix(), position.now)),
         None => Ok(()),
     };
     adopt_decision(member, records).and(added)?;
@@ -305,6 +339,7 @@ fn backup_ahead<'b>(
     backups
         .iter()
         .filter(|meta| !meta.is_empty() && meta.cluster_name.as_deref() == Some(spec.token.as_str()))
+        .filter(|meta| !began_after(meta.storage_prefix(), position.storage_prefix()))
         .max_by_key(|meta| meta.unix_seconds())
         .filter(is_ahead)
 }

@@ -61,7 +61,7 @@ pub(crate) fn keep(context: &mut Context<'_>) -> Result<(), DeployError> {
             let keys = keys.join(", ");
             (
                 name.as_str(),
-                format!("the file differs in {keys}, which only this applies: {deploy}"),
+                format!("the file differs in {keys}. To apply that: {deploy}"),
             )
         });
     context.show_once(StepStatus::Ok, "setting", lines);

@@ -150,10 +150,24 @@ impl Fork {
         let (comparison, cluster) = (&newest.comparison, newest.newest.source.origin.cluster);
         let may_have_history =
             |member: &Member| member.condition != Condition::Empty && member.cluster.is_none_or(|own| own == cluster);
-        let (diverged, others): (Vec<_>, Vec<_>) = situation
-            .select(may_have_history)
+        let members = situation.select(may_have_history);
+
+        // A server notices the conflict only when it meets a leader. Until then, the times of the writes show it.
+        let terms_of = |member: &Member| {
+            comparison
+                .survey_of(&member.name)
+                .map_or(&[][..], |survey| &survey.terms)
+        };
+        let reference = *members.iter().max_by_key(|member| {
+            (
+                member.is_serving(),
+                !has_diverged(member),
+                terms_of(member).last().map(|term| term.last.time),
+            )
+        })?;
+        let (diverged, others): (Vec<_>, Vec<_>) = members
             .into_iter()
-            .partition(|member| has_diverged(member));
+            .partition(|member| has_diverged(member) || terms::conflict(terms_of(member), terms_of(reference)));
         if diverged.is_empty() || others.is_empty() {
             return None;
         }
@@ -255,7 +269,7 @@ impl Fork {
         let keep = |kept: &Side, given_up: &Side| {
             let mut purpose = format!("to keep {}, and give up {}", kept.name, given_up.name);
             if self.cause == Cause::TwoClusters && situation.file.is_none() {
-                purpose += ", run there";
+                purpose += ", run on each host that is given up";
             }
             let missing = given_up.discard.iter().filter(|source| !request.discards(source));
             let mut command = rerun::with(missing.flat_map(|source| Consent::Discard(source.clone()).flag()));
@@ -272,7 +286,7 @@ impl Fork {
             shell_command!["provision", "recover", "--cluster", "FILE"],
         );
         CommandError::refused(format!(
-            "there are two histories, because {self}\nOnly one can continue. The keys of the other are saved in a file."
+            "there are two histories, because {self}\nOnly one can continue. The other is not deleted, so that you can copy keys from it."
         ))
         .with_hints([keep(first, second), keep(second, first)])
         .with_hints(is_partial.then_some(compare))
@@ -288,11 +302,13 @@ impl fmt::Display for Fork {
             Cause::StartedEmpty => "the cluster has started empty.",
         })?;
         if let Some(Moment { revision, time }) = self.common {
-            write!(
-                formatter,
-                "\nThey are the same up to revision {revision}, and differ from {} on.",
-                format_utc(time)
-            )?;
+            let time = format_utc(time);
+            write!(formatter, "\nThey are the same up to revision {revision}, ")?;
+            if self.cause == Cause::TwoClusters {
+                write!(formatter, "from which the later one was made at {time}.")?;
+            } else {
+                write!(formatter, "and differ from {time} on.")?;
+            }
         }
         self.sides.iter().try_for_each(|side| write!(formatter, "\n  {side}"))
     }
@@ -371,6 +387,11 @@ impl fmt::Display for Side {
 }
 
 impl Choice {
+    /// Whether a cluster is kept against one that was made from it, and whose backups would count as the newer ones.
+    pub(super) fn keeps_former_cluster(&self) -> bool {
+        self.cause == Cause::TwoClusters && self.kept.revision() < self.given_up.revision()
+    }
+
     /// Decides again, as if only the kept history existed.
     pub(super) fn continuation(
         &self,

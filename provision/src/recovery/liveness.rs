@@ -73,6 +73,18 @@ impl Liveness {
             .unread
             .extend(unread.map(|(host, unread)| (host.to_owned(), unread.why.clone())));
 
+        // The cluster's file may no longer list a voter.
+        let voters = decision
+            .comparison
+            .survey_of(&decision.newest.host)
+            .map_or(&[][..], |survey| &survey.voters);
+        let unlisted = voters
+            .iter()
+            .filter(|name| situation.file.is_some() && situation.member(name).is_none());
+        liveness
+            .unread
+            .extend(unlisted.map(|name| (name.clone(), "the file does not list it".to_owned())));
+
         // 1. The peer ports. The plan stops the members of the observed hosts.
         let host = &decision.newest.host;
         let serving = situation.observed().filter(|(member, _)| member.is_serving());
@@ -106,6 +118,7 @@ impl Liveness {
         if let Some(origin) = replaced_log(decision, request.goal)
             && !suspects.is_empty()
             && stopping.is_empty()
+            && !has_read_majority(situation, decision, voters, origin)
         {
             liveness.archive = target.watch_archive(host, origin)?;
             let earlier_end = earlier.and_then(|earlier| earlier.archive.end);
@@ -158,6 +171,15 @@ impl Liveness {
     }
 }
 
+/// Whether so many voters of the log `origin` were read that the others cannot have a quorum.
+fn has_read_majority(situation: &Situation, decision: &Decision, voters: &[String], origin: StoragePrefix) -> bool {
+    let read = decision.comparison.sources().filter(|(host, source)| {
+        let is_voter = voters.iter().any(|name| name == host) && is_observed(situation, host);
+        is_voter && source.kind == SourceKind::Member && source.origin == origin
+    });
+    voters.len() > 1 && 2 * read.count() > voters.len()
+}
+
 fn is_observed(situation: &Situation, name: &str) -> bool {
     situation.observed().any(|(member, _)| member.name == name)
 }
@@ -192,7 +214,7 @@ fn refusal(cause: &str, names: &[String]) -> CommandError {
         shell_command!["provision", "status"],
     ))
     .hint(Hint::run(
-        "if you have stopped them, and give up their data",
+        "if you have stopped the other members, and give up their data",
         rerun::with(flags),
     ))
 }

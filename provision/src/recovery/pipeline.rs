@@ -12,7 +12,7 @@ use crate::backup::newest::{Comparison, Found, Reading, Source};
 use crate::command::CommandError;
 use crate::command::guard::{self, Consent};
 use crate::config::StoragePrefix;
-use crate::diagnosis::Situation;
+use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
 use crate::output::Output;
 
@@ -71,7 +71,15 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
             return end_with_plan(&setup, json!({ "partial": true }), &request, output);
         }
         setup.show_notes(request.goal, output);
+        let needs_answer = guard::require_flags(&setup.losses, &request.consents).is_err();
         guard::require_consent(&setup.losses, &mut request.consents, target.cluster_name(), output)?;
+
+        // A reinstalled single host has no data and no other members, so a second question would add nothing.
+        if needs_answer && matches!(&situation.members[..], [only] if only.condition == Condition::Empty) {
+            request
+                .confirmation
+                .get_or_insert_with(|| target.cluster_name().to_owned());
+        }
         target.set_up()?;
         (situation, reading) = observe(target, &request)?;
     }
@@ -124,7 +132,7 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
         target.execute(step, &decision)?;
     }
     let exit = target.finish(&plan)?;
-    if decision.choice.is_some() && decision.way != Way::Rebuild {
+    if decision.choice.is_some() && plan.needs_confirmation && decision.way != Way::Rebuild {
         output.line("Clients may have seen revisions of the other history, so restart those that watch.");
     }
     Ok(exit)

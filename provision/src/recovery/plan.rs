@@ -7,10 +7,12 @@ use super::fork::Side;
 use super::request::Goal;
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::Source;
-use crate::command::guard::Loss;
+use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, ErrorKind};
 use crate::diagnosis::{Condition, Member, Situation};
 use crate::output::{Output, StepStatus};
+
+const SAVE_KEYS: &str = "save the keys of the history that is given up, in the backup directory";
 
 #[derive(Debug, Default)]
 pub(super) struct Plan {
@@ -73,7 +75,7 @@ impl Plan {
         };
         let (source, is_rebuild) = (&decision.newest, decision.way == Way::Rebuild);
         let given_up = decision.choice.as_ref().map(|choice| &choice.given_up);
-        let discards_ahead = given_up.is_some_and(|side| side.stored.is_some());
+        let discards_ahead = given_up.is_some_and(|side| side.stored.is_some()) || overrules_later_cluster(decision);
         let mut plan = Plan {
             losses: decision.losses.clone(),
             needs_confirmation: decision.replaces_data() || discards_ahead,
@@ -87,6 +89,12 @@ impl Plan {
         plan.push(Action::Stop, stopped, "stop the member");
         if let Some(side) = given_up {
             plan.save_keys(side, situation);
+        } else {
+            plan.push(
+                Action::SaveMember,
+                observed(&|member| loses_own_writes(member, decision)),
+                SAVE_KEYS,
+            );
         }
 
         if is_rebuild {
@@ -120,7 +128,9 @@ impl Plan {
                 .comparison
                 .survey_of(&member.name)
                 .is_some_and(|survey| survey.ahead.is_some());
-            given_up.is_some_and(|side| has_finding || side.hosts.contains(&member.name))
+            given_up.is_some_and(|side| {
+                has_finding || side.hosts.contains(&member.name) || (side.hosts.is_empty() && side.stored.is_none())
+            })
         };
         let hosts = if is_rebuild {
             vec![source.host.clone()]
@@ -140,9 +150,8 @@ impl Plan {
     }
 
     fn save_keys(&mut self, side: &Side, situation: &Situation) {
-        const TEXT: &str = "save the keys of the history that is given up, in the backup directory";
         if let Some((host, ahead)) = side.stored_lead() {
-            return self.push(Action::SaveAhead(ahead.clone()), vec![host.clone()], TEXT);
+            return self.push(Action::SaveAhead(ahead.clone()), vec![host.clone()], SAVE_KEYS);
         }
 
         let is_reachable =
@@ -151,7 +160,7 @@ impl Plan {
         self.push(
             Action::SaveMember,
             best_first.filter(is_reachable).take(1).cloned().collect(),
-            TEXT,
+            SAVE_KEYS,
         );
     }
 
@@ -223,6 +232,25 @@ impl Plan {
             output.log(StepStatus::Warning, goal.phase(), text, json!({}));
         }
     }
+}
+
+/// Whether this run ends a later cluster. The record of that would also settle a rollback, which needs its own choice.
+fn overrules_later_cluster(decision: &Decision) -> bool {
+    let mut findings = decision.comparison.surveys.iter().flat_map(|(_, survey)| &survey.ahead);
+    let has_rollback = findings.any(|ahead| ahead.serving.cluster == decision.newest.source.origin.cluster);
+    decision.choice.as_ref().is_some_and(|choice| {
+        let is_within_reach = choice.given_up.hosts.is_empty() || decision.replaces_data();
+        choice.keeps_former_cluster() && is_within_reach && !has_rollback
+    })
+}
+
+fn loses_own_writes(member: &Member, decision: &Decision) -> bool {
+    let consent = member.cluster.map(|cluster| Consent::Discard(cluster.to_string()));
+    decision.given_up.contains(&member.name)
+        && decision
+            .losses
+            .iter()
+            .any(|loss| Some(&loss.consent) == consent.as_ref())
 }
 
 fn assemble(situation: &Situation, decision: &Decision) -> Result<Step, CommandError> {

@@ -47,6 +47,19 @@ impl RecoveryStep {
         )
     }
 
+    /// What a host does while it runs the command line `words`.
+    pub(super) fn progress_text(words: &[String]) -> &'static str {
+        match words.get(1).and_then(|name| Self::from_str(name, false).ok()) {
+            Some(Self::Probe | Self::Check) => "probing the other members",
+            Some(Self::WatchArchive) => "waiting to see whether the log archive still grows",
+            Some(Self::SaveMember | Self::SaveAhead) => "saving the keys that are given up",
+            Some(Self::Rebuild | Self::RebuildMember | Self::RestoreAhead) => "starting a cluster of one",
+            Some(Self::DiscardAhead | Self::KeepNewStore) => "recording the decision",
+            Some(Self::Stop) => "stopping the member",
+            Some(Self::ReadMember | Self::ReadListings | Self::ReadAll | Self::ReadAhead) | None => "reading the data",
+        }
+    }
+
     /// The command line that runs it.
     pub(crate) fn words(self, cluster: Option<StoragePrefix>) -> Vec<String> {
         let name = self

@@ -3,8 +3,8 @@
 //! "Which backup is restored" in `docs/concepts/incarnations.md` has these rules for operators.
 
 use super::{Incarnation, Lineage};
-use crate::backup::BackupMeta;
 use crate::backup::revision::BUMP_MIN;
+use crate::backup::{BackupMeta, UnixTime};
 
 impl Incarnation {
     /// The cluster's name; backups from before release 0.1.0 have none.
@@ -46,6 +46,17 @@ impl Incarnation {
         self.predecessors().any(|id| id == earlier.id)
     }
 
+    /// Whether the operator has ended this incarnation in favour of an earlier one that still ran. Only its ID then
+    /// restores it.
+    pub(crate) fn is_overruled(&self, all: &[Incarnation]) -> bool {
+        let overrules = |meta: &BackupMeta| {
+            let kept_at = meta.kept_at.map(|time| UnixTime(time).min(meta.started()));
+            !meta.lacks_quorum() && kept_at.is_some_and(|time| self.start() < time && self.has_ended_by(time))
+        };
+        all.iter()
+            .any(|kept| kept.start() < self.start() && self.follows(kept) && kept.metas().any(overrules))
+    }
+
     /// Whether both are one cluster, of which etcd members have made backups: they know no incarnation.
     fn shares_log_with(&self, other: &Incarnation) -> bool {
         self.id.cluster == other.id.cluster && self.id.incarnation.is_some() != other.id.incarnation.is_some()
@@ -63,7 +74,10 @@ impl Incarnation {
 
 /// The incarnations that an operator can mean by the cluster `name`.
 pub(crate) fn candidates<'a>(all: &'a [Incarnation], name: &str) -> Vec<&'a Incarnation> {
-    let named = || all.iter().filter(|incarnation| incarnation.may_be_named(name));
+    let named = || {
+        all.iter()
+            .filter(|incarnation| incarnation.may_be_named(name) && !incarnation.is_overruled(all))
+    };
     named()
         .filter(|old| old.may_have_keys() && !named().any(|new| new.replaces(old)))
         .collect()
@@ -73,7 +87,10 @@ pub(crate) fn candidates<'a>(all: &'a [Incarnation], name: &str) -> Vec<&'a Inca
 pub(crate) fn successor<'a>(all: &'a [Incarnation], name: &str, earlier: &Incarnation) -> Option<&'a Incarnation> {
     let mut last = None;
     // `all` has the oldest first.
-    for incarnation in all.iter().filter(|incarnation| incarnation.may_be_named(name)) {
+    for incarnation in all
+        .iter()
+        .filter(|incarnation| incarnation.may_be_named(name) && !incarnation.is_overruled(all))
+    {
         if incarnation.replaces(last.unwrap_or(earlier)) {
             last = Some(incarnation);
         }

@@ -210,6 +210,8 @@ impl Lineage {
         started_at: Option<UnixTime>,
     ) -> Lineage {
         let is_current = |incarnation: &Incarnation| Some(incarnation.id) == current;
+        let all = incarnations.clone();
+        incarnations.retain(|incarnation| is_current(incarnation) || !incarnation.is_overruled(&all));
         incarnations.sort_by_key(|incarnation| (is_current(incarnation), incarnation.start()));
 
         // Each incarnation ends where the next one starts.

@@ -195,3 +195,19 @@ fn clock_that_jumps_ahead_expires_no_segment() {
         UnixTime(1500)
     );
 }
+
+#[test]
+fn cluster_that_was_given_up_does_not_replace_the_kept_one() {
+    let later = incarnation(1000, vec![base(BUMP_MIN + 5, 1005, &[id(800)])], &[]);
+    for (kept_at, expected) in [(None, 1000), (Some(950), 1000), (Some(1020), 800)] {
+        let mut last = base(20, 1030, &[]);
+        last.meta.kept_at = kept_at;
+        let all = [incarnation(800, vec![base(10, 900, &[]), last], &[]), later.clone()];
+
+        let found: Vec<_> = candidates(&all, "c").iter().map(|candidate| candidate.id).collect();
+        assert_eq!(found, [id(expected)], "{kept_at:?}");
+        assert_eq!(successor(&all, "c", &all[0]).is_some(), expected == 1000);
+        let lineage = Lineage::new(all.to_vec(), None, None);
+        assert_eq!(lineage.incarnations.last().map(|last| last.id), Some(id(expected)));
+    }
+}

@@ -212,8 +212,12 @@ impl Comparison {
             let lacks = chosen.source.lead_over(source);
             output.event(json!({ "host": host, "source": source, "chosen": is_chosen, "would_lose": lacks }));
 
-            let is_lower_bound = !source.is_verified && source.kind == SourceKind::BackupAndArchive;
-            let revision = format!("{}{}", source.position.revision, if is_lower_bound { "+" } else { "" });
+            // A listing of the archive has only indexes.
+            let revision = if !source.is_verified && source.kind == SourceKind::BackupAndArchive {
+                "-".to_owned()
+            } else {
+                source.position.revision.to_string()
+            };
             let verdict = match lacks {
                 _ if is_chosen => "is chosen".to_owned(),
                 _ if !is_same_log(source.origin, chosen.source.origin) => {

@@ -14,4 +14,6 @@ pub(crate) mod terms;
 
 pub(crate) use comparison::{Comparison, Found};
 pub(crate) use snapshot::SelectedSnapshot;
-pub(crate) use source::{Ancestor, Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind, writes};
+pub(crate) use source::{
+    Ancestor, Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind, began_after, writes,
+};

@@ -122,7 +122,7 @@ impl<'a> HostReader<'a> {
         // A later incarnation may have replaced these, although its backups do not prove it.
         let is_later = |other: &&Incarnation| searched.iter().all(|own| began_after(other.id, own.id));
         for other in all.iter().filter(is_later) {
-            if self.selection.is_named() || !other.may_be_named(self.recovery.name) {
+            if self.selection.is_named() || !other.may_be_named(self.recovery.name) || other.is_overruled(&all) {
                 continue;
             }
             if other.bases.is_empty() {

@@ -23,6 +23,7 @@ pub(crate) struct TermWrites {
     clock: u64,
     /// The Unix time of the first entry.
     pub(crate) from: u64,
+    revision_before: u64,
     pub(crate) last: Moment,
 }
 
@@ -34,7 +35,7 @@ pub(crate) struct Moment {
 }
 
 /// The files are optional, so whatever cannot be read is left out.
-pub(super) fn read(data_dir: &Path) -> Vec<TermWrites> {
+pub(crate) fn read(data_dir: &Path) -> Vec<TermWrites> {
     let mut terms: Vec<TermWrites> = Vec::new();
     for file in FILES.iter().flat_map(|name| File::open(data_dir.join(name))) {
         let (mut reader, mut bytes) = (BufReader::new(file), [0; RECORD_BYTES]);
@@ -50,7 +51,7 @@ pub(super) fn read(data_dir: &Path) -> Vec<TermWrites> {
 
 fn parse(bytes: &[u8; RECORD_BYTES]) -> Option<TermWrites> {
     let numbers: [u64; 6] = std::array::from_fn(|position| u64::from_le_bytes(bytes.as_chunks().0[position]));
-    let [time, clock, _index, _revision_before, revision, checksum] = numbers;
+    let [time, clock, _index, revision_before, revision, checksum] = numbers;
     let is_intact = checksum == u64::from(crc32c::crc32c(&bytes[..RECORD_BYTES - size_of::<u64>()]));
 
     // Each member dates the entries of an etcd leader with its own clock.
@@ -58,6 +59,7 @@ fn parse(bytes: &[u8; RECORD_BYTES]) -> Option<TermWrites> {
     (is_intact && has_leader_time).then_some(TermWrites {
         clock,
         from: time,
+        revision_before,
         last: Moment { revision, time },
     })
 }
@@ -81,6 +83,22 @@ pub(crate) fn last_before(terms: &[TermWrites], end: u64) -> Option<Moment> {
     (last.time <= end).then_some(last)
 }
 
+/// Whether two members of one log have written a revision at different times, which one history cannot do.
+pub(crate) fn conflict(first: &[TermWrites], second: &[TermWrites]) -> bool {
+    let contradicts = |own: &TermWrites, its: &TermWrites| {
+        let shares_revision = own.revision_before.max(its.revision_before) < own.last.revision.min(its.last.revision);
+        shares_revision && (own.last.time < its.from || its.last.time < own.from)
+    };
+    first.iter().any(|own| second.iter().any(|its| contradicts(own, its)))
+}
+
+/// Whether a member has written a revision only after `stored` already had it.
+pub(crate) fn has_rewritten(terms: &[TermWrites], stored: Moment) -> bool {
+    // The search ends at an earlier time, so a former leader whose clock was ahead does not count.
+    let mut later = terms.iter().rev().take_while(|term| term.from > stored.time);
+    later.any(|term| term.revision_before < term.last.revision.min(stored.revision))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,8 +107,32 @@ mod tests {
         TermWrites {
             clock,
             from,
+            revision_before: 1,
             last: Moment { revision, time },
         }
+    }
+
+    fn after(revision_before: u64, term: TermWrites) -> TermWrites {
+        TermWrites {
+            revision_before,
+            ..term
+        }
+    }
+
+    #[test]
+    fn only_a_revision_that_was_written_twice_is_a_conflict() {
+        let original = [term(2, 10, 30, 50), after(50, term(3, 31, 40, 70))];
+        let lagging = [term(2, 10, 20, 36)];
+        let restarted = [lagging[0], after(36, term(3, 50, 50, 36))];
+        let after_snapshot = [lagging[0], after(70, term(4, 50, 60, 90))];
+        let rolled_back = [lagging[0], after(36, term(3, 50, 60, 38))];
+
+        let backup = Moment { revision: 70, time: 41 };
+        for same in [&original[..], &lagging, &restarted, &after_snapshot] {
+            assert!(!conflict(&original, same) && !has_rewritten(same, backup), "{same:?}");
+        }
+        assert!(conflict(&original, &rolled_back) && conflict(&rolled_back, &original));
+        assert!(has_rewritten(&rolled_back, backup));
     }
 
     #[test]

@@ -106,7 +106,11 @@ impl<'a> Request<'a> {
     pub(super) fn applies_config(self) -> bool {
         matches!(
             self,
-            Request::Bootstrap { .. } | Request::Apply { .. } | Request::Join { .. } | Request::Replace { .. }
+            Request::Bootstrap { .. }
+                | Request::Apply { .. }
+                | Request::Join { .. }
+                | Request::Replace { .. }
+                | Request::RemoveLost(_)
         )
     }
 

@@ -342,9 +342,14 @@ impl Target for Cluster<'_> {
         // `deploy --restore` and `--overwrite-drift` also apply the file.
         confirm::show_settings(context, hosts);
 
+        let can_save = |step: &Step| Release::of(self.host(&step.hosts[0])).has(RecoveryStep::SaveMember);
+        if plan.step_mut(&Action::SaveMember).is_some_and(|step| !can_save(step)) {
+            let note = "a host of an earlier release saves no snapshot, so the keys that are given up stay only in the data that is moved aside";
+            plan.notes.push(note.to_owned());
+        }
         plan.steps.retain(|step| match step.action {
             Action::BackUp => step.hosts.iter().any(|name| self.host(name).spec().backup.enabled),
-            Action::SaveMember => Release::of(self.host(&step.hosts[0])).has(RecoveryStep::SaveMember),
+            Action::SaveMember => can_save(step),
             _ => true,
         });
 

@@ -1,5 +1,7 @@
 //! Executes the steps of a plan with requests to the hosts.
 
+use std::time::Duration;
+
 use super::earlier_releases::Release;
 use super::{Cluster, Task};
 use crate::client::parallel_map;
@@ -36,9 +38,13 @@ impl Cluster<'_> {
             Action::Assemble => self.assemble(decision)?,
             Action::DiscardAhead => self.run_where_known(&hosts, RecoveryStep::DiscardAhead, None)?,
             Action::BackUp => {
-                hosts
-                    .iter()
-                    .try_for_each(|host| execute::back_up(context, host, "a backup"))?;
+                for (position, host) in hosts.iter().enumerate() {
+                    // In the bucket, only the second tells two backups of one revision apart.
+                    if position > 0 {
+                        std::thread::sleep(Duration::from_secs(1));
+                    }
+                    execute::back_up(context, host, "a backup")?;
+                }
                 self.run.has_backup = true;
             }
         }
@@ -48,7 +54,7 @@ impl Cluster<'_> {
     pub(super) fn send(&self, host: &Host, words: &[String]) -> Result<Outcome, DeployError> {
         let table = self.context.output.progress_table(self.request.goal.phase());
         let row = table.row(host.name());
-        row.show(&Request::Forwarded(words).to_string());
+        row.show(RecoveryStep::progress_text(words));
         self.send_quietly(host, words)
     }
 

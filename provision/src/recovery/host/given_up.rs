@@ -50,7 +50,7 @@ impl Rebuild<'_> {
         self.output.log(
             StepStatus::Changed,
             PHASE,
-            &reading_advice(&path),
+            &reading_advice(&path, &self.own.name),
             json!({ "given_up": path }),
         );
         Ok(())
@@ -85,7 +85,7 @@ impl Rebuild<'_> {
     }
 }
 
-fn reading_advice(path: &Path) -> String {
+fn reading_advice(path: &Path, host: &str) -> String {
     let undo = shell_command![
         "holdfast",
         "undo",
@@ -96,6 +96,6 @@ fn reading_advice(path: &Path) -> String {
         ""
     ];
     format!(
-        "saved the keys that are given up. To list those that the cluster lacks, and then copy them, run on this host: {undo}"
+        "saved the keys that are given up. To list those that the cluster lacks, and then copy them, run on {host}: {undo}"
     )
 }

@@ -4,7 +4,7 @@ use super::rebuild::Rebuild;
 use crate::backup::RemoteBackups;
 use crate::backup::ahead::{self, Ahead, Records};
 use crate::backup::newest::reader::HostReader;
-use crate::backup::newest::{Reading, SelectedSnapshot, Source, Survey, search};
+use crate::backup::newest::{Reading, SelectedSnapshot, Source, Survey, search, terms};
 use crate::backup::point_in_time::{BackupSelection, Recovery};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
@@ -88,6 +88,12 @@ impl Rebuild<'_> {
         let _ = records.fetch(recovery.repository.settings);
         if recovery.host.running.is_some() {
             let _ = ahead::check_listings(self.spec, &recovery.repository, &mut records);
+        }
+        if let Some(origin) = stored.filter(|stored| recovery.host.is_member_of(*stored))
+            && self.member.status().is_none_or(|status| status.leader_id.is_none())
+        {
+            let terms = terms::read(self.member.data_dir());
+            let _ = ahead::check_write_times(&recovery.repository, origin, &terms, &mut records);
         }
         records.undecided().cloned()
     }

@@ -126,7 +126,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         }
 
         let mut records = self.archiver.records(&position);
-        records.add(Ahead::of_archive(self.storage, head, &position))?;
+        records.add(Ahead::of_archive(
+            self.storage,
+            head,
+            position.storage_prefix(),
+            position.now,
+        ))?;
         records.share(&self.archiver.configuration.spec.backup)?;
         if let Some(ahead) = records.undecided() {
             self.archiver.warn(&format!("{ahead}. Next: provision recover"));
