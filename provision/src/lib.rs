@@ -3,6 +3,7 @@
 //! Each directory is one feature, with its logic and its commands. ARCHITECTURE.md lists them in the order of their
 //! dependencies.
 
+mod adoption;
 mod backup;
 mod checks;
 mod cli;
@@ -12,8 +13,10 @@ mod command;
 mod config;
 mod deploy;
 mod diagnosis;
+mod existing_etcd;
 mod host;
 mod image;
+mod membership;
 mod pki;
 mod recovery;
 mod setup;

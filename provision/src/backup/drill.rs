@@ -15,7 +15,8 @@ use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
 use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::config::ByteSize;
-use crate::host::maintenance::runs::{read_history, write_history};
+use crate::host::maintenance::runs::write_history;
+use crate::host::state_file;
 use crate::host::{CheckSummary, HostError, RestoreOptions, ServerTool, chown_like, file_error};
 
 /// The name and cluster token of the test member, which never contacts other members.
@@ -72,7 +73,7 @@ pub(crate) struct LastDrill {
 
 /// Reads the result of the last drill; `None` if no drill has run yet.
 pub(crate) fn last_drill(path: &Path) -> Result<Option<LastDrill>, HostError> {
-    read_history(path)
+    state_file::read(path)
 }
 
 /// Records a drill.

@@ -17,6 +17,7 @@ use super::evaluate::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::finding::{Finding, Verdict};
 use super::measure::Measurements;
 use crate::config::{CheckId, Spec};
+use crate::host::state_file;
 use crate::host::{HostError, Ownership, file_error, remove_if_present, replace_file};
 use crate::paths;
 
@@ -136,13 +137,7 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
 /// When the record of the fixes cannot be read.
 pub(crate) fn recorded_fixes(root: &Path) -> Result<Vec<Fix>, HostError> {
     let path = under_root(root, paths::FIXES_STATE);
-    match std::fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map_err(std::io::Error::from)
-            .map_err(file_error("read", path.display())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(file_error("read", path.display())(error)),
-    }
+    Ok(state_file::read(&path)?.unwrap_or_default())
 }
 
 /// Applies the fixes in three steps: records the previous values, writes the file that sets the new values at every

@@ -6,6 +6,7 @@ use std::path::Path;
 use provision_base::subprocess::Subprocess;
 
 use crate::config::ByteSize;
+use crate::host::systemd;
 
 /// The machine's resources and settings; `None` if `/proc` or `/sys` does not report them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -159,7 +160,7 @@ fn systemd() -> Option<u32> {
     if !Path::new("/run/systemd/system").is_dir() {
         return None;
     }
-    let result = Subprocess::new("systemctl").arg("--version").run().ok()?;
+    let result = systemd::control().arg("--version").run().ok()?;
     systemd_version(&result.stdout_text())
 }
 

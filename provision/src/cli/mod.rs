@@ -20,6 +20,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::rules::Invocation;
 use self::table::OnCluster;
+use crate::adoption;
 use crate::backup::commands as backup;
 use crate::checks::command as check;
 use crate::cluster::commands::{defrag, lock, restart, update_os, upgrade};
@@ -33,11 +34,12 @@ use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
 use crate::image::commands::{grow_data, image, package, seeds};
 use crate::image::first_boot;
+use crate::membership::commands::{join, remove, repair};
 use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
 use crate::recovery::commands::{recover, restore, step};
-use crate::setup::commands::{adopt, apply, bootstrap, join, plan, reload, remove, render, repair};
+use crate::setup::commands::{apply, bootstrap, plan, reload, render};
 use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
 
 /// Appended to the help.
@@ -94,7 +96,7 @@ enum Command {
     /// Remove a healthy member, provided the cluster keeps its quorum
     Remove(remove::RemoveArguments),
     /// Take over an etcd that runs on this host, with its data and settings
-    Adopt(adopt::AdoptArguments),
+    Adopt(adoption::AdoptArguments),
     /// List the members of the cluster
     Members(WithCluster<members::MembersArguments>),
     /// Write for each host of a cluster file the seed with which an image forms the cluster at its first boot
@@ -248,7 +250,7 @@ fn execute(
         Command::Replace(arguments) => join::run_replace(global, arguments, output),
         Command::Repair => repair::run(global, output),
         Command::Remove(arguments) => remove::run(global, arguments, output),
-        Command::Adopt(arguments) => adopt::run(global, arguments, output),
+        Command::Adopt(arguments) => adoption::run(global, arguments, output),
         Command::Members(arguments) => members::run(global, &arguments.local, output),
         Command::Seeds(arguments) => seeds::run(arguments, output),
         Command::FirstBoot(arguments) => first_boot::run(global, arguments, output),

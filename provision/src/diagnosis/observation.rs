@@ -16,9 +16,9 @@ use crate::command::Hint;
 use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::host::maintenance::LastDefrag;
 use crate::host::systemd::UnitReport;
+use crate::membership::repair::LastRepair;
 use crate::paths::SERVER_UNIT;
-use crate::setup::repair::LastRepair;
-use crate::setup::unit_overrides::Override;
+use crate::setup::observe::unit_overrides::Override;
 
 /// A part of the report, or what is wrong with it. That text travels to other machines, and needs no kind and no hints,
 /// because the rules choose the exit code and the remedy.

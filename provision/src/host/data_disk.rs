@@ -172,7 +172,7 @@ pub(super) fn mount(spec: &Spec, disk: &DataDisk) -> Result<(), CommandError> {
     let unit = Path::new(paths::UNIT_DIR).join(&name);
     replace_file(&unit, text.as_bytes(), Ownership::current_user(0o644))?;
     systemd::reload()?;
-    Subprocess::new("systemctl").args(["start", &name]).run()?;
+    systemd::control().args(["start", &name]).run()?;
     Ok(())
 }
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
+use crate::host::systemd;
 use crate::host::systemd::{property, unit_property};
 use crate::host::{HostError, file_error, parent_dir, remove_if_present};
 use crate::output::print_stderr;
@@ -39,7 +39,7 @@ impl UnitGraph {
         let mut names = BTreeSet::new();
         for list in ["list-units", "list-unit-files"] {
             let arguments = [list, "--all", "--plain", "--full", "--no-legend", UNIT_TYPES];
-            let listed = Subprocess::new("systemctl").args(arguments).run()?.stdout_text();
+            let listed = systemd::control().args(arguments).run()?.stdout_text();
             let first_words = listed.lines().filter_map(|line| line.split_whitespace().next());
             names.extend(first_words.map(|name| name.replace("@.", ANY_INSTANCE)));
         }
@@ -47,7 +47,7 @@ impl UnitGraph {
             "--property=Id,ActiveState,SubState,Type,RefuseManualStart,After,{}",
             REQUIREMENTS.join(",")
         );
-        let shown = Subprocess::new("systemctl").args(["show", &keys, "--"]).args(names);
+        let shown = systemd::control().args(["show", &keys, "--"]).args(names);
         Ok(UnitGraph(shown.run()?.stdout_text()))
     }
 
@@ -149,7 +149,7 @@ impl Dependents {
             .chain(std::iter::once_with(|| self.stopped()).flatten())
         {
             for verb in ["reset-failed", "start"] {
-                let _ = Subprocess::new("systemctl").args([verb, "--", name]).run();
+                let _ = systemd::control().args([verb, "--", name]).run();
             }
         }
         stopped
@@ -167,7 +167,7 @@ impl std::fmt::Display for Dependents {
 pub(super) fn record_before_stop() -> Result<(), HostError> {
     // Reading all units takes a second, and most hosts have no such unit.
     let properties = "--property=RequiredBy,RequisiteOf,BoundBy,ConsistsOf";
-    let direct = Subprocess::new("systemctl")
+    let direct = systemd::control()
         .args(["show", "--value", properties, SERVER_UNIT])
         .run()?;
     if direct.text().is_empty() {
@@ -198,11 +198,7 @@ pub(super) fn start_recorded() -> Result<(), HostError> {
         return Ok(());
     }
     // A unit that refuses to start must not fail the start of the server.
-    if let Err(error) = Subprocess::new("systemctl")
-        .args(["start", "--no-block", "--"])
-        .args(names)
-        .run()
-    {
+    if let Err(error) = systemd::control().args(["start", "--no-block", "--"]).args(names).run() {
         print_stderr(&format!(
             "warning: a unit that has stopped with the server did not start again: {error}"
         ));

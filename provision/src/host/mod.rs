@@ -29,6 +29,7 @@ pub(crate) mod server_tool;
 pub(crate) mod set_aside;
 mod signals;
 pub(crate) mod state;
+pub(crate) mod state_file;
 pub(crate) mod systemd;
 mod tree;
 
@@ -237,8 +238,8 @@ pub(crate) enum HostError {
     /// A missing systemd credential.
     #[error("the credential {0} does not exist")]
     NoCredential(String),
-    #[error("the history {path} is damaged ({cause})")]
-    DamagedHistory { path: String, cause: serde_json::Error },
+    #[error("{path} is damaged in line {line}")]
+    DamagedState { path: String, line: usize },
     /// The image builder is not installed; production hosts do not need it.
     #[error(
         "{program}, which builds images and packages, is neither beside this program nor in PATH",
@@ -299,7 +300,9 @@ impl Failure for HostError {
                     shell_command!["systemctl", "start", "holdfast-backup.service"],
                 ),
             ],
-            HostError::DamagedHistory { .. } => advice("remove it: the next run creates a new one"),
+            HostError::DamagedState { .. } => {
+                advice("put an intact copy back, or remove it to continue without what it has recorded")
+            }
             HostError::NoImageBuilder => vec![
                 Hint::text(PackageManager::local().install_advice(builder::PROGRAM, builder::PACKAGE)),
                 Hint::run(

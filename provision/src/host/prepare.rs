@@ -272,6 +272,8 @@ pub(crate) struct PreparedTarget {
     pub(crate) desired: DesiredState,
     pub(crate) facts: Facts,
     pub(crate) configuration: Configuration,
+    /// The settings that were in force when the command began. If their file is damaged, the plan shows it as a conflict.
+    pub(crate) applied: Option<Configuration>,
 }
 
 impl PreparedTarget {
@@ -288,6 +290,7 @@ impl PreparedTarget {
             desired,
             facts,
             configuration,
+            applied: applied_configuration(global).ok().flatten(),
         })
     }
 

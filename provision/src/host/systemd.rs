@@ -30,6 +30,11 @@ pub(crate) fn is_running() -> bool {
     Path::new(RUNNING_MARKER).is_dir()
 }
 
+/// `systemctl` for the running system. To start or stop the server, use [`run_unit_action`], which handles its dependents.
+pub(crate) fn control() -> Subprocess {
+    systemctl(&Target::Live)
+}
+
 fn systemctl(target: &Target) -> Subprocess {
     with_root(Subprocess::new("systemctl").arg("--no-pager"), target)
 }

@@ -7,6 +7,8 @@ use std::path::Path;
 use provision_base::checks::{Check, CheckResult, Entry, FileSystemView};
 use provision_base::subprocess::Subprocess;
 
+use crate::host::systemd;
+
 /// How much of a command's output a verdict shows.
 const SHOWN_CHARACTERS_MAX: usize = 300;
 /// How many final lines of a failed command a verdict shows.
@@ -57,7 +59,7 @@ fn check_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result
     let mut found = Vec::new();
     for (verb, wanted) in [("is-active", active), ("is-enabled", enabled)] {
         let Some(wanted) = wanted else { continue };
-        let command = Subprocess::new("systemctl").args(["--no-pager", verb, name]);
+        let command = systemd::control().args([verb, name]);
         let result = command.run_unchecked()?;
         let state = result.text();
         if state != wanted {

@@ -16,6 +16,7 @@ use super::{LeafCertificate, PkiError, TrustedCas, cert_dir, verify_key_pair};
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, TlsFiles, parallel_map};
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{API_SERVER_CLIENT, HttpUrl, LeafRole};
+use crate::host::state_file;
 use crate::host::{Ownership, file_error, parent_dir, replace_file};
 
 const SETTINGS_FILE: &str = "holdfast-client.json";
@@ -45,7 +46,7 @@ impl ApplicationDir {
     }
 
     pub(crate) fn open(path: &Path) -> Result<ApplicationDir, PkiError> {
-        let settings = cert_dir::read_json(path.join(SETTINGS_FILE))?.ok_or_else(|| PkiError::File {
+        let settings = state_file::read(&path.join(SETTINGS_FILE))?.ok_or_else(|| PkiError::File {
             path: path.to_owned(),
             why: format!("it has no {SETTINGS_FILE}; copy all files that provision deploy wrote for the client"),
         })?;

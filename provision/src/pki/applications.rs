@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertDir, PkiError, cert_dir};
+use super::{CertDir, PkiError, };
+use crate::host::state_file;
 
 const FILE: &str = "applications.json";
 
@@ -18,7 +19,7 @@ pub(crate) struct Applications {
 
 impl Applications {
     pub(crate) fn read(dir: &CertDir) -> Result<Applications, PkiError> {
-        Ok(cert_dir::read_json(dir.authority_path(FILE))?.unwrap_or_default())
+        Ok(state_file::read(&dir.authority_path(FILE))?.unwrap_or_default())
     }
 
     pub(crate) fn write(&self, dir: &CertDir) -> Result<(), PkiError> {

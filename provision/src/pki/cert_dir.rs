@@ -6,7 +6,6 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, Uid};
-use serde::de::DeserializeOwned;
 
 use super::CertificateError;
 use super::authority::PrivateKey;
@@ -360,13 +359,6 @@ fn read_parsed<T, E: std::fmt::Display>(
 ) -> Result<Option<T>, PkiError> {
     let parsed = read(&path)?.as_deref().map(parse).transpose();
     parsed.map_err(|why| PkiError::file(path, why))
-}
-
-/// Reads a JSON file; `None` if it does not exist.
-pub(super) fn read_json<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, PkiError> {
-    read_parsed(path, |text| {
-        serde_json::from_str(text).map_err(|error| format!("it is damaged: {error}"))
-    })
 }
 
 /// Removes a file; does nothing if it does not exist.

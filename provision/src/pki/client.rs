@@ -23,11 +23,12 @@ use super::protocol::{
 };
 use super::renewal::{IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key};
 use super::token::{Token, TokenSecret};
-use super::{CertDir, CertificateSpec, PkiError, TrustedCas, cert_dir};
+use super::{CertDir, CertificateSpec, PkiError, TrustedCas, };
 use crate::client::TlsFiles;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec, TlsMode};
+use crate::host::state_file;
 use crate::host::{Ownership, replace_file};
 
 /// The connection timeout. A host that is up accepts a connection within this time.
@@ -97,7 +98,7 @@ pub(crate) fn can_renew(dir: &CertDir) -> bool {
 impl SignerRecord {
     /// The signing host; `None` if this host has not joined one.
     pub(super) fn read(dir: &CertDir) -> Result<Option<SignerRecord>, PkiError> {
-        cert_dir::read_json(dir.path().join("signer.json"))
+        Ok(state_file::read(&dir.path().join("signer.json"))?)
     }
 
     fn request(&self, purpose: Purpose) -> SigningRequest {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CertDir, LeafCertificate, PkiError, cert_dir};
 use crate::config::HttpUrl;
+use crate::host::state_file;
 
 /// Number of certificates to remember for each host: if the response to a renewal is lost, the host still uses its
 /// previous certificate.
@@ -38,7 +39,7 @@ impl JoinedHosts {
     /// Reads the recorded hosts.
     pub(crate) fn read(dir: &CertDir) -> Result<JoinedHosts, PkiError> {
         let path = dir.authority_path("hosts.json");
-        Ok(cert_dir::read_json(path)?.unwrap_or_default())
+        Ok(state_file::read(&path)?.unwrap_or_default())
     }
 
     /// Reads, changes and writes the hosts under a lock. Nothing is written if nothing has changed.

@@ -18,6 +18,7 @@ use super::{
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, PeerMember, reach_member};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, LeafRole, Spec, TimeSpan};
+use crate::host::state_file;
 
 /// Validity of a certificate that is only used to test a member. Its key is never stored. Members would report a short
 /// one as about to expire.
@@ -93,7 +94,7 @@ impl Rotation {
     /// # Errors
     /// When the rotation's file cannot be read or is damaged.
     pub(crate) fn read(dir: &CertDir) -> Result<Option<Rotation>, PkiError> {
-        cert_dir::read_json(dir.authority_path("rotation.json"))
+        Ok(state_file::read(&dir.authority_path("rotation.json"))?)
     }
 
     fn write(&self, dir: &CertDir) -> Result<(), PkiError> {

@@ -15,6 +15,7 @@ use super::authority::random_bytes;
 use super::{CertDir, PkiError, cert_dir};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::is_certificate_name;
+use crate::host::state_file;
 
 const TOKEN_PREFIX: &str = "NT1";
 /// The maximum number of valid tokens. A larger number is probably a mistake.
@@ -238,7 +239,7 @@ impl TokenStore {
     /// Reads the stored tokens.
     pub(crate) fn read(dir: &CertDir) -> Result<TokenStore, PkiError> {
         let path = dir.authority_path("tokens.json");
-        Ok(cert_dir::read_json(path)?.unwrap_or_default())
+        Ok(state_file::read(&path)?.unwrap_or_default())
     }
 
     /// Creates a token, and removes the expired ones.

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use crate::command::CommandError;
 use crate::host::facts::{recorded_state, write_state};
 use crate::host::state::Sha256Hex;
+use crate::host::systemd;
 use crate::host::{HostError, Ownership, RealHost, file_error, remove_if_present, replace_file};
 use crate::paths;
 
@@ -48,7 +48,7 @@ pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
     write(paths::FIRST_BOOT_DONE, &format!("{done}\n"), 0o644)?;
     clear_announcement();
     // The unit may have given up earlier. If this fails, systemd only lists it as failed until the next boot.
-    let _ = Subprocess::new("systemctl")
+    let _ = systemd::control()
         .args(["reset-failed", "provision-first-boot.service"])
         .run();
     Ok(())

@@ -1,30 +1,22 @@
-//! Turns a host into a member, and keeps it as configured: plans, their execution, bootstrap, join and adoption.
+//! Turns a host into a member, and keeps it as configured. The target is a live host, or a directory tree.
 //!
-//! One engine serves a live host, a directory tree (an image being baked) and a dry run: it derives a [`plan`] from the
-//! configuration and the facts about the host, and executes it.
+//! `bootstrap`, `apply`, `plan`, `reload`, the first boot and a recovery give a [`Request`] to [`converge()`], which has
+//! the one order of the work:
+//!
+//! 1. [`observe`] gathers the facts about the host and its member.
+//! 2. [`plan`] derives the steps from them, without I/O.
+//! 3. [`confirm`] refuses what cannot succeed or needs consent, and shows the plan.
+//! 4. [`execute`] runs the steps, and rolls them back if the server does not survive them.
 
-pub(crate) mod adopt;
 pub(crate) mod commands;
-pub(crate) mod drop_ins;
+pub(crate) mod confirm;
+mod converge;
 pub(crate) mod execute;
-#[cfg(test)]
-mod execute_tests;
-mod final_steps;
 pub(crate) mod first_boot_state;
-mod hidden_files;
-mod lowered_quota;
-pub(crate) mod membership;
-mod overridden_edits;
-mod phase_summary;
+pub(crate) mod founding;
+pub(crate) mod observe;
 pub(crate) mod plan;
-pub(crate) mod planning;
-pub(crate) mod reload;
-pub(crate) mod repair;
-pub(crate) mod retention;
-mod rolling_apply;
-mod sandbox;
-mod schedules;
-pub(crate) mod server_check;
-pub(crate) mod store;
-pub(crate) mod unit_overrides;
-pub(crate) mod wait_for_members;
+mod request;
+
+pub(crate) use converge::{Converged, Outcome, apply_files, converge, plan_files};
+pub(crate) use request::{Checks, Request, RestartPolicy};

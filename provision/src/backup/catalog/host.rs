@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::super::BackupError;
 use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::config::{Spec, StoragePrefix};
-use crate::host::maintenance::runs::{read_history, write_state_file};
+use crate::host::maintenance::runs::write_state_file;
+use crate::host::state_file;
 
 /// The file that lists this host's incarnations, in the maintenance state directory.
 const INCARNATIONS_FILE: &str = "incarnations.json";
@@ -59,7 +60,7 @@ impl HostIdentity {
 /// The incarnations that this host has been part of. A missing or unreadable file yields an empty list, which only
 /// means that fewer backups are selected automatically.
 pub(crate) fn recorded_incarnations(state: &Path) -> Vec<StoragePrefix> {
-    read_history(&state.join(INCARNATIONS_FILE))
+    state_file::read(&state.join(INCARNATIONS_FILE))
         .ok()
         .flatten()
         .unwrap_or_default()

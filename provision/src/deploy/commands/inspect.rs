@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::adoption;
 use crate::backup::newest::Survey;
 use crate::checks::{has_data, own_addresses};
 use crate::client::access::AccessState;
@@ -22,8 +23,7 @@ use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, server_damage};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
-use crate::setup::commands::adopt;
-use crate::setup::server_check;
+use crate::setup::observe::server_check;
 use crate::{clock, paths};
 
 /// How long a running member may take to find its leader: it may have just started, or an election may be under way.
@@ -40,7 +40,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let spec = present.as_ref().unwrap_or(&wanted);
     let running = ServerBinary::running()?;
     let installed = ServerBinary::from_path(paths::SERVER_BINARY.as_ref()).ok();
-    let adoption = adopt::preview(&wanted)?;
+    let adoption = adoption::preview(&wanted)?;
     let parse = |text: &String| config::parse(text, None).ok();
     let etcd = adoption.config.as_ref().and_then(parse);
     let name = |spec: &Spec| spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
@@ -56,7 +56,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         etcd_data_dir: etcd.map(|spec| spec.data_dir.to_string()),
         adoption_notes: adoption.notes,
         other_etcd: adoption.other.map(|found| found.map(other_etcd)),
-        is_adopting: adopt::is_unfinished()?,
+        is_adopting: adoption::is_unfinished()?,
         addresses: own_addresses(),
         has_data: has_data(spec) || has_data(&wanted) || is_data_disk_unmounted(&wanted),
         record: recorded_state(&RealHost::open(None)?)?.cluster,

@@ -30,6 +30,7 @@ use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
 use crate::host::arguments::APPLIED_VARIABLE;
 use crate::host::state::Sha256Hex;
+use crate::host::state_file;
 use crate::output::PROGRESS_VARIABLE;
 
 /// The time limit for a script that does little work, or installs the package.
@@ -242,9 +243,16 @@ impl Remote {
         self.run(&script).map(drop)
     }
 
-    /// Reads one of the records that `deploy` keeps on a host. A damaged one counts as missing.
+    /// Reads one of the records that `deploy` keeps on a host.
     pub(crate) fn read_record<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, DeployError> {
-        Ok(serde_json::from_str(&self.run(&Script::ReadFile(path))?).ok())
+        let text = self.run(&Script::ReadFile(path))?;
+        if text.is_empty() && self.run(&Script::HashFile(path))?.is_empty() {
+            return Ok(None);
+        }
+        let on_host = |error| DeployError::of(&CommandError::from(error).context(self.name()));
+        state_file::parse(path.as_ref(), text.as_bytes())
+            .map(Some)
+            .map_err(on_host)
     }
 
     pub(crate) fn write_record(&self, path: &str, record: &impl Serialize) -> Result<(), DeployError> {

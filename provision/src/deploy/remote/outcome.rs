@@ -14,9 +14,9 @@ use crate::command::{ErrorKind, Hint, shell_command};
 use crate::deploy::DeployError;
 use crate::exit_code::Exit;
 use crate::output::{StepEvent, StepStatus};
+use crate::setup::confirm::retention;
+use crate::setup::observe::unit_overrides::{DISABLED_PHASE, DROP_IN_PHASE};
 use crate::setup::plan::{ConflictFacts, UnitStepFacts};
-use crate::setup::retention;
-use crate::setup::unit_overrides::{DISABLED_PHASE, DROP_IN_PHASE};
 
 /// The version of the requests and their results, which a host reports with its state. Hosts that report none have
 /// version 1: their errors have no kind.

@@ -14,13 +14,13 @@ use crate::config::Cluster;
 use crate::config::Spec;
 use crate::diagnosis::observation::{Drift, Extended, InvalidConfiguration, Observed};
 use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, applied_configuration, ignores_edits, prepare};
+use crate::host::prepare::{WhenMissing,  ignores_edits, prepare};
 use crate::host::render::ARCHIVE_UNIT;
 use crate::host::{ServerBinary, maintenance, systemd, unit_state};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory};
 use crate::setup::plan::Goal;
-use crate::setup::{planning, reload, store, unit_overrides};
+use crate::setup::{self, confirm::reload, observe::store, observe::unit_overrides};
 use crate::{clock, paths};
 
 /// The timeout for the first response of the bucket.
@@ -80,12 +80,7 @@ fn compare_with_configuration(global: &GlobalArguments) -> Extended {
 
 fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
     let edited = prepare(&global.edited(), WhenMissing::Refuse)?;
-    let plan = planning::make(&edited, Goal::Configured, false);
-    let applied = if plan.is_empty() {
-        None
-    } else {
-        applied_configuration(global)?
-    };
+    let plan = setup::plan_files(&edited, Goal::Configured, false);
     let first_conflict = plan.conflicts.first().map(ToString::to_string);
     Ok(Drift {
         first: first_conflict
@@ -94,7 +89,7 @@ fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
         has_edits: !plan.is_empty() && ignores_edits(global),
         steps: plan.step_count(),
         conflicts: plan.conflicts.len(),
-        is_reloadable: applied.is_some_and(|applied| reload::refusal(&applied, &edited, &plan).is_none()),
+        is_reloadable: !plan.is_empty() && reload::refusal(&edited, &plan).is_none(),
     })
 }
 

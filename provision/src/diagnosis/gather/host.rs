@@ -23,9 +23,9 @@ use crate::host::render::PKI_UNIT;
 use crate::host::render::desired::{PENDING_PATH, desired_units};
 use crate::host::systemd::UnitReport;
 use crate::host::{is_data_disk_unmounted, maintenance, service_can_read, systemd};
+use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{CertDir, CertificateStatus, ProblemKind};
-use crate::setup::repair::LastRepair;
 use crate::{backup, checks, clock, paths, pki};
 
 pub(super) fn observe(observer: Observer<'_>) -> Observation {

@@ -8,7 +8,7 @@ use crate::diagnosis::{BackupAge, Finding, Member, Observation, Remedy, State};
 use crate::exit_code::Exit;
 use crate::host::render::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
 use crate::paths::SERVER_UNIT;
-use crate::setup::unit_overrides::DROP_IN_PHASE;
+use crate::setup::observe::unit_overrides::DROP_IN_PHASE;
 
 impl Unit {
     /// Why the unit does not do its work, whether or not it is active.

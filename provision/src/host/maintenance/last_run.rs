@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::runs::{read_history, write_history, write_state_file};
+use super::runs::{write_history, write_state_file};
 use crate::config::ByteSize;
 use crate::host::HostError;
+use crate::host::state_file;
 
 /// Minimum number of copied bytes for a run to count as a sample of the copy rate. Smaller runs are dominated by
 /// opening the files.
@@ -53,7 +54,7 @@ pub(crate) struct ArchiveState {
 
 /// The recorded state of the log archive; `None` if the archive has not been checked yet.
 pub(crate) fn archive_state(path: &Path) -> Result<Option<ArchiveState>, HostError> {
-    read_history(path)
+    state_file::read(path)
 }
 
 /// Records the state of the log archive.
@@ -64,7 +65,7 @@ pub(crate) fn record_archive_state(path: &Path, state: &ArchiveState) -> Result<
 
 /// The last recorded defragmentation; `None` if none has run yet.
 pub(crate) fn last_defrag(path: &Path) -> Result<Option<LastDefrag>, HostError> {
-    read_history(path)
+    state_file::read(path)
 }
 
 /// Records a defragmentation.

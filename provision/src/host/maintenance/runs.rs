@@ -5,7 +5,8 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::exit_code::Exit;
-use crate::host::{HostError, Ownership, file_error, replace_file};
+use crate::host::state_file;
+use crate::host::{HostError, Ownership,  replace_file};
 
 /// Results of the last runs of one command. Times are in seconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +43,7 @@ impl RunHistory {
 
 /// Reads the results of the last runs; `None` if the command has not run yet.
 pub(crate) fn last_runs(path: &Path) -> Result<Option<RunHistory>, HostError> {
-    read_history(path)
+    state_file::read(path)
 }
 
 /// Adds a run to the file at `path`. A damaged file is replaced, as its content is not essential.
@@ -63,23 +64,6 @@ pub(crate) fn write_history(path: &Path, record: &impl Serialize) -> Result<(), 
 pub(crate) fn write_state_file(path: &Path, bytes: &[u8]) -> Result<(), HostError> {
     let ownership = Ownership::from_parent_dir(path, 0o640)?;
     replace_file(path, bytes, ownership)
-}
-
-/// Reads a history file; `None` before the first run.
-///
-/// # Errors
-/// When the file at `path` cannot be read or is damaged.
-pub(crate) fn read_history<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, HostError> {
-    match std::fs::read(path) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map(Some)
-            .map_err(|cause| HostError::DamagedHistory {
-                path: path.display().to_string(),
-                cause,
-            }),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(file_error("read", path.display())(error)),
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The complete desired state of a host or directory tree.
 
+use super::jobs::jobs;
 use super::{backup, monitoring, os_update, pending, repair, templates};
 use crate::command::{ErrorKind, Failure, Hint};
 use crate::config::{Cluster, Spec, TlsMode};
@@ -345,24 +346,12 @@ pub(crate) fn desired_for(config: &str) -> DesiredState {
 
 pub(crate) fn desired_units(spec: &Spec) -> Vec<DesiredUnit> {
     let unit = |name, enabled| DesiredUnit { name, enabled };
-    let mut units = vec![
-        unit(SERVER_UNIT, true),
-        unit(DEFRAG_TIMER, spec.defrag.enabled),
-        unit(BACKUP_TIMER, spec.backup.enabled),
-        unit(DRILL_TIMER, spec.drill.enabled),
-        unit(CHECK_TIMER, spec.checks.enabled),
-        unit(METRICS_TIMER, spec.alerts.textfile_dir.is_some()),
-        unit(REPAIR_TIMER, spec.auto_repair),
-    ];
-    if spec.backup.archive.enabled {
-        units.push(unit(ARCHIVE_UNIT, true));
-    }
-    if spec.os_updates.enabled {
-        units.push(unit(OS_UPDATE_TIMER, true));
-    }
-    if spec.tls.is_renewed() {
-        units.push(unit(CERT_RENEW_TIMER, true));
-    }
+    let mut units = vec![unit(SERVER_UNIT, true)];
+    let installed = jobs(spec)
+        .into_iter()
+        .filter(|job| job.is_enabled || job.is_always_installed);
+    units.extend(installed.map(|job| unit(job.unit, job.is_enabled)));
+
     // The signing service can be enabled on every host, because systemd skips it on hosts without the CA's key.
     if spec.tls.mode == TlsMode::ClusterCa {
         units.push(unit(PKI_UNIT, true));

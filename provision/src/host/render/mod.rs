@@ -8,6 +8,7 @@ pub(crate) mod desired;
 mod golden_tests;
 #[cfg(test)]
 mod hostile_tests;
+pub(crate) mod jobs;
 mod monitoring;
 mod os_update;
 mod packaged;

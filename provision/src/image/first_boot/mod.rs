@@ -44,15 +44,15 @@ use crate::host::prepare::{WhenMissing, configuration, lock_host, prepare};
 use crate::host::{Host, UnitAction};
 use crate::image::first_boot::hostname::set_host_name;
 use crate::image::seed::SeedDocument;
+use crate::membership::JoinMode;
+use crate::membership::host::{self, MembershipArguments};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
-use crate::setup::commands::bootstrap::BootstrapArguments;
-use crate::setup::commands::join::{JoinArguments, MembershipArguments};
-use crate::setup::commands::{bootstrap, join};
 use crate::setup::execute::request_store;
 use crate::setup::first_boot_state::{accept_baked_settings, clear_announcement, mark_done, write};
 use crate::setup::plan::Goal;
-use crate::setup::{planning, store};
+use crate::setup::{self, observe::store};
+use crate::setup::{Request, converge};
 use certificates::get_certificates;
 use console::{announce, announce_failed_checks, announce_failure, unconfigured};
 use enrollment::{Enrolled, confirm, enroll};
@@ -157,24 +157,27 @@ fn apply_inputs(output: &Output) -> Result<(BootInputs, Option<SeedDocument>, Id
 
 fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     tune(global, output)?;
-    let _lock = lock_host(global)?;
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
+    if setup::plan_files(&prepared, Goal::Configured, false)
+        .conflicts
+        .is_empty()
+    {
+        return bootstrap(global, output);
+    }
+
+    // No plan can be executed, so the server starts with the files that the image has.
+    let _lock = lock_host(global)?;
     store::check_start(&prepared, None)?;
+    store::check_backups(&prepared, output)?;
     // An operator may have started the server since a failed attempt.
     if !prepared.facts.unit(SERVER_UNIT).active && !preflight::passes(&prepared.configuration.spec, output)? {
         return Ok(Exit::CheckFailed);
     }
-    let plan = planning::make(&prepared, Goal::Configured, false);
-    if plan.conflicts.is_empty() {
-        planning::execute_plan(&mut prepared, &plan, output)?;
-    } else {
-        forget_quota()?;
-        accept_baked_settings()?;
-        output
-            .progress("The image has files that were edited by hand, so its quota stays as it is; see: provision plan");
-        prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
-        prepared.host.reload_manager()?;
-    }
+    forget_quota()?;
+    accept_baked_settings()?;
+    output.progress("The image has files that were edited by hand, so its quota stays as it is; see: provision plan");
+    prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
+    prepared.host.reload_manager()?;
 
     if !store::exists(&prepared) {
         request_store(&mut prepared.host, &prepared.desired.data_dir)?;
@@ -216,27 +219,20 @@ fn become_member(
     match &spec.cluster {
         Cluster::Join { .. } => {
             // Skip the backup: it would be saved on this host, whose disk may be too small for it.
-            let arguments = JoinArguments {
-                membership: MembershipArguments {
-                    no_backup: true,
-                    ..MembershipArguments::default()
-                },
-                undo: false,
+            let membership = MembershipArguments {
+                no_backup: true,
+                ..MembershipArguments::default()
             };
-            join::run_join(global, &arguments, output)
+            host::join(global, &membership, JoinMode::Join, output)
         }
-        _ => {
-            let arguments = BootstrapArguments {
-                verbose: true,
-                plan: false,
-                overwrite_drift: false,
-                wait: BOOTSTRAP_TIMEOUT,
-                checked: false,
-                recreate: None,
-                is_first_boot: true,
-                is_recovery: false,
-            };
-            bootstrap::run(global, &arguments, output)
-        }
+        _ => bootstrap(global, output),
     }
+}
+
+fn bootstrap(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    let request = Request {
+        ends_first_boot: false,
+        ..Request::bootstrap(BOOTSTRAP_TIMEOUT.as_duration())
+    };
+    Ok(converge(global, &request, output)?.exit())
 }

@@ -29,9 +29,9 @@ use crate::host::prepare::{Configuration, PreparedTarget, WhenMissing, layered, 
 use crate::host::{HostError, RealHost};
 use crate::output::{Output, StepStatus};
 use crate::paths;
+use crate::setup;
 use crate::setup::first_boot_state::write;
 use crate::setup::plan::Goal;
-use crate::setup::planning;
 
 /// The configurations of the released images.
 const BUILT_IN: [(&str, &str); 2] = [
@@ -124,8 +124,8 @@ pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit,
     write(paths::CONFIG_FILE, &commented, 0o640)?;
     write(paths::BAKED_CONFIG, &candidate.configuration.text, 0o600)?;
     let mut prepared = prepare(&tree, WhenMissing::Refuse)?;
-    planning::show_warnings(&prepared, output);
-    planning::apply(&mut prepared, Goal::Configured, output)?;
+    setup::confirm::show_warnings(&prepared, output);
+    setup::apply_files(&mut prepared, Goal::Configured, output)?;
 
     if prepared
         .configuration

@@ -12,7 +12,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, applied_configuration, configuration};
 use crate::paths;
 use crate::pki::CertDir;
-use crate::setup::store;
+use crate::setup::observe::store;
 
 /// Paths with a member's state, whatever the configuration says.
 const FIXED_PATHS: [(&str, &str); 6] = [

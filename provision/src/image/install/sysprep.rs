@@ -8,6 +8,7 @@ use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use super::base_warnings::has_cloud_init;
+use crate::host::systemd;
 use crate::host::{HostError, file_error};
 use crate::image::first_boot::hostname::reset_host_name;
 use crate::output::{Output, StepStatus};
@@ -68,7 +69,7 @@ const PRIVATE_TMP_PREFIX: &str = "systemd-private-";
 /// template can shut the guest down.
 pub(super) fn generalize_guest(output: &Output) -> Result<(), HostError> {
     let stopped = UNITS_TO_STOP.into_iter();
-    Subprocess::new("systemctl")
+    systemd::control()
         .args(["--no-pager", "stop"])
         .args(stopped.filter(|unit| Path::new(UNIT_DIR).join(unit).exists()))
         .run()?;
@@ -76,7 +77,7 @@ pub(super) fn generalize_guest(output: &Output) -> Result<(), HostError> {
     reset_host_name()?;
 
     // The host's identity must be set before its server starts.
-    Subprocess::new("systemctl")
+    systemd::control()
         .args(["--no-pager", "--no-reload", "disable", SERVER_UNIT])
         .run()?;
     first_boot_state::mark_baked().map_err(HostError::Other)?;

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use askama::Template;
 use clap::Args;
-use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use super::common::PHASE;
@@ -12,6 +11,7 @@ use crate::command::CommandError;
 use crate::config::is_certificate_name;
 use crate::exit_code::Exit;
 use crate::host::state::Sha256Hex;
+use crate::host::systemd;
 use crate::host::{Ownership, file_error, replace_file};
 use crate::output::{Output, StepStatus};
 use crate::pki::{ApplicationDir, PkiError};
@@ -122,7 +122,7 @@ fn install_timer(dir: &ApplicationDir, reload: Option<&str>) -> Result<String, C
 }
 
 fn systemctl(arguments: &[&str]) -> Result<(), PkiError> {
-    Subprocess::new("systemctl")
+    systemd::control()
         .args(arguments)
         .run()
         .map(drop)

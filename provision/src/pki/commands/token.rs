@@ -1,7 +1,7 @@
 //! `provision token`: manages the tokens with which other hosts get certificates.
 
 use clap::{Args, Subcommand};
-use provision_base::subprocess::{Subprocess, SubprocessError};
+use provision_base::subprocess::{ SubprocessError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -12,6 +12,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::render::PKI_UNIT;
+use crate::host::systemd;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::pki::{self, Admission, CertDir, StoredToken, TokenPolicy, TokenStore};
 
@@ -138,7 +139,7 @@ pub(crate) fn start_signing(spec: &Spec, output: &Output) {
 /// Starts the unit that signs certificates, which exits by itself when it is not needed. The unit is also enabled,
 /// because hosts that have joined still need it after a reboot.
 fn start_serving() -> Result<(), SubprocessError> {
-    let systemctl = |arguments: &[&str]| Subprocess::new("systemctl").args(arguments).arg(PKI_UNIT);
+    let systemctl = |arguments: &[&str]| systemd::control().args(arguments).arg(PKI_UNIT);
     // Enabling a unit that is already enabled would make systemd reload all units, so check first.
     let is_enabled = systemctl(&["is-enabled", "--quiet"])
         .run_unchecked()

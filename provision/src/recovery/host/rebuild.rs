@@ -24,7 +24,8 @@ use crate::command::{CommandError, Failure, Hint, rerun};
 use crate::config::{ClusterId, MemberId, Spec, StoragePrefix, cluster_id_from_flags};
 use crate::host::ServerTool;
 use crate::host::arguments::TestPaths;
-use crate::host::maintenance::runs::{read_history, write_state_file};
+use crate::host::maintenance::runs::write_state_file;
+use crate::host::state_file;
 use crate::output::{Output, StepStatus};
 use crate::recovery::liveness::{ArchiveActivity, Contact};
 
@@ -278,7 +279,7 @@ impl<'a> Rebuild<'a> {
 
     /// Without the record, a former member that returns is only said to have an unknown number of further writes.
     pub(super) fn ancestor(&self) -> Option<Ancestor> {
-        read_history(&self.state_dir().join(ANCESTOR_FILE)).ok().flatten()
+        state_file::read(&self.state_dir().join(ANCESTOR_FILE)).ok().flatten()
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use super::rebuild::Rebuild;
@@ -16,13 +15,14 @@ use crate::host::is_data_disk_unmounted;
 use crate::host::lock::FileLock;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, prepare};
+use crate::host::systemd;
+use crate::membership::JoinMode;
+use crate::membership::host::{self, MembershipArguments};
 use crate::output::{Output, StepStatus};
 use crate::pki::{self, CertDir};
 use crate::recovery::plan::{Action, Plan, Step};
 use crate::recovery::request::Goal;
-use crate::setup::commands::bootstrap::{self, BootstrapArguments};
-use crate::setup::commands::join::{self, MembershipArguments, ReplaceArguments};
-use crate::setup::{self, planning};
+use crate::setup::{self, Checks, Request, converge};
 use crate::{clock, paths};
 
 /// How long a run waits for a running backup, and for the other members.
@@ -106,7 +106,7 @@ pub(super) fn plan_setup(rebuild: &Rebuild<'_>) -> Plan {
 }
 
 pub(crate) fn set_up(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
-    planning::apply(
+    setup::apply_files(
         &mut prepare(global, WhenMissing::Refuse)?,
         setup::plan::Goal::Configured,
         output,
@@ -132,28 +132,17 @@ pub(super) fn rejoin(
         checked: true,
         ..MembershipArguments::default()
     };
-    let arguments = ReplaceArguments {
-        name: own.name.clone(),
-        membership,
-        yes: true,
-    };
-    join::run_replace(global, &arguments, output)
+    host::join(global, &membership, JoinMode::Replace, output)
 }
 
 /// Starts the timers and the archiver, and records the membership. No failing check may hold up a recovery.
 pub(super) fn start_timers(rebuild: &Rebuild<'_>, goal: Goal) -> Result<(), CommandError> {
-    let arguments = BootstrapArguments {
-        verbose: true,
-        plan: false,
-        overwrite_drift: false,
-        wait: WAIT,
-        recreate: None,
-        checked: true,
-        is_first_boot: false,
-        is_recovery: true,
+    let request = Request {
+        checks: Checks::Skip,
+        ..Request::bootstrap(WAIT.as_duration())
     };
     let applied = GlobalArguments::for_this_host(ConfigVersion::Applied);
-    if !rebuild.member.has_service() || bootstrap::run(&applied, &arguments, rebuild.output)? == Exit::Done {
+    if !rebuild.member.has_service() || converge(&applied, &request, rebuild.output)?.exit() == Exit::Done {
         return Ok(());
     }
 
@@ -172,7 +161,7 @@ pub(super) fn start_timers(rebuild: &Rebuild<'_>, goal: Goal) -> Result<(), Comm
 }
 
 pub(super) fn back_up(rebuild: &Rebuild<'_>) {
-    let unit = Subprocess::new("systemctl").args(["start", "holdfast-backup.service"]);
+    let unit = systemd::control().args(["start", "holdfast-backup.service"]);
     let (status, text) = match unit.timeout(rebuild.spec.backup.timeout.as_duration()).run() {
         Ok(_) => (StepStatus::Changed, "made a backup"),
         Err(_) => (

@@ -10,10 +10,8 @@ use crate::config::TimeSpan;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::WhenMissing;
-use crate::output::{Output, StepStatus};
-use crate::setup::plan::Goal;
-use crate::setup::rolling_apply::{self, PlanRequest, ReadyPlan, RestartPolicy};
-use crate::setup::{final_steps, planning};
+use crate::output::{Output, };
+use crate::setup::{ Converged, Outcome, Request, RestartPolicy, confirm, converge};
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArguments {
@@ -38,47 +36,28 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
     } else {
         WhenMissing::Refuse
     };
-    let request = PlanRequest {
-        goal: Goal::Configured,
+    let request = Request {
+        is_plan: arguments.plan,
         when_missing,
         overwrite_drift: arguments.overwrite_drift,
+        restart: if arguments.now {
+            RestartPolicy::Now
+        } else {
+            RestartPolicy::InTurn
+        },
+        wait: arguments.wait.as_duration(),
+        ..Request::apply()
     };
-    if arguments.plan {
-        return super::plan::preview(global, request, output);
-    }
-
-    let when = if arguments.now {
-        RestartPolicy::Now
-    } else {
-        RestartPolicy::InTurn(arguments.wait.as_duration())
+    let Converged {
+        prepared,
+        plan,
+        is_complete: in_sync,
+        ..
+    } = match converge(global, &request, output)? {
+        Outcome::Shown(exit) => return Ok(exit),
+        Outcome::Done(done) => *done,
     };
-    let mut ready = rolling_apply::prepare_plan(global, when, request, output)?;
-    planning::show_warnings(&ready.prepared, output);
-    if !ready.plan.conflicts.is_empty() {
-        return Ok(planning::show(&ready.plan, output, &request.command(global)));
-    }
-    rolling_apply::refuse_taken_port(&ready)?;
 
-    ready.mount_disk(output)?;
-    ready.execute(output)?;
-
-    let mut in_sync = true;
-    let ReadyPlan { prepared, plan, .. } = &mut ready;
-    if prepared.facts.is_live()
-        && let Some(status) = final_steps::status_with_leader(&prepared.configuration.spec)
-    {
-        final_steps::execute(prepared, plan, &status, output)?;
-    } else {
-        // They do not count as done. The next plan has them again, if they are still needed.
-        in_sync = plan.final_steps.is_empty();
-        for step in plan.final_steps.drain(..) {
-            let (phase, action) = step.phase_and_action();
-            let text = format!("not done, because the member reports no leader: {step}");
-            output.log(StepStatus::Warning, phase, &text, json!({ "action": action }));
-        }
-    }
-
-    let plan = &ready.plan;
     output.result(json!({ "changed": plan.step_count(), "in_sync": in_sync }));
     if in_sync && plan.is_empty() {
         output.line("In sync: nothing changed.");
@@ -90,9 +69,9 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         output.line(&format!("{} done. Next: {next}", pluralize(plan.step_count(), "step")));
     }
     if global.root.is_none() {
-        let spec = &ready.prepared.configuration.spec;
-        if !planning::is_server_running_if_enabled(&ready.prepared) {
-            planning::explain_stopped_server(&ready.prepared, output);
+        let spec = &prepared.configuration.spec;
+        if !confirm::is_server_running_if_enabled(&prepared) {
+            confirm::explain_stopped_server(&prepared, output);
         } else if plan.restarts_server() {
             output.line(&bootstrap::client_usage_hint(spec));
         }

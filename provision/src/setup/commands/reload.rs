@@ -1,8 +1,5 @@
 //! `provision reload`, which `systemctl reload holdfast` runs: applies the whole configuration without a restart, or
 //! nothing.
-//!
-//! A step that fails is rolled back. A reload that is killed has either written the applied configuration, its first file,
-//! or not. In both cases, a unit then makes the host match that file.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,18 +9,15 @@ use provision_base::text::pluralize;
 use serde_json::json;
 
 use crate::clock;
-use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind,  };
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{PreparedTarget, WhenMissing, applied_configuration, lock_host, prepare};
-use crate::host::render::Access;
-use crate::host::render::desired::RELOAD_UNIT;
-use crate::host::{Host, UnitAction, remove_if_present, systemd};
+use crate::host::{   systemd};
 use crate::output::Output;
 use crate::paths::RELOAD_MARKER;
 use crate::setup::execute::ApplyError;
-use crate::setup::plan::{Goal, Plan};
-use crate::setup::{overridden_edits, planning, reload};
+use crate::setup::observe::overridden_edits;
+use crate::setup::{ Converged, Outcome, Request, RestartPolicy,  converge};
 
 /// How long the completion waits for another command, such as an upgrade with its trial.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -42,56 +36,23 @@ pub(crate) fn run(
     arguments: &ReloadArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if arguments.resume {
-        return resume(global, output);
-    }
-
-    let not_reloaded = |error: CommandError| error.context("nothing was reloaded");
-    let _lock = lock_host(global).map_err(not_reloaded)?;
-    let (mut prepared, plan) = plan(global).map_err(not_reloaded)?;
-    planning::show_warnings(&prepared, output);
-
-    if !plan.is_empty() {
-        prepared.host.replace_file(RELOAD_MARKER, b"", Access::root(0o644))?;
-        prepared.host.act_on_unit(RELOAD_UNIT, UnitAction::Start)?;
-    }
-    execute(&mut prepared, &plan, output)
-}
-
-fn plan(global: &GlobalArguments) -> Result<(PreparedTarget, Plan), CommandError> {
-    let applied = applied_configuration(global)?.ok_or_else(|| {
-        CommandError::new(
-            ErrorKind::NotSetUp,
-            "this version of provision has not applied a configuration yet",
-        )
-        .hint(Hint::run("run", shell_command!["provision", "apply"]))
-    })?;
-    let prepared = prepare(global, WhenMissing::Refuse).map_err(|error| {
-        let key = reload::invalid_key(&error).unwrap_or_else(|| "that".to_owned());
-        error.hint(Hint::run(
-            format!("correct {key}, and run"),
-            shell_command!["systemctl", "reload", "holdfast"],
-        ))
-    })?;
-
-    let mut plan = planning::make(&prepared, Goal::Configured, false);
-    if let Some(refusal) = reload::refusal(&applied, &prepared, &plan) {
-        return Err(refusal);
-    }
-    reload::keep_unit_states(
-        &mut plan,
-        prepared.facts.state.enabled_units.as_deref().unwrap_or_default(),
-    );
-    Ok((prepared, plan))
-}
-
-fn execute(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<Exit, CommandError> {
-    let result = planning::execute_plan(prepared, plan, output);
-    // After a rollback that has failed too, the unit tries again.
-    if matches!(result, Ok(()) | Err(ApplyError::RolledBack { .. })) {
-        remove_if_present(Path::new(RELOAD_MARKER))?;
-    }
-    result?;
+    let request = Request {
+        restart: RestartPolicy::Never,
+        ..Request::apply()
+    };
+    let outcome = if arguments.resume {
+        resume(global, &request, output)
+    } else {
+        converge(global, &request, output)
+    };
+    let Converged { prepared, plan, .. } = match outcome {
+        Ok(Outcome::Done(done)) => *done,
+        Ok(Outcome::Shown(exit)) => return Ok(exit),
+        Err(error) if error.downcast_ref::<ApplyError>().is_some() || error.kind() == ErrorKind::PartlyDone => {
+            return Err(error);
+        }
+        Err(error) => return Err(error.context("nothing was reloaded")),
+    };
 
     clock::wait_for(TIMERS_TIMEOUT, || {
         (!systemd::has_timer_jobs().unwrap_or(false)).then_some(())
@@ -103,7 +64,7 @@ fn execute(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Resul
 
     // `systemctl status` shows only the last lines of the journal.
     let mut text = format!("Reloaded: {} done.", pluralize(plan.step_count(), "step"));
-    for edit in overridden_edits::find(prepared) {
+    for edit in overridden_edits::find(&prepared) {
         text += &format!(" Another file overrides {}; see: provision plan.", edit.key);
     }
     output.line(&text);
@@ -111,14 +72,18 @@ fn execute(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Resul
 }
 
 /// Runs with the applied configuration, beside or after the reload.
-fn resume(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
-    // A reload removes the marker before it releases the lock, so this takes the lock only after an interruption.
-    let lock_if_unfinished = || Path::new(RELOAD_MARKER).exists().then(|| lock_host(global)).transpose();
-    let locked = clock::wait_for(LOCK_TIMEOUT, || lock_if_unfinished().ok());
-    let Some(_lock) = locked.map_or_else(lock_if_unfinished, Ok)? else {
-        return Ok(Exit::Done);
+fn resume(global: &GlobalArguments, request: &Request, output: &Output) -> Result<Outcome, CommandError> {
+    // A reload removes the marker before it releases the lock, so this gets the lock only after an interruption.
+    let attempt = || {
+        if Path::new(RELOAD_MARKER).exists() {
+            converge(global, request, output)
+        } else {
+            Ok(Outcome::Shown(Exit::Done))
+        }
     };
-
-    let (mut prepared, plan) = plan(global)?;
-    execute(&mut prepared, &plan, output)
+    let once_unlocked = || match attempt() {
+        Err(error) if error.kind() == ErrorKind::Locked => None,
+        outcome => Some(outcome),
+    };
+    clock::wait_for(LOCK_TIMEOUT, once_unlocked).unwrap_or_else(attempt)
 }

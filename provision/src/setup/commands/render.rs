@@ -12,7 +12,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::{self, file_error};
 use crate::output::{Output, StepLine, StepStatus};
-use crate::setup::sandbox;
+use crate::setup::observe::sandbox;
 
 #[derive(Debug, Args)]
 pub(crate) struct RenderArguments {

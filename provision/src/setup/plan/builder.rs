@@ -31,7 +31,7 @@ pub(crate) enum Goal {
     Bootstrapped,
 }
 
-/// Options of a run.
+/// The options of a run, and what is known about the host besides its files and units.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct PlanOptions {
     pub(crate) goal: Goal,
@@ -43,6 +43,10 @@ pub(crate) struct PlanOptions {
     pub(crate) has_store: bool,
     /// Whether the host has a store, or may have had one.
     pub(crate) has_had_store: bool,
+    /// The settings that cannot work on this host.
+    pub(crate) conflicts: Vec<Conflict>,
+    /// What the data disk still needs.
+    pub(crate) disk: Vec<DiskStep>,
 }
 
 #[cfg(test)]
@@ -57,6 +61,8 @@ impl PlanOptions {
             certificates: None,
             has_store: false,
             has_had_store: false,
+            conflicts: Vec::new(),
+            disk: Vec::new(),
         }
     }
 }
@@ -105,6 +111,31 @@ impl Plan {
         matches!(self.disk.last(), Some(DiskStep::MoveData { .. }))
     }
 
+    /// Removes the steps that would undo `systemctl stop` or `systemctl disable` without anybody seeing them. A reload starts
+    /// and enables only the units that the edit turns on. `were_enabled` are those that the last run wanted.
+    pub(crate) fn keep_unit_states(&mut self, were_enabled: &[String]) {
+        self.steps.retain(|step| match step {
+            Step::UnitCommand {
+                unit,
+                action: UnitAction::Enable | UnitAction::Start,
+                ..
+            } => !were_enabled.contains(unit),
+            _ => true,
+        });
+    }
+
+    /// A run with the applied settings changes no setting, so files that were edited by hand stay, and do not block it. Only
+    /// the file with the members must be right.
+    pub(crate) fn keep_manual_edits(&mut self) {
+        self.conflicts
+            .retain(|conflict| !conflict.can_be_overwritten() || conflict.path == crate::paths::CLUSTER_FILE);
+    }
+
+    /// Whether it has more than the final steps.
+    pub(crate) fn changes_host(&self) -> bool {
+        self.step_count() > self.final_steps.len()
+    }
+
     pub(crate) fn step_count(&self) -> usize {
         self.disk.len() + self.steps.len() + self.final_steps.len()
     }
@@ -137,8 +168,9 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
     builder.reload_if(reload == Reload::AfterStart);
     builder.timers(desired);
     builder.verification();
+    builder.conflicts.extend_from_slice(&options.conflicts);
     Plan {
-        disk: Vec::new(),
+        disk: options.disk.clone(),
         steps: builder.steps,
         final_steps: Vec::new(),
         conflicts: builder.conflicts,

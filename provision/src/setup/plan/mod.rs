@@ -4,6 +4,7 @@ mod builder;
 mod compare;
 mod diff;
 mod disabled_units;
+mod final_steps;
 #[cfg(test)]
 mod reload_tests;
 mod server_change;
@@ -15,5 +16,6 @@ pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
 pub(crate) use compare::{Conflict, ConflictFacts, ConflictKind};
 pub(crate) use diff::{FileDiff, redact};
 pub(crate) use disabled_units::disabled_by_operator;
+pub(crate) use final_steps::{MemberFacts, final_steps};
 pub(crate) use server_change::{RestartCause, ServerInputs};
 pub(crate) use step::{FinalStep, Phase, Step, UnitStepFacts, WriteReason};

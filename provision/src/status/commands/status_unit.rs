@@ -5,19 +5,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use provision_base::subprocess::Subprocess;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
-use crate::host::prepare::{WhenMissing, applied_configuration, configuration, prepare};
+use crate::host::prepare::{PreparedTarget, WhenMissing,  configuration, prepare};
 use crate::host::render::{DesiredState, FileRole};
 use crate::host::state::{Sha256Hex, State};
 use crate::host::{HostError, RealHost, ServerBinary, systemd};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::plan::Goal;
-use crate::setup::{planning, reload};
+use crate::setup::{self, confirm::reload};
 
 /// Separates the unit's own description from the notices.
 const SEPARATOR: &str = " - PENDING: ";
@@ -90,11 +89,11 @@ impl FileVersion {
 }
 
 fn show(notices: &[String]) -> Result<(), HostError> {
-    let query = Subprocess::new("systemctl").args(["show", "--property=Description", "--value", SERVER_UNIT]);
+    let query = systemd::control().args(["show", "--property=Description", "--value", SERVER_UNIT]);
     let shown = query.run()?.text();
     let wanted = describe(&shown, notices);
     if wanted != shown {
-        Subprocess::new("systemctl")
+        systemd::control()
             .args(["set-property", "--runtime", SERVER_UNIT])
             .arg(format!("Description={wanted}"))
             .run()?;
@@ -138,14 +137,11 @@ fn notices(global: &GlobalArguments) -> Vec<String> {
 
 /// The command for the pending changes, with the reason if a reload is not enough.
 fn way_to_apply(global: &GlobalArguments) -> String {
-    let (Ok(Some(applied)), Ok(edited)) = (
-        applied_configuration(global),
-        prepare(&global.edited(), WhenMissing::Refuse),
-    ) else {
+    let Ok(edited @ PreparedTarget { applied: Some(_), .. }) = prepare(&global.edited(), WhenMissing::Refuse) else {
         return "provision apply".to_owned();
     };
-    let plan = planning::make(&edited, Goal::Configured, false);
-    match reload::refusal(&applied, &edited, &plan) {
+    let plan = setup::plan_files(&edited, Goal::Configured, false);
+    match reload::refusal(&edited, &plan) {
         Some(refusal) => refusal.to_string(),
         None if edited.facts.unit(SERVER_UNIT).active => "systemctl reload holdfast".to_owned(),
         None => "provision apply".to_owned(),

@@ -366,8 +366,8 @@ mod tests {
     use crate::diagnosis::Situation;
     use crate::diagnosis::observation::{Budget, Drift, FillingPrefix};
     use crate::diagnosis::tests::{healthy_host, response_of};
+    use crate::membership::repair::LastRepair;
     use crate::pki::expiry::tests::certificate;
-    use crate::setup::repair::LastRepair;
     use crate::status::metrics::METRICS;
 
     /// The path of a file in the only backup.

@@ -1,0 +1,168 @@
+//! The third step: refuses a plan that cannot succeed or would do harm, and shows it. A preview refuses the same as a run.
+
+pub(crate) mod reload;
+pub(crate) mod retention;
+mod show;
+
+use serde_json::json;
+
+pub(crate) use self::show::{refuse_conflicts, show};
+use super::execute::DISK_PHASE;
+use super::observe::{hidden_files, overridden_edits, store, unit_overrides};
+use super::plan::Plan;
+use super::{Checks, Request, RestartPolicy};
+use crate::checks;
+use crate::command::{CommandError, Hint};
+use crate::config::CheckId;
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::PreparedTarget;
+use crate::host::{Entry, Host, ServerBinary, check_data_disk, is_data_disk_unmounted};
+use crate::output::{Output, StepStatus};
+use crate::paths::{self, SERVER_UNIT};
+
+pub(super) fn show_configuration(prepared: &PreparedTarget, request: &Request, output: &Output) {
+    if request.starts_member() {
+        for note in &prepared.configuration.spec.notes {
+            output.log(StepStatus::Warning, "config", note, json!({ "note": note }));
+        }
+    }
+    show_warnings(prepared, output);
+}
+
+/// Prints what the operator should know about the configuration. A plan and its run print the same.
+pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
+    unit_overrides::warn(prepared, output);
+    overridden_edits::warn(prepared, output);
+    hidden_files::warn(prepared, output);
+    if prepared.facts.is_live() {
+        retention::warn(prepared, output);
+    }
+}
+
+/// Refuses to create an empty store in place of one that is lost.
+pub(super) fn refuse_empty_start(
+    prepared: &PreparedTarget,
+    request: &Request,
+    output: &Output,
+) -> Result<(), CommandError> {
+    store::check_start(prepared, request.recreate.as_deref())?;
+
+    // A disk that is not mounted yet may have the store.
+    let may_have_store = is_data_disk_unmounted(&prepared.configuration.spec);
+    if request.checks == Checks::Run && request.recreate.is_none() && !may_have_store {
+        store::check_backups(prepared, output)?;
+    }
+    Ok(())
+}
+
+pub(super) fn refuse_change(prepared: &PreparedTarget, plan: &Plan, request: &Request) -> Result<(), CommandError> {
+    if request.restart == RestartPolicy::Never {
+        return reload::refusal(prepared, plan).map_or(Ok(()), Err);
+    }
+
+    // Configuration management may ask for a plan before it installs the server, or frees a port.
+    if request.is_plan {
+        return Ok(());
+    }
+    if request.starts_member() {
+        require_binary(prepared)?;
+    }
+    refuse_taken_port(prepared, plan)
+}
+
+fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
+    match prepared.host.entry(paths::SERVER_BINARY)? {
+        Entry::Missing => Err(CommandError::usage(format!("{} is missing", paths::SERVER_BINARY))
+            .hint(Hint::text("install the package, or copy the binary there"))),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses the plan if another process uses one of the server's ports. The running server would otherwise be stopped,
+/// and the restarted server could not listen.
+fn refuse_taken_port(prepared: &PreparedTarget, plan: &Plan) -> Result<(), CommandError> {
+    let spec = &prepared.configuration.spec;
+    let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
+    let matters = plan.conflicts.is_empty() && plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
+    match checks::taken_port(spec).filter(|_| matters) {
+        Some(taken) => Err(CommandError::usage(format!(
+            "{taken}, so the server could not start again; nothing was changed"
+        ))
+        .hint(Hint::text(
+            "choose another port in [listen], or stop the process that uses this one",
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// A change of settings on a serving host probes no disk.
+pub(super) fn needs_check(prepared: &PreparedTarget, plan: &Plan, request: &Request) -> bool {
+    request.checks == Checks::Run && plan.changes_host() && !prepared.facts.unit(SERVER_UNIT).ready
+}
+
+/// Prints a plan that is not going to be executed.
+pub(super) fn preview(
+    prepared: &PreparedTarget,
+    plan: &Plan,
+    request: &Request,
+    global: &GlobalArguments,
+    output: &Output,
+) -> Exit {
+    let spec = &prepared.configuration.spec;
+    if needs_check(prepared, plan, request) {
+        let text = format!(
+            "run {} checks of this host with profile {}",
+            CheckId::ALL.len(),
+            spec.profile
+        );
+        output.log(StepStatus::Pending, "check", &text, json!({ "action": "check" }));
+    }
+    if prepared.facts.is_live() {
+        if let Some(ServerBinary { version, .. }) = ServerBinary::awaiting_upgrade() {
+            let text = format!(
+                "the server does not run the installed version {version} yet; run: provision upgrade --rolling"
+            );
+            output.log(
+                StepStatus::Warning,
+                "upgrade",
+                &text,
+                json!({ "installed_version": version }),
+            );
+        }
+        if let Err(error) = check_data_disk(spec) {
+            output.log(
+                StepStatus::Warning,
+                DISK_PHASE,
+                &format!("this would be refused now: {error}"),
+                json!({}),
+            );
+        }
+    }
+
+    let exit = show(plan, output, &request.command(global));
+    if !request.starts_member() && plan.conflicts.is_empty() && !is_server_running_if_enabled(prepared) {
+        explain_stopped_server(prepared, output);
+    }
+    exit
+}
+
+/// Whether this host's server is running. Also true if the server is not meant to run.
+pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
+    let mut wanted = prepared
+        .desired
+        .units
+        .iter()
+        .filter(|unit| unit.name == SERVER_UNIT && unit.enabled);
+    !prepared.facts.is_live()
+        || wanted.next().is_none()
+        || prepared.host.unit(SERVER_UNIT).is_ok_and(|unit| unit.active)
+}
+
+/// Says how to start the server, which `apply` does not do.
+pub(crate) fn explain_stopped_server(prepared: &PreparedTarget, output: &Output) {
+    match store::loss(prepared) {
+        Some(loss) => output.line(&format!("The server is not running: {loss}")),
+        None => output.line("The server is not running, and apply does not start it. To start it: provision bootstrap"),
+    }
+}

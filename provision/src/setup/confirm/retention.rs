@@ -1,0 +1,82 @@
+//! Shows what a shorter retention would delete. The units delete it later, so it is a warning and no step of the plan.
+
+use serde_json::json;
+
+use crate::backup::commands::expired_backups;
+use crate::config::{Backup, Retention, };
+use crate::host::prepare::PreparedTarget;
+use crate::output::{Output, StepStatus};
+
+/// `provision deploy` passes on the events of this phase.
+pub(crate) const PHASE: &str = "retention";
+
+/// The setting with which `new` keeps less than `old`.
+pub(crate) fn shortened_setting(old: &Backup, new: &Backup) -> Option<&'static str> {
+    let (kept, keeps) = (old.retention, new.retention);
+    if keeps.hourly < kept.hourly || keeps.daily < kept.daily || keeps.weekly < kept.weekly {
+        Some("backup.retention")
+    } else if old.archive.enabled && new.archive.keep < old.archive.keep {
+        Some("backup.archive.keep")
+    } else {
+        None
+    }
+}
+
+/// Compares the wanted settings with those in force on this host.
+pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
+    let (Some(applied), wanted) = (&prepared.applied, &prepared.configuration.spec) else {
+        return;
+    };
+    let (old, new) = (&applied.spec.backup, &wanted.backup);
+    let warn = |text: String, facts| output.log(StepStatus::Warning, PHASE, &text, facts);
+
+    // A class that a new `retention` leaves out becomes 0, which no changed line shows.
+    if new.retention != old.retention {
+        let describe = |kept: Retention| {
+            format!(
+                "{} hourly, {} daily and {} weekly",
+                kept.hourly, kept.daily, kept.weekly
+            )
+        };
+        let (from, to) = (describe(old.retention), describe(new.retention));
+        warn(format!("{to} backups will be kept instead of {from}"), json!({}));
+    }
+
+    if new.dir != old.dir {
+        warn(
+            format!(
+                "the backups in {} stay there, and a restore finds them only with --dir",
+                old.dir
+            ),
+            json!({}),
+        );
+    }
+
+    let has_shorter_archive = old.archive.enabled && (!new.archive.enabled || new.archive.keep < old.archive.keep);
+    if has_shorter_archive && new.archive.enabled {
+        let (from, to) = (old.archive.keep, new.archive.keep);
+        warn(
+            format!("the log archive will reach back {to} instead of {from}; older changes will be deleted"),
+            json!({}),
+        );
+    }
+
+    // A listing can take long, so it happens only if the rule or its directory changes.
+    if !has_shorter_archive && new.retention == old.retention && new.dir == old.dir {
+        return;
+    }
+    match expired_backups(wanted, output) {
+        Ok(expired) => {
+            for backup in expired {
+                warn(
+                    format!("the next scheduled backup will delete {backup}"),
+                    json!({ "backup": backup }),
+                );
+            }
+        }
+        Err(error) => warn(
+            format!("backups may be deleted, but they cannot be listed: {error}"),
+            json!({}),
+        ),
+    }
+}

@@ -1,0 +1,84 @@
+//! Executes the steps that need a serving member.
+
+use serde_json::json;
+
+use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
+use crate::command::CommandError;
+use crate::config::{Cluster, Spec,  };
+use crate::existing_etcd::AdoptionRecord;
+use crate::host::prepare::PreparedTarget;
+use crate::output::{Output, StepStatus};
+use crate::pki::commands::token;
+use crate::setup::observe::peer_urls;
+use crate::setup::plan::{FinalStep,  Plan};
+use crate::setup::{first_boot_state, founding};
+
+/// Executes the final steps of `plan`, and prints each.
+pub(crate) fn execute(
+    prepared: &mut PreparedTarget,
+    plan: &Plan,
+    status: &MemberStatus,
+    output: &Output,
+) -> Result<(), CommandError> {
+    for step in &plan.final_steps {
+        let spec = &prepared.configuration.spec;
+        let mut outcome = (StepStatus::Changed, step.to_string());
+        match step {
+            FinalStep::StartSigner => token::start_signing(spec, output),
+            FinalStep::RecordMember => founding::record_member(prepared, status, output)?,
+            FinalStep::FinishFirstBoot => first_boot_state::mark_done("an operator")?,
+            FinalStep::ProtectAdoptedMember => {
+                if let Some(adoption) = AdoptionRecord::completed()? {
+                    adoption.keeper.protect_member(spec.data_dir.as_path())?;
+                }
+            }
+            // The member serves without this step, and the next plan has it again.
+            FinalStep::UpdatePeerUrls(wanted) => {
+                outcome = update_peer_urls(spec, status, wanted).unwrap_or_else(|error| {
+                    let text = format!("the peer URLs of this member could not be updated in the cluster: {error}");
+                    (StepStatus::Warning, text)
+                });
+            }
+        }
+        let (phase, action) = step.phase_and_action();
+        output.log(outcome.0, phase, &outcome.1, json!({ "action": action }));
+    }
+
+    warn_if_no_longer_single(&prepared.configuration.spec, output);
+    Ok(())
+}
+
+/// Returns the step's line.
+fn update_peer_urls(
+    spec: &Spec,
+    status: &MemberStatus,
+    wanted: &[String],
+) -> Result<(StepStatus, String), CommandError> {
+    let present = peer_urls(spec, status)?;
+    let (old, new) = (present.join(", "), wanted.join(", "));
+    if wanted.iter().all(|url| present.contains(url)) {
+        return Ok((
+            StepStatus::Ok,
+            format!("this member's peer URLs in the cluster stay {old}"),
+        ));
+    }
+
+    MembershipClient::connect(&MemberAddress::local(spec))?.update(status.member_id, wanted.to_vec())?;
+    Ok((
+        StepStatus::Changed,
+        format!("this member's peer URLs in the cluster are now {new} instead of {old}"),
+    ))
+}
+
+fn warn_if_no_longer_single(spec: &Spec, output: &Output) {
+    if spec.cluster == Cluster::Single
+        && let Ok(members) = MemberClient::connect(&MemberAddress::local(spec)).and_then(|mut own| own.members())
+        && members.len() > 1
+    {
+        output.progress(&format!(
+            "cluster.mode is \"single\", but the cluster has {} members: set it to \"join\", so that this host can \
+             rejoin them if its data is lost",
+            members.len()
+        ));
+    }
+}

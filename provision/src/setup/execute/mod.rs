@@ -1,0 +1,221 @@
+//! The fourth step: executes a plan, and prints each step.
+
+mod final_steps;
+mod phase_summary;
+mod steps;
+#[cfg(test)]
+mod tests;
+pub(super) mod turn;
+
+use std::path::Path;
+
+use serde_json::json;
+
+use self::phase_summary::PhaseSummary;
+use self::steps::ExecutedStep;
+pub(crate) use self::steps::{ApplyError, execute, record_cluster, request_store};
+use self::turn::Turn;
+use super::observe::{status_with_leader, store};
+use super::plan::Plan;
+use super::{Checks, Converged, Request, RestartPolicy, founding};
+use crate::backup::ahead;
+use crate::client::{self, MemberAddress, MemberClient, peer_address};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::config::Spec;
+use crate::host::prepare::PreparedTarget;
+use crate::host::render::desired::RELOAD_UNIT;
+use crate::host::render::{Access, PENDING_UNIT};
+use crate::host::{DiskStep, Host, HostError, UnitAction, check_data_disk, remove_if_present};
+use crate::output::{Output, StepLine, StepStatus};
+use crate::paths::{RELOAD_MARKER, SERVER_UNIT};
+
+/// The phase of the steps on the data disk.
+pub(crate) const DISK_PHASE: &str = "data";
+
+/// Formats and mounts the data disk, and returns whether that was needed. A move of the data stops the server, so it
+/// happens with the other steps.
+pub(super) fn mount_disk(prepared: &PreparedTarget, plan: &Plan, output: &Output) -> Result<bool, CommandError> {
+    let spec = &prepared.configuration.spec;
+    if prepared.facts.is_live() {
+        check_data_disk(spec)?;
+    }
+    if plan.disk.is_empty() || plan.moves_data() {
+        return Ok(false);
+    }
+    execute_disk_steps(spec, &plan.disk, output)?;
+    Ok(true)
+}
+
+pub(super) fn all(
+    mut prepared: PreparedTarget,
+    mut plan: Plan,
+    turn: Option<&Turn>,
+    request: &Request,
+    output: &Output,
+) -> Result<Converged, CommandError> {
+    match turn {
+        Some(turn) => turn.execute(&mut prepared, &plan, output)?,
+        None if request.restart == RestartPolicy::Never => reload(&mut prepared, &plan, output)?,
+        None if request.starts_member() && !plan.changes_host() => {}
+        None => move_data_and_execute(&mut prepared, &plan, output)?,
+    }
+
+    let status = if request.starts_member() {
+        Some(verify_serving(&mut prepared, &plan)?)
+    } else {
+        prepared
+            .facts
+            .is_live()
+            .then(|| status_with_leader(&prepared.configuration.spec))
+            .flatten()
+    };
+    let is_complete = status.is_some() || plan.final_steps.is_empty();
+    if let Some(status) = &status {
+        final_steps::execute(&mut prepared, &plan, status, output)?;
+    } else {
+        // They do not count as done. The next plan has them again, if they are still needed.
+        for step in plan.final_steps.drain(..) {
+            let (phase, action) = step.phase_and_action();
+            let text = format!("not done, because the member reports no leader: {step}");
+            output.log(StepStatus::Warning, phase, &text, json!({ "action": action }));
+        }
+    }
+
+    if request.starts_member() {
+        compare_with_backups(&prepared.configuration.spec, request, output)?;
+    }
+    Ok(Converged {
+        prepared,
+        plan,
+        status,
+        is_complete,
+    })
+}
+
+/// A reload that is killed has either written the applied configuration, its first file, or not. In both cases, a unit
+/// then makes the host match that file.
+fn reload(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<(), CommandError> {
+    if plan.changes_host() {
+        prepared.host.replace_file(RELOAD_MARKER, b"", Access::root(0o644))?;
+        prepared.host.act_on_unit(RELOAD_UNIT, UnitAction::Start)?;
+    }
+
+    // After a rollback that has failed too, the unit tries again.
+    let result = files(prepared, plan, output);
+    if matches!(result, Ok(()) | Err(ApplyError::RolledBack { .. })) {
+        remove_if_present(Path::new(RELOAD_MARKER))?;
+    }
+    Ok(result?)
+}
+
+fn move_data_and_execute(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<(), CommandError> {
+    if plan.moves_data() {
+        execute_disk_steps(&prepared.configuration.spec, &plan.disk, output)?;
+    }
+    Ok(files(prepared, plan, output)?)
+}
+
+/// Executes the steps on the data disk, and prints each.
+fn execute_disk_steps(spec: &Spec, steps: &[DiskStep], output: &Output) -> Result<(), CommandError> {
+    for step in steps {
+        let (mut text, mut facts) = (step.to_string(), step.to_json());
+        if let DiskStep::MoveData { disk, .. } = step {
+            output.progress(&format!("Moving the data to the disk {}", disk.label));
+            text = format!("moved the data to the disk {}", disk.label);
+        }
+        if let Some(old) = step.execute(spec)? {
+            text += &format!("; the old copy is in {}", old.display());
+            facts["old_copy"] = json!(old);
+        }
+        output.log(StepStatus::Changed, DISK_PHASE, &text, facts);
+    }
+    Ok(())
+}
+
+/// Executes the changes of files and units in a plan that has no conflicts, and prints each step.
+pub(crate) fn files(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<(), ApplyError> {
+    if plan.resumes && !plan.steps.is_empty() {
+        output.progress("An earlier run was interrupted; resuming it.");
+    }
+    let spec = &prepared.configuration.spec;
+    let others = spec
+        .cluster
+        .listed()
+        .iter()
+        .filter(|member| Some(member.name.as_str()) != spec.fixed_name())
+        .map(|member| peer_address(spec, member.peer.clone()))
+        .collect();
+    prepared.host.enable_progress(output, others);
+    let mut summary = PhaseSummary::new(&plan.steps);
+    let mut report = |executed: &ExecutedStep<'_>| {
+        if output.is_brief() && summary.record(executed, output) {
+            return;
+        }
+        output.step(&StepLine {
+            status: if executed.failed {
+                StepStatus::Failed
+            } else {
+                StepStatus::Changed
+            },
+            phase: executed.step.phase().name(output.is_json()),
+            detail: &executed.step.to_string(),
+            elapsed: Some(executed.elapsed),
+            facts: executed.step.to_json(),
+        });
+    };
+    let result = execute(&mut prepared.host, &prepared.desired, plan, &mut report);
+    if prepared.facts.is_live() {
+        // Only the text of `systemctl status` depends on this unit, and a rollback may have removed it.
+        let _ = prepared.host.act_on_unit(PENDING_UNIT, UnitAction::Restart);
+    }
+    result
+}
+
+/// Verifies that the server is healthy, even if nothing was changed.
+fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan) -> Result<client::MemberStatus, CommandError> {
+    let url = MemberAddress::local(&prepared.configuration.spec);
+    let health = client::health(&url).map_err(|error| {
+        CommandError::new(ErrorKind::Unhealthy, format!("everything is installed, but {error}"))
+            .hint(Hint::run("see", shell_command!["systemctl", "status", SERVER_UNIT]))
+            .hint(Hint::run(
+                "for the log",
+                shell_command!["journalctl", "-u", SERVER_UNIT],
+            ))
+    })?;
+    if !health.is_healthy() {
+        let text = format!("{url} answers, {}", health.problem());
+        return Err(HostError::NotServing(text).into());
+    }
+    let mut client = MemberClient::connect(&url)?;
+    let status = client.status()?;
+    if let Err(refusal) = founding::require_own_cluster(prepared, &mut client, &status) {
+        if plan.starts_server() {
+            // This run started the server, so stop and disable it again. The server must not be mistaken for a member
+            // of the configured cluster.
+            prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
+            prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Disable)?;
+            prepared.host.reload_manager()?;
+        }
+        return Err(refusal);
+    }
+    // A server of an earlier release leaves the request.
+    remove_if_present(&store::request_path(prepared))?;
+    Ok(status)
+}
+
+fn compare_with_backups(spec: &Spec, request: &Request, output: &Output) -> Result<(), CommandError> {
+    // `deploy` may know of a consent, and reports the finding itself.
+    if request.recreate.is_some() {
+        ahead::keep_new_store(spec)?;
+    } else if let Some(ahead) = ahead::check_new_store(spec)
+        && request.checks == Checks::Run
+    {
+        output.log(
+            StepStatus::Warning,
+            "backup",
+            &format!("{ahead}. Next: provision recover"),
+            json!({}),
+        );
+    }
+    Ok(())
+}

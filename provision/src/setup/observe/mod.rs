@@ -1,0 +1,109 @@
+//! The first step: gathers what a plan depends on, without changing the host.
+
+pub(crate) mod drop_ins;
+pub(super) mod hidden_files;
+mod lowered_quota;
+pub(crate) mod overridden_edits;
+pub(crate) mod sandbox;
+mod schedules;
+pub(crate) mod server_check;
+pub(crate) mod store;
+pub(crate) mod unit_overrides;
+
+use super::confirm::reload;
+use super::plan::{Goal, MemberFacts, PlanOptions};
+use super::{Request, RestartPolicy, first_boot_state};
+use crate::backup::local_member::OwnUrls;
+use crate::checks::has_data;
+use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
+use crate::clock;
+use crate::command::{CommandError, Hint, shell_command};
+use crate::config::Spec;
+use crate::existing_etcd::AdoptionRecord;
+use crate::host::arguments::GlobalArguments;
+use crate::host::disk_steps;
+use crate::host::prepare::{PreparedTarget, prepare};
+use crate::paths::SERVER_UNIT;
+use crate::pki::{self, CertDir};
+
+/// The configuration, and the state of its files and units.
+pub(super) fn target(global: &GlobalArguments, request: &Request) -> Result<PreparedTarget, CommandError> {
+    match prepare(global, request.when_missing) {
+        Err(error) if request.restart == RestartPolicy::Never => {
+            let key = reload::invalid_key(&error).unwrap_or_else(|| "that".to_owned());
+            Err(error.hint(Hint::run(
+                format!("correct {key}, and run"),
+                shell_command!["systemctl", "reload", "holdfast"],
+            )))
+        }
+        prepared => prepared,
+    }
+}
+
+pub(super) fn host(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool) -> PlanOptions {
+    let (spec, facts) = (&prepared.configuration.spec, &prepared.facts);
+    let mut conflicts = sandbox::conflicts(spec, &facts.target);
+    conflicts.extend(hidden_files::conflicts(spec, &facts.target));
+    conflicts.extend(schedules::conflicts(prepared));
+    conflicts.extend(lowered_quota::conflict(spec, facts));
+
+    // A directory tree has neither certificates nor disks.
+    let (mut certificates, mut disk) = (None, Vec::new());
+    if facts.is_live() {
+        certificates = pki::missing_certificates(
+            spec,
+            &CertDir::for_host(&spec.tls),
+            &pki::host_name(),
+            clock::unix_seconds(),
+        );
+        disk = disk_steps(spec);
+    }
+    PlanOptions {
+        goal,
+        overwrite_drift,
+        client: MemberAddress::local(spec),
+        certificates,
+        has_store: store::exists(prepared) || facts.unit(SERVER_UNIT).ready,
+        has_had_store: store::has_existed(prepared),
+        conflicts,
+        disk,
+    }
+}
+
+pub(super) fn member(prepared: &PreparedTarget) -> Result<MemberFacts, CommandError> {
+    let (spec, facts) = (&prepared.configuration.spec, &prepared.facts);
+    let status = facts
+        .unit(SERVER_UNIT)
+        .ready
+        .then(|| status_with_leader(spec))
+        .flatten();
+
+    // An earlier release has adopted the member, or an installer has run since. Only root can read the record.
+    let is_unprotected = |adoption: AdoptionRecord| !adoption.keeper.is_member_protected(spec.data_dir.as_path());
+    Ok(MemberFacts {
+        listed_peer_urls: status.as_ref().and_then(|status| peer_urls(spec, status).ok()),
+        status,
+        wanted_peer_urls: OwnUrls::from_spec(spec)?
+            .advertised
+            .split(',')
+            .map(str::to_owned)
+            .collect(),
+        has_data: has_data(spec),
+        is_unprotected: facts.is_live() && AdoptionRecord::completed().ok().flatten().is_some_and(is_unprotected),
+        is_first_boot_pending: first_boot_state::is_pending(),
+    })
+}
+
+/// The status of this host's member, if it has a leader.
+pub(crate) fn status_with_leader(spec: &Spec) -> Option<MemberStatus> {
+    let status = MemberClient::status_at(&MemberAddress::local(spec));
+    status.ok().filter(|status| status.leader_id.is_some())
+}
+
+/// The URLs at which the other members look for this one.
+pub(super) fn peer_urls(spec: &Spec, status: &MemberStatus) -> Result<Vec<String>, CommandError> {
+    let members = MembershipClient::connect(&MemberAddress::local(spec))?.list()?.members;
+    let own = members.into_iter().find(|member| member.id == status.member_id);
+    own.map(|own| own.peer_urls)
+        .ok_or_else(|| CommandError::failed("the cluster does not list this member"))
+}

@@ -1,0 +1,96 @@
+//! Reports where `systemctl disable` or a drop-in overrides a setting, and names the key to use instead. The variables of
+//! the server are in [`super::drop_ins`].
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::host::facts::unit_name;
+use crate::host::prepare::PreparedTarget;
+use crate::host::render::jobs::{Job, jobs};
+use crate::host::unit_drop_ins;
+use crate::output::{Output, StepStatus};
+use crate::paths::SERVER_UNIT;
+use crate::setup::plan::disabled_by_operator;
+
+/// The directives of the server's unit, each with the setting that gives its value.
+const SERVER_DIRECTIVES: [(&str, &str); 4] = [
+    ("LimitNOFILE", "resources.nofile"),
+    ("MemoryLow", "resources.memory_low"),
+    ("Nice", "resources.nice"),
+    ("OOMScoreAdjust", "resources.oom_score_adjust"),
+];
+
+/// `provision deploy` passes on the events of these phases.
+pub(crate) const DISABLED_PHASE: &str = "disabled";
+pub(crate) const DROP_IN_PHASE: &str = "drop-in";
+
+/// Something outside the configuration that changes a setting, or seems to. It has no values, which may be secrets.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Override {
+    pub(crate) phase: String,
+    pub(crate) text: String,
+    pub(crate) facts: Value,
+}
+
+impl Override {
+    pub(super) fn new(phase: &str, text: &str, facts: Value) -> Override {
+        Override {
+            phase: phase.to_owned(),
+            text: text.to_owned(),
+            facts,
+        }
+    }
+}
+
+pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
+    for Override { phase, text, facts } in find(prepared) {
+        output.log(StepStatus::Warning, &phase, &text, facts);
+    }
+}
+
+pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
+    let jobs = jobs(&prepared.configuration.spec);
+    let mut overrides = super::drop_ins::ineffective(prepared);
+
+    // The events have no key `unit`, which `deploy` takes for a step.
+    for unit in disabled_by_operator(&prepared.desired, &prepared.facts) {
+        let setting = jobs.iter().find(|job| job.unit == unit).and_then(|job| job.switch);
+        let record = setting.map(|key| format!("To confirm that, turn off {key} in the configuration. "));
+        let text = format!(
+            "{unit} was disabled with systemctl, and stays so. {}To undo it: systemctl enable --now {unit}",
+            record.unwrap_or_default()
+        );
+        overrides.push(Override::new(
+            DISABLED_PHASE,
+            &text,
+            json!({ "disabled": unit, "setting": setting }),
+        ));
+    }
+
+    let of_server = SERVER_DIRECTIVES.map(|(directive, key)| (SERVER_UNIT.to_owned(), directive, key.to_owned()));
+    let directives = of_server.into_iter().chain(jobs.iter().flat_map(Job::directives));
+    let is_installed = |unit: &str| {
+        prepared
+            .desired
+            .files
+            .iter()
+            .any(|file| unit_name(&file.path) == Some(unit))
+    };
+    for (unit, directive, setting) in directives {
+        let drop_ins = unit_drop_ins(&prepared.facts.target, &unit);
+        if is_installed(&unit)
+            && let Some(found) = drop_ins.iter().rfind(|found| found.key == directive)
+        {
+            let file = &found.file;
+            let text = format!(
+                "{directive} in {file} overrides the configuration; remove it there, and set {setting} instead"
+            );
+            overrides.push(Override::new(
+                DROP_IN_PHASE,
+                &text,
+                json!({ "path": file, "setting": setting }),
+            ));
+        }
+    }
+    overrides
+}
