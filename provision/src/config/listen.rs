@@ -20,6 +20,7 @@ pub(crate) struct Listen {
     pub(crate) metrics: Vec<HttpUrl>,
     pub(crate) advertise_client: Vec<AdvertisedUrl>,
     pub(crate) advertise_peer: Vec<AdvertisedUrl>,
+    pub(crate) accepts_unauthenticated: bool,
 }
 
 /// An advertised URL.
@@ -80,6 +81,7 @@ pub(super) fn check_listen(raw: &RawListen, secure: bool, validator: &mut Valida
         metrics,
         advertise_client,
         advertise_peer,
+        accepts_unauthenticated: raw.accept_unauthenticated.unwrap_or(false),
     }
 }
 

@@ -1,16 +1,25 @@
-//! The settings that protect data or access. Turning one off needs consent.
+//! Compares the applied settings with the wanted ones. Every command that changes settings asks here what would be lost.
 
-use super::{Spec, TlsMode};
+use super::{Backup, HttpUrl, Spec, TlsMode};
+use crate::command::guard::{Consent, Loss};
 
-pub(crate) struct Protection {
+/// Protection, access or data that a change of settings takes away.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SettingLoss {
     pub(crate) key: &'static str,
-    pub(crate) name: &'static str,
-    /// Whether the protection is on; `None` if another one that it depends on is off.
-    pub(crate) is_on: fn(&Spec) -> Option<bool>,
+    effect: String,
 }
 
-pub(crate) const ENCRYPTION: &str = "backup.remote.encrypt_to";
-pub(crate) const PROTECTIONS: [Protection; 6] = [
+struct Protection {
+    key: &'static str,
+    name: &'static str,
+    /// Whether the protection is on; `None` if another one that it depends on is off.
+    is_on: fn(&Spec) -> Option<bool>,
+}
+
+pub(crate) const CLUSTER_NAME: &str = "cluster.token";
+const ENCRYPTION: &str = "backup.remote.encrypt_to";
+const PROTECTIONS: [Protection; 6] = [
     Protection {
         key: "backup.enabled",
         name: "the backups",
@@ -42,3 +51,122 @@ pub(crate) const PROTECTIONS: [Protection; 6] = [
         is_on: |spec| (spec.tls.mode != TlsMode::Off).then_some(spec.tls.client_auth),
     },
 ];
+
+pub(crate) fn losses(applied: &Spec, wanted: &Spec) -> Vec<SettingLoss> {
+    let mut losses = Vec::new();
+    let mut lose = |key, effect: &str| {
+        losses.push(SettingLoss {
+            key,
+            effect: effect.to_owned(),
+        })
+    };
+
+    for Protection { key, name, is_on } in PROTECTIONS {
+        if is_on(applied) == Some(true) && is_on(wanted) == Some(false) {
+            lose(key, &format!("turns off {name}"));
+        }
+    }
+    for key in shortened_settings(&applied.backup, &wanted.backup) {
+        lose(key, "deletes backups sooner");
+    }
+    if applied.token != wanted.token {
+        lose(CLUSTER_NAME, "changes the name by which a restore finds the backups");
+    }
+
+    let is_local = |spec: &Spec| spec.listen.client.iter().all(HttpUrl::is_loopback);
+    if !is_local(applied) && is_local(wanted) {
+        lose("listen.client", "shuts out the clients of other hosts");
+    }
+    losses
+}
+
+/// Like [`losses`], if all that is known of the applied settings is that the bucket has encrypted backups.
+pub(crate) fn lost_encryption(wanted: &Spec) -> Option<SettingLoss> {
+    wanted
+        .backup
+        .remote
+        .as_ref()?
+        .encrypt_to
+        .is_empty()
+        .then(|| SettingLoss {
+            key: ENCRYPTION,
+            effect: "turns off the encryption of backups".to_owned(),
+        })
+}
+
+/// The warning of a plan that opens the store to the network.
+pub(crate) fn opening(applied: Option<&Spec>, wanted: &Spec) -> Option<String> {
+    let url = open_listener(wanted).filter(|_| applied.and_then(open_listener).is_none())?;
+    Some(format!(
+        "listen.client opens the store at {url} without client certificates. Unless users have passwords, anybody on the network can write to it"
+    ))
+}
+
+/// The listener at which other hosts need no certificate, unless the operator has accepted that.
+pub(crate) fn open_listener(spec: &Spec) -> Option<&HttpUrl> {
+    let is_open = |url: &&HttpUrl| !(url.is_loopback() || (url.is_https() && spec.tls.client_auth));
+    spec.listen
+        .client
+        .iter()
+        .find(is_open)
+        .filter(|_| !spec.listen.accepts_unauthenticated)
+}
+
+fn shortened_settings(old: &Backup, new: &Backup) -> impl Iterator<Item = &'static str> {
+    let (kept, keeps) = (old.retention, new.retention);
+    let has_fewer_backups = keeps.hourly < kept.hourly || keeps.daily < kept.daily || keeps.weekly < kept.weekly;
+    let has_shorter_archive = old.archive.enabled && new.archive.enabled && new.archive.keep < old.archive.keep;
+    let keys = [
+        has_fewer_backups.then_some("backup.retention"),
+        has_shorter_archive.then_some("backup.archive.keep"),
+    ];
+    keys.into_iter().flatten()
+}
+
+impl SettingLoss {
+    pub(crate) fn on(&self, hosts: &str) -> Loss {
+        let SettingLoss { key, effect } = self;
+        Loss {
+            consent: Consent::Disable((*key).to_owned()),
+            text: format!("the file {effect} on {hosts}; check {key}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(text: &str) -> Spec {
+        crate::config::parse(text, None).expect("valid")
+    }
+
+    #[test]
+    fn change_is_a_loss_only_in_one_direction() {
+        for (more, less, key) in [
+            ("", "backup.enabled = false", "backup.enabled"),
+            ("backup.archive.enabled = true", "", "backup.archive"),
+            ("", "backup.retention = { daily = 1 }", "backup.retention"),
+            ("tls.mode = 'cluster-ca'", "", "tls.mode"),
+            ("listen.client = ['http://0.0.0.0:2379']", "", "listen.client"),
+        ] {
+            let keys: Vec<_> = losses(&spec(more), &spec(less)).iter().map(|loss| loss.key).collect();
+            assert_eq!(keys, [key]);
+            assert_eq!(losses(&spec(less), &spec(more)), []);
+        }
+    }
+
+    #[test]
+    fn only_a_new_listener_without_certificates_is_an_opening() {
+        let (local, open) = (spec(""), "listen.client = ['http://0.0.0.0:2379']\n");
+        assert!(opening(Some(&local), &spec(open)).is_some());
+        assert_eq!(opening(Some(&spec(open)), &spec(open)), None);
+        assert_eq!(
+            opening(
+                Some(&local),
+                &spec(&format!("{open}listen.accept_unauthenticated = true"))
+            ),
+            None
+        );
+    }
+}

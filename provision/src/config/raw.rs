@@ -127,6 +127,7 @@ pub(crate) struct RawListen {
     pub(crate) metrics: Option<Spanned<Vec<HttpUrl>>>,
     pub(crate) advertise_client: Option<Spanned<Vec<HttpUrl>>>,
     pub(crate) advertise_peer: Option<Spanned<Vec<HttpUrl>>>,
+    pub(crate) accept_unauthenticated: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -28,6 +28,11 @@ pub(crate) struct Configuration {
 }
 
 impl Configuration {
+    /// Whether `provision deploy` has sent it for this command.
+    pub(crate) fn is_from_deploy(&self) -> bool {
+        matches!(&self.source, ConfigSource::File(path) if path.starts_with(paths::STAGED_CONFIG_PREFIX))
+    }
+
     /// The state that `host` should have. This also updates `spec.start` from the host's recorded membership.
     pub(crate) fn desired(&mut self, host: &RealHost) -> Result<DesiredState, CommandError> {
         let record = recorded_state(host)?.cluster;

@@ -8,24 +8,23 @@ use serde_json::json;
 
 use crate::backup::commands as backup;
 use crate::checks::{DataState, data_state, has_data, preflight};
-use crate::client::contact::{ contact,  own_peer};
+use crate::client::contact::{contact, own_peer};
 use crate::client::{
     Alarm, ClusterLock, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient,
     acquire_lock_unless_full, ensure_held, health,
 };
 use crate::clock;
-use crate::command::confirm::{PlannedStep, finish_plan_only,  show_steps};
+use crate::command::confirm::{PlannedStep, finish_plan_only, show_steps};
 use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, RecordedMember, Stage, size_warning};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::{Host, UnitAction, attach_data_disk, disk_steps, set_aside};
-use crate::membership::{
-    DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep,  join_cluster, plan_steps,
-};
+use crate::membership::{DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, join_cluster, plan_steps};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
+use crate::setup::confirm::losses;
 use crate::setup::execute::record_cluster;
 use crate::setup::plan::Goal;
 use crate::setup::{self, first_boot_state};
@@ -212,6 +211,7 @@ impl<'a> HostJoinEnvironment<'a> {
             )
             .hint(Hint::run("see", shell_command!["provision", "explain", "cluster.mode"]))
         };
+        losses::refuse_any(&losses::of_settings(&prepared))?;
         let name = spec.fixed_name().ok_or_else(|| needs("node.name"))?.to_owned();
         let peer = own_peer(spec).ok_or_else(|| needs("listen.advertise_peer"))?;
         Ok(HostJoinEnvironment {

@@ -5,7 +5,7 @@ use super::plan::{self, Goal, Plan};
 use super::{Request, RestartPolicy, confirm, execute, founding, observe};
 use crate::checks::preflight;
 use crate::client::MemberStatus;
-use crate::command::CommandError;
+use crate::command::{CommandError, guard};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::prepare::{PreparedTarget, lock_host};
@@ -39,6 +39,7 @@ impl Outcome {
 /// Three steps change what the plan depends on, and so end a round: the wait for this host's turn, the mount of the data
 /// disk, and the wait for the other first members. Each happens at most once.
 pub(crate) fn converge(global: &GlobalArguments, request: &Request, output: &Output) -> Result<Outcome, CommandError> {
+    let request = &mut request.clone();
     let mut lock = (!request.is_plan).then(|| lock_host(global)).transpose()?;
     let mut prepared = observe::target(global, request)?;
     confirm::show_configuration(&prepared, request, output);
@@ -46,6 +47,7 @@ pub(crate) fn converge(global: &GlobalArguments, request: &Request, output: &Out
     let (mut turn, mut mounted, mut is_cleared_to_start) = (None, None, !request.starts_member());
     loop {
         // 1. Observe, and 2. plan.
+        confirm::losses::refuse_lost_file(&prepared)?;
         let mut plan = plan_all(&prepared, request)?;
 
         // 3. Confirm.
@@ -54,10 +56,10 @@ pub(crate) fn converge(global: &GlobalArguments, request: &Request, output: &Out
         }
         confirm::refuse_change(&prepared, &plan, request)?;
         if request.is_plan || !plan.conflicts.is_empty() {
-            return Ok(Outcome::Shown(confirm::preview(
-                &prepared, &plan, request, global, output,
-            )));
+            return confirm::preview(&prepared, &plan, request, global, output).map(Outcome::Shown);
         }
+        let name = prepared.configuration.spec.token.as_str();
+        guard::require_consent(&plan.losses, &mut request.consents, name, output)?;
 
         // 4. Execute. The wait for a turn must not block the other commands on this host.
         if request.restart == RestartPolicy::InTurn
@@ -114,6 +116,8 @@ fn plan_all(prepared: &PreparedTarget, request: &Request) -> Result<Plan, Comman
     if prepared.configuration.version == ConfigVersion::Applied {
         plan.keep_manual_edits();
     }
+
+    plan.losses = confirm::losses::of_settings(prepared);
 
     let member = observe::member(prepared)?;
     plan.final_steps = plan::final_steps(&prepared.configuration.spec, &prepared.facts, &member, &plan, request);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::plan::Goal;
+use crate::command::guard::Consent;
 use crate::command::{ShellCommand, shell_command};
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::WhenMissing;
@@ -14,6 +15,7 @@ pub(crate) struct Request {
     pub(crate) is_plan: bool,
     pub(crate) when_missing: WhenMissing,
     pub(crate) overwrite_drift: bool,
+    pub(crate) consents: Vec<Consent>,
     pub(crate) restart: RestartPolicy,
     /// How long to wait for the other first members, or for this host's turn.
     pub(crate) wait: Duration,
@@ -50,6 +52,7 @@ impl Request {
             is_plan: false,
             when_missing: WhenMissing::Refuse,
             overwrite_drift: false,
+            consents: Vec::new(),
             restart: RestartPolicy::InTurn,
             wait: Duration::ZERO,
             checks: Checks::Skip,

@@ -6,6 +6,8 @@ pub const CONFIG_FILE: &str = "/etc/holdfast/provision.toml";
 pub const CONFIG_LAYERS: &str = "/etc/holdfast/provision.d";
 /// The settings in force: the configuration as it was last applied, in one file.
 pub const APPLIED_CONFIG: &str = "/etc/holdfast/applied.toml";
+/// Where `provision deploy` puts the configuration that a host is to get.
+pub const STAGED_CONFIG_PREFIX: &str = "/run/provision/deploy-";
 /// Where cloud-init puts the configuration of a single host.
 pub const USER_DATA_LAYER: &str = "/etc/holdfast/provision.d/50-user-data.toml";
 /// Configuration files shipped in an image; [`CONFIG_FILE`] overrides them.

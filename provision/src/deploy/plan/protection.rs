@@ -1,8 +1,8 @@
-//! Finds the protections that the cluster has, and that the file would turn off.
+//! Collects what the hosts would lose with the file's settings.
 
 use super::{Intent, Plan};
-use crate::command::guard::Consent;
-use crate::config::protection::{ENCRYPTION, PROTECTIONS, Protection};
+use crate::config::Spec;
+use crate::config::protection::{self, CLUSTER_NAME};
 use crate::deploy::observe::{Backups, Host};
 
 pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
@@ -15,17 +15,30 @@ pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
 
     // When all hosts are lost, only the bucket remembers.
     let was_encrypted = matches!(&intent.backups, Backups::Newest(backup) if backup.is_encrypted);
-    for Protection { key, name, is_on } in PROTECTIONS {
-        let was_on = |host: &Host| match &host.present {
-            Some(present) if host.state.has_data && !host.runs_etcd() => is_on(present) == Some(true),
-            _ => key == ENCRYPTION && was_encrypted,
-        };
-        let is_turned_off = |host: &&Host| was_on(host) && is_on(host.spec()) == Some(false);
-        let names: Vec<&str> = hosts.iter().filter(is_turned_off).map(Host::name).collect();
+    let lost_on = |host: &Host| match applied(host) {
+        Some(applied) => protection::losses(applied, host.spec()),
+        None => Vec::from_iter(protection::lost_encryption(host.spec()).filter(|_| was_encrypted)),
+    };
 
-        if !names.is_empty() {
-            let text = format!("the file turns off {name} on {}; check {key}", names.join(", "));
-            plan.lose(Consent::Disable(key.to_owned()), text);
+    // Another name is another cluster to `deploy`, which `identity` refuses.
+    for loss in hosts.iter().flat_map(lost_on).filter(|loss| loss.key != CLUSTER_NAME) {
+        let names: Vec<&str> = hosts
+            .iter()
+            .filter(|host| lost_on(host).contains(&loss))
+            .map(Host::name)
+            .collect();
+        let loss = loss.on(&names.join(", "));
+        if !plan.losses.contains(&loss) {
+            plan.losses.push(loss);
         }
     }
+
+    let opening = |host: &Host| protection::opening(host.present.as_ref(), host.spec());
+    plan.notes.extend(hosts.iter().find_map(opening));
+}
+
+fn applied(host: &Host) -> Option<&Spec> {
+    host.present
+        .as_ref()
+        .filter(|_| host.state.has_data && !host.runs_etcd())
 }

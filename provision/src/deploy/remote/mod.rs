@@ -373,7 +373,8 @@ impl Remote {
 
 fn staged_config_path(text: &str) -> String {
     format!(
-        "/run/provision/deploy-{}.toml",
+        "{}{}.toml",
+        crate::paths::STAGED_CONFIG_PREFIX,
         &Sha256Hex::of(text.as_bytes()).as_str()[..16]
     )
 }

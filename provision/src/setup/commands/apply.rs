@@ -6,12 +6,13 @@ use serde_json::json;
 
 use super::bootstrap;
 use crate::command::CommandError;
+use crate::command::guard::Consent;
 use crate::config::TimeSpan;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::WhenMissing;
-use crate::output::{Output, };
-use crate::setup::{ Converged, Outcome, Request, RestartPolicy, confirm, converge};
+use crate::output::Output;
+use crate::setup::{Converged, Outcome, Request, RestartPolicy, confirm, converge};
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArguments {
@@ -21,6 +22,9 @@ pub(crate) struct ApplyArguments {
     /// Overwrite files that were edited by hand; a copy is kept as NAME.orig-TIME
     #[arg(long)]
     pub(crate) overwrite_drift: bool,
+    /// Consent to a loss without a prompt: disable:SETTING or revoke:CLIENT; can be repeated
+    #[arg(long, value_name = "STEP:TARGET")]
+    allow: Vec<Consent>,
     /// In a cluster, how long to wait for this host's turn to restart
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(crate) wait: TimeSpan,
@@ -40,6 +44,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         is_plan: arguments.plan,
         when_missing,
         overwrite_drift: arguments.overwrite_drift,
+        consents: arguments.allow.clone(),
         restart: if arguments.now {
             RestartPolicy::Now
         } else {

@@ -4,15 +4,16 @@ use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::json;
 
-use crate::client::{self, MemberAddress, };
-use crate::command::{CommandError,   };
-use crate::config::{self, TimeSpan, };
+use crate::client::{self, MemberAddress};
+use crate::command::CommandError;
+use crate::command::guard::Consent;
+use crate::config::{self, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
-use crate::output::{Output,  };
-use crate::paths::{self, };
+use crate::output::Output;
+use crate::paths::{self};
 use crate::setup::plan::Plan;
-use crate::setup::{Checks,  Outcome, Request,   converge};
+use crate::setup::{Checks, Outcome, Request, converge};
 
 #[derive(Debug, Args)]
 pub(crate) struct BootstrapArguments {
@@ -22,6 +23,9 @@ pub(crate) struct BootstrapArguments {
     /// Overwrite files that were edited by hand; a copy is kept as NAME.orig-TIME
     #[arg(long)]
     pub(crate) overwrite_drift: bool,
+    /// Consent to a loss without a prompt: disable:SETTING or revoke:CLIENT; can be repeated
+    #[arg(long, value_name = "STEP:TARGET")]
+    allow: Vec<Consent>,
     /// In a cluster, how long to wait for the other members, or for this host's turn to restart
     #[arg(long, value_name = "TIME", default_value = "10m")]
     pub(crate) wait: TimeSpan,
@@ -45,6 +49,7 @@ pub(crate) fn run(
     let request = Request {
         is_plan: arguments.plan,
         overwrite_drift: arguments.overwrite_drift,
+        consents: arguments.allow.clone(),
         checks: if arguments.checked { Checks::Skip } else { Checks::Run },
         recreate: arguments.recreate.clone(),
         ..Request::bootstrap(arguments.wait.as_duration())

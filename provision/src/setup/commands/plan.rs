@@ -3,22 +3,27 @@
 use clap::Args;
 
 use crate::command::CommandError;
+use crate::command::guard::Consent;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::Output;
-use crate::setup::{   Request,   converge};
+use crate::setup::{Request, converge};
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArguments {
     /// Include files that were edited by hand, and plan to overwrite them
     #[arg(long)]
     pub(crate) overwrite_drift: bool,
+    /// Consent to a loss without a prompt: disable:SETTING or revoke:CLIENT; can be repeated
+    #[arg(long, value_name = "STEP:TARGET")]
+    allow: Vec<Consent>,
 }
 
 pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &Output) -> Result<Exit, CommandError> {
     let request = Request {
         is_plan: true,
         overwrite_drift: arguments.overwrite_drift,
+        consents: arguments.allow.clone(),
         ..Request::apply()
     };
     Ok(converge(global, &request, output)?.exit())

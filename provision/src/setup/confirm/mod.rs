@@ -1,5 +1,6 @@
 //! The third step: refuses a plan that cannot succeed or would do harm, and shows it. A preview refuses the same as a run.
 
+pub(crate) mod losses;
 pub(crate) mod reload;
 pub(crate) mod retention;
 mod show;
@@ -12,8 +13,8 @@ use super::observe::{hidden_files, overridden_edits, store, unit_overrides};
 use super::plan::Plan;
 use super::{Checks, Request, RestartPolicy};
 use crate::checks;
-use crate::command::{CommandError, Hint};
-use crate::config::CheckId;
+use crate::command::{CommandError, Hint, guard};
+use crate::config::{CheckId, protection};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::PreparedTarget;
@@ -37,6 +38,11 @@ pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
     hidden_files::warn(prepared, output);
     if prepared.facts.is_live() {
         retention::warn(prepared, output);
+
+        let applied = prepared.applied.as_ref().map(|applied| &applied.spec);
+        if let Some(text) = protection::opening(applied, &prepared.configuration.spec) {
+            output.log(StepStatus::Warning, "config", &text, json!({ "note": text }));
+        }
     }
 }
 
@@ -58,6 +64,7 @@ pub(super) fn refuse_empty_start(
 
 pub(super) fn refuse_change(prepared: &PreparedTarget, plan: &Plan, request: &Request) -> Result<(), CommandError> {
     if request.restart == RestartPolicy::Never {
+        losses::refuse_any(&plan.losses)?;
         return reload::refusal(prepared, plan).map_or(Ok(()), Err);
     }
 
@@ -108,7 +115,13 @@ pub(super) fn preview(
     request: &Request,
     global: &GlobalArguments,
     output: &Output,
-) -> Exit {
+) -> Result<Exit, CommandError> {
+    // The text shows the steps before the refusal. JSON ends with either a result or an error.
+    let consent = guard::require_flags(&plan.losses, &request.consents);
+    if output.is_json() {
+        guard::require_flags(&plan.losses, &request.consents)?;
+    }
+
     let spec = &prepared.configuration.spec;
     if needs_check(prepared, plan, request) {
         let text = format!(
@@ -140,11 +153,17 @@ pub(super) fn preview(
         }
     }
 
-    let exit = show(plan, output, &request.command(global));
+    let exit = show(
+        plan,
+        output,
+        &request
+            .command(global)
+            .args(plan.losses.iter().flat_map(|loss| loss.consent.flag())),
+    );
     if !request.starts_member() && plan.conflicts.is_empty() && !is_server_running_if_enabled(prepared) {
         explain_stopped_server(prepared, output);
     }
-    exit
+    consent.map(|()| exit)
 }
 
 /// Whether this host's server is running. Also true if the server is not meant to run.

@@ -5,13 +5,10 @@ use std::collections::BTreeSet;
 
 use crate::checks::{self, Verdict};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::protection::PROTECTIONS;
-use crate::config::{CheckId, ConfigError, ConfigSource, Spec};
+use crate::config::{CheckId, ConfigError, Spec};
 use crate::host::prepare::{Configuration, PreparedTarget};
-use crate::host::state::Sha256Hex;
-use crate::paths::{CONFIG_FILE, SERVER_UNIT};
-use crate::setup::confirm::retention;
-use crate::setup::plan::{Plan, RestartCause, };
+use crate::paths::SERVER_UNIT;
+use crate::setup::plan::{Plan, RestartCause};
 
 /// Why a reload cannot execute `plan`.
 pub(crate) fn refusal(prepared: &PreparedTarget, plan: &Plan) -> Option<CommandError> {
@@ -39,36 +36,12 @@ pub(crate) fn refusal(prepared: &PreparedTarget, plan: &Plan) -> Option<CommandE
         return Some(pending(describe_restart(cause, applied, wanted)).hint(apply));
     }
 
-    let risk = if is_file_lost(prepared) && applied.spec != wanted.spec {
-        format!("{CONFIG_FILE} is empty or missing, so settings would return to their defaults")
-    } else {
-        risk_of_change(&applied.spec, &wanted.spec)?
-    };
+    let risk = risk_of_quota(&applied.spec, &wanted.spec)?;
     Some(CommandError::refused(format!("{risk}, which needs your consent")).with_hints([see_plan, apply]))
 }
 
-/// A full disk or a failed template can leave the file like this.
-fn is_file_lost(prepared: &PreparedTarget) -> bool {
-    let Configuration { text, source, .. } = &prepared.configuration;
-    let has_no_content = text.trim().is_empty() || matches!(source, ConfigSource::Defaults);
-    has_no_content && !prepared.facts.state.wrote(CONFIG_FILE, &Sha256Hex::of(text.as_bytes()))
-}
-
-/// What the change could cost.
-fn risk_of_change(old: &Spec, new: &Spec) -> Option<String> {
-    for protection in PROTECTIONS {
-        if (protection.is_on)(old) == Some(true) && (protection.is_on)(new) == Some(false) {
-            return Some(format!("{} turns off {}", protection.key, protection.name));
-        }
-    }
-    if let Some(key) = retention::shortened_setting(&old.backup, &new.backup) {
-        return Some(format!("a shorter {key} deletes backups"));
-    }
-    if old.token != new.token {
-        return Some("cluster.token changes the name by which a restore finds the backups".to_owned());
-    }
-
-    // The quota is what keeps the database within the host's disk and memory.
+/// The quota is what keeps the database within the host's disk and memory.
+fn risk_of_quota(old: &Spec, new: &Spec) -> Option<String> {
     if new.quota.bytes() <= old.quota.bytes() {
         return None;
     }

@@ -3,24 +3,12 @@
 use serde_json::json;
 
 use crate::backup::commands::expired_backups;
-use crate::config::{Backup, Retention, };
+use crate::config::{ Retention};
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
 
 /// `provision deploy` passes on the events of this phase.
 pub(crate) const PHASE: &str = "retention";
-
-/// The setting with which `new` keeps less than `old`.
-pub(crate) fn shortened_setting(old: &Backup, new: &Backup) -> Option<&'static str> {
-    let (kept, keeps) = (old.retention, new.retention);
-    if keeps.hourly < kept.hourly || keeps.daily < kept.daily || keeps.weekly < kept.weekly {
-        Some("backup.retention")
-    } else if old.archive.enabled && new.archive.keep < old.archive.keep {
-        Some("backup.archive.keep")
-    } else {
-        None
-    }
-}
 
 /// Compares the wanted settings with those in force on this host.
 pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {

@@ -8,7 +8,7 @@ use crate::command::{CommandError, ErrorKind, Hint};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::execute::DISK_PHASE;
-use crate::setup::plan::{Conflict, ConflictFacts, FileDiff,  Plan,  Step, };
+use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Plan, Step};
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.

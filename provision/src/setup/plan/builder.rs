@@ -8,6 +8,7 @@ use super::diff::FileDiff;
 use super::disabled_units::disabled_by_operator;
 use super::server_change::{RestartCause, ServerChange, ServerInputs, server_change};
 use super::step::{FinalStep, Phase, Step, WriteReason};
+use crate::command::guard::Loss;
 use crate::client::MemberAddress;
 use crate::host::facts::{Facts, unit_name};
 use crate::host::read_only_usr::relocated;
@@ -76,6 +77,7 @@ pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
     /// These need a serving member, so they come last.
     pub(crate) final_steps: Vec<FinalStep>,
+    pub(crate) losses: Vec<Loss>,
     /// The files in conflict. No step is executed while any conflict remains.
     pub(crate) conflicts: Vec<Conflict>,
     /// The changes of existing files, by path.
@@ -172,7 +174,7 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
     Plan {
         disk: options.disk.clone(),
         steps: builder.steps,
-        final_steps: Vec::new(),
+        final_steps: Vec::new(),losses: Vec::new(),
         conflicts: builder.conflicts,
         changes: builder.changes,
         server_inputs: ServerInputs::of(desired),

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::client::MemberAddress;
+use crate::command::guard::Loss;
 use crate::host::UnitAction;
 use crate::host::render::{Access, DesiredFile, FileRole};
 use crate::paths;

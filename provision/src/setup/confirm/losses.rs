@@ -1,0 +1,55 @@
+//! What a host would lose with its edited settings.
+
+use crate::command::guard::Loss;
+use crate::command::{CommandError, Hint, shell_command};
+use crate::config::{ConfigSource, protection};
+use crate::host::prepare::{Configuration, PreparedTarget};
+use crate::host::state::Sha256Hex;
+use crate::paths::{APPLIED_CONFIG, CONFIG_FILE};
+use crate::setup::observe::store;
+
+/// `deploy` makes the same comparison for all hosts, before it changes one.
+pub(crate) fn of_settings(prepared: &PreparedTarget) -> Vec<Loss> {
+    let wanted = &prepared.configuration;
+    match &prepared.applied {
+        Some(applied) if store::exists(prepared) && !wanted.is_from_deploy() => {
+            protection::losses(&applied.spec, &wanted.spec)
+                .iter()
+                .map(|loss| loss.on("this host"))
+                .collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// For the commands that take no consent.
+pub(crate) fn refuse_any(losses: &[Loss]) -> Result<(), CommandError> {
+    if losses.is_empty() {
+        return Ok(());
+    }
+    let texts: Vec<&str> = losses.iter().map(|loss| loss.text.as_str()).collect();
+    let apply = shell_command!["provision", "apply"].args(losses.iter().flat_map(|loss| loss.consent.flag()));
+    Err(CommandError::refused(texts.join("\n")).hint(Hint::run("if you intend this", apply)))
+}
+
+/// A full disk or a failed template can leave the file empty.
+pub(crate) fn refuse_lost_file(prepared: &PreparedTarget) -> Result<(), CommandError> {
+    let Configuration { text, source, spec, .. } = &prepared.configuration;
+    let has_content = !text.trim_start_matches('\u{feff}').trim().is_empty() && *source != ConfigSource::Defaults;
+    let is_unchanged = prepared.facts.state.wrote(CONFIG_FILE, &Sha256Hex::of(text.as_bytes()))
+        || prepared.applied.as_ref().is_some_and(|applied| applied.spec == *spec);
+    let is_configured = !prepared.facts.state.files.is_empty() && store::has_existed(prepared);
+    if has_content || is_unchanged || !is_configured {
+        return Ok(());
+    }
+
+    let cause = format!("{CONFIG_FILE} is empty or missing, so settings would return to their defaults");
+    let applied = Hint::text(format!(
+        "put the file back; the settings in force are in {APPLIED_CONFIG}"
+    ));
+    Err(CommandError::refused(cause)
+        .with_hints(prepared.applied.is_some().then_some(applied))
+        .hint(Hint::text(
+            "if you want the defaults, write the line \"schema = 1\" into the file",
+        )))
+}
