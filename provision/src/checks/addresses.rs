@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs};
 
-use nix::sys::socket::{AddressFamily, SockaddrLike};
 
 use crate::checks::measure_error::MeasureError;
 use crate::config::{AdvertisedUrl, HttpUrl, Spec};
@@ -62,25 +61,10 @@ fn resolve(name: &str) -> Result<BTreeSet<IpAddr>, MeasureError> {
         .map_err(MeasureError::from)
 }
 
-/// The addresses of this host's interfaces.
-pub(crate) fn own_addresses() -> BTreeSet<IpAddr> {
-    let Ok(interfaces) = nix::ifaddrs::getifaddrs() else {
-        return BTreeSet::new();
-    };
-    let address = |interface: nix::ifaddrs::InterfaceAddress| {
-        let address = interface.address?;
-        match address.family()? {
-            AddressFamily::Inet => Some(IpAddr::V4(address.as_sockaddr_in()?.ip())),
-            AddressFamily::Inet6 => Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())),
-            _ => None,
-        }
-    };
-    interfaces.filter_map(address).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::addresses::own_addresses;
 
     #[test]
     fn loopback_is_listed_and_localhost_resolves_to_it() {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::addresses::{ResolvedName, host_name, own_addresses, resolve_names};
+use super::addresses::{ResolvedName, host_name, resolve_names};
 use super::baseline::{Baseline, baseline};
 use super::certificates::{Certificates, certificates};
 use super::clock_sync::{ClockSync, clock_sync};
@@ -24,6 +24,7 @@ use crate::client::peer_address;
 use crate::client::srv::{SrvError, SrvTarget, srv_targets};
 use crate::clock;
 use crate::config::{AbsolutePath, ByteSize, HttpUrl, Spec};
+use crate::host::addresses::own_addresses;
 use crate::host::os_update::{kernel_fallback, reboot_reason};
 
 /// All measurements. An `Err` says why a value could not be measured.

@@ -23,7 +23,6 @@ pub(crate) mod preflight;
 mod report;
 mod updates;
 
-pub(crate) use addresses::own_addresses;
 pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
 pub(crate) use device::{existing_ancestor, instance_disks};

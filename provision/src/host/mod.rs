@@ -5,6 +5,7 @@
 //! change is one call, so that a test can simulate a power failure between any two changes.
 
 mod account;
+pub(crate) mod addresses;
 pub(crate) mod arguments;
 mod binaries;
 mod data_disk;

@@ -75,10 +75,17 @@ pub(super) fn reload(host: &dyn Host) -> Result<(), HostError> {
     let Some(pid) = systemd::main_pid(SERVER_UNIT)? else {
         return Ok(());
     };
-    kill(Pid::from_raw(pid.cast_signed()), Signal::SIGHUP)
-        .map_err(|error| file_error("signal", SERVER_UNIT)(error.into()))?;
+    let pid = Pid::from_raw(pid.cast_signed());
+    kill(pid, Signal::SIGHUP).map_err(|error| file_error("signal", SERVER_UNIT)(error.into()))?;
 
     let outcome = clock::wait_for(RELOAD_TIMEOUT, || {
+        // systemd starts no new server before this reload has ended.
+        if kill(pid, None).is_err() {
+            return Some(Err(HostError::ServerFailed(
+                "the server has exited during the reload".to_owned(),
+            )));
+        }
+
         let now = RunningSettings::read(host)?;
         let is_response = (now.pid, now.attempts) != (before.pid, before.attempts);
         match &now.error {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::adoption;
 use crate::backup::newest::Survey;
-use crate::checks::{has_data, own_addresses};
+use crate::checks::has_data;
 use crate::client::access::AccessState;
 use crate::client::contact::contact_any;
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
@@ -16,6 +16,7 @@ use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, OtherEtcd, Se
 use crate::deploy::remote::PROTOCOL;
 use crate::diagnosis::{Observer, Scope};
 use crate::exit_code::Exit;
+use crate::host::addresses::own_addresses;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
 use crate::host::os_update::kernel_fallback;

@@ -18,6 +18,7 @@ use crate::diagnosis::observation::{
     Backup, Backups, Certificate, Disk, Observed, Obstacles, Renewal, Settings, Unit, Validity,
 };
 use crate::diagnosis::{BackupAge, Observation};
+use crate::host::addresses::missing_address;
 use crate::host::os_update::kernel_fallback;
 use crate::host::render::PKI_UNIT;
 use crate::host::render::desired::{PENDING_PATH, desired_units};
@@ -99,15 +100,6 @@ fn units(spec: &Spec) -> Observed<Vec<Unit>> {
     let is_idle_signer =
         |Unit { state, .. }: &Unit| state.name == PKI_UNIT && !state.is_active && state.failure.is_none();
     Ok(units.filter(|unit| !is_idle_signer(unit)).collect())
-}
-
-/// Binding a socket also works in the sandbox of a unit, which may not list the interfaces.
-fn missing_address(url: &HttpUrl) -> Option<IpAddr> {
-    let Host::Ip(address) = *url.host() else {
-        return None;
-    };
-    let error = UdpSocket::bind((address, 0)).err()?;
-    (error.kind() == ErrorKind::AddrNotAvailable).then_some(address)
 }
 
 fn disk(dir: &Path) -> Option<Disk> {

@@ -378,7 +378,7 @@ fn handle_failure(
         index,
         was_serving,
     } = failure;
-    let has_broken_server = was_serving && matches!(cause, HostError::ServerFailed(_));
+    let has_broken_server = was_serving && matches!(cause, HostError::ServerFailed(_) | HostError::NotServing(_));
     let has_started = plan.steps[..=index].iter().any(|step| step.phase() == Phase::Start);
     if !has_started || has_broken_server {
         let mut failed = undo_all(host, undos);

@@ -2,6 +2,7 @@
 
 pub(crate) mod drop_ins;
 pub(super) mod hidden_files;
+mod listeners;
 mod lowered_quota;
 pub(crate) mod overridden_edits;
 pub(crate) mod sandbox;
@@ -45,6 +46,7 @@ pub(super) fn host(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
     let mut conflicts = sandbox::conflicts(spec, &facts.target);
     conflicts.extend(hidden_files::conflicts(spec, &facts.target));
     conflicts.extend(schedules::conflicts(prepared));
+    conflicts.extend(listeners::conflict(prepared));
     conflicts.extend(lowered_quota::conflict(spec, facts));
 
     // A directory tree has neither certificates nor disks.

@@ -1,6 +1,7 @@
 //! A three-way comparison of the desired file, the version that we last wrote, and the existing file.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use provision_base::text::shell_word;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,8 @@ pub(crate) enum ConflictKind {
     OutsideSandbox(String),
     /// The quota would be lowered so far that the database fills it.
     AboveQuota { size: ByteSize, quota: ByteSize },
+    /// The setting has a listener on an address that the host lacks.
+    MissingAddress { key: &'static str, address: IpAddr },
     /// The `on_calendar` of this section has no time in the future.
     NeverFires { section: &'static str, schedule: String },
 }
@@ -76,6 +79,7 @@ impl fmt::Display for Conflict {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
             ConflictKind::Drifted => write!(formatter, "{} was edited by hand", self.path),
+            ConflictKind::MissingAddress { key, address } => write!(formatter, "{key} has {address}, which is no address of this host, so the server would not serve. Correct it, or add the address first"),
             ConflictKind::Foreign => {
                 write!(formatter, "{} exists and was not written by provision", self.path)
             }

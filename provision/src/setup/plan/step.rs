@@ -1,6 +1,7 @@
 //! One step of a plan, and its description.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};

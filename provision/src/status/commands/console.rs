@@ -15,13 +15,14 @@ use super::greet;
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::HostError;
+use crate::host::addresses::network_addresses;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::systemd::has_replaced_executable;
 use crate::output::{sanitize, wrap_text};
 use crate::setup::first_boot_state;
 use crate::setup::first_boot_state::write;
-use crate::{checks, client, paths, pki, version};
+use crate::{ client, paths, pki, version};
 
 /// The image has a link to it in `/etc/issue.d`.
 const ISSUE_FILE: &str = "/run/holdfast.issue";
@@ -68,15 +69,7 @@ fn earlier_banners() -> String {
 }
 
 fn identity() -> Vec<String> {
-    let is_shown = |address: &&IpAddr| match address {
-        IpAddr::V4(address) => !address.is_loopback(),
-        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
-    };
-    let addresses: Vec<String> = checks::own_addresses()
-        .iter()
-        .filter(is_shown)
-        .map(IpAddr::to_string)
-        .collect();
+    let addresses: Vec<String> = network_addresses().iter().map(IpAddr::to_string).collect();
     let addresses = (!addresses.is_empty()).then(|| addresses.join(", "));
     let key = fs::read_to_string(HOST_KEY).ok();
     let rows = [

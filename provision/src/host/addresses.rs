@@ -1,0 +1,60 @@
+//! The IP addresses of this host.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
+
+use nix::sys::socket::{AddressFamily, SockaddrLike};
+
+use crate::config::{Host, HttpUrl};
+
+/// The addresses of this host's interfaces.
+pub(crate) fn own_addresses() -> BTreeSet<IpAddr> {
+    let Ok(interfaces) = nix::ifaddrs::getifaddrs() else {
+        return BTreeSet::new();
+    };
+    let address = |interface: nix::ifaddrs::InterfaceAddress| {
+        let address = interface.address?;
+        match address.family()? {
+            AddressFamily::Inet => Some(IpAddr::V4(address.as_sockaddr_in()?.ip())),
+            AddressFamily::Inet6 => Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())),
+            _ => None,
+        }
+    };
+    interfaces.filter_map(address).collect()
+}
+
+/// Those that other hosts can use.
+pub(crate) fn network_addresses() -> Vec<IpAddr> {
+    let is_local = |address: &IpAddr| match address {
+        IpAddr::V4(address) => address.is_loopback(),
+        IpAddr::V6(address) => address.is_loopback() || address.is_unicast_link_local(),
+    };
+    own_addresses()
+        .into_iter()
+        .filter(|address| !is_local(address))
+        .collect()
+}
+
+/// The address of the default route, or else the first one.
+pub(crate) fn primary_address() -> Option<IpAddr> {
+    // Connecting a UDP socket only selects a route, and sends nothing. The address is reserved for documentation.
+    let routed = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
+        socket.connect("192.0.2.1:9")?;
+        Ok(socket.local_addr()?.ip())
+    });
+    let all = network_addresses();
+    routed
+        .ok()
+        .filter(|address| all.contains(address))
+        .or(all.first().copied())
+}
+
+/// Binding a socket also works in the sandbox of a unit, which may not list the interfaces.
+pub(crate) fn missing_address(url: &HttpUrl) -> Option<IpAddr> {
+    let Host::Ip(address) = *url.host() else {
+        return None;
+    };
+    let error = UdpSocket::bind((address, 0)).err()?;
+    (error.kind() == ErrorKind::AddrNotAvailable).then_some(address)
+}
