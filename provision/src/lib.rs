@@ -4,6 +4,7 @@
 //! dependencies.
 
 mod adoption;
+mod applications;
 mod backup;
 mod checks;
 mod cli;

@@ -103,7 +103,8 @@ fn ports(spec: &Spec) -> BTreeSet<u16> {
 
     // Any host without certificates may become the one with the CA.
     let may_sign = CertDir::for_host(&spec.tls).has_authority() || !spec.tls.ca_file().as_path().exists();
-    if spec.tls.mode == TlsMode::ClusterCa && spec.cluster != Cluster::Single && may_sign {
+    if spec.tls.mode == TlsMode::ClusterCa && (spec.cluster != Cluster::Single || !spec.clients.is_empty()) && may_sign
+    {
         ports.insert(SIGNER_PORT);
     }
     ports

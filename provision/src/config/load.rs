@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use super::error_messages;
 use super::raw::{Profile, RawSpec};
 use super::validated::Spec;
+use super::{clients, error_messages};
 use crate::command::{ErrorKind, Failure};
 
 /// The size limit for a configuration file. A complete configuration is about 8 KiB.
@@ -134,7 +134,8 @@ fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
 /// # Errors
 /// When the configuration is invalid. The error lists all issues with their line numbers.
 pub(crate) fn parse(text: &str, profile: Option<Profile>) -> Result<Spec, Vec<ConfigIssue>> {
-    let raw: RawSpec = toml::from_str(text).map_err(|error| vec![syntax_issue(text, &error)])?;
+    let mut raw: RawSpec = toml::from_str(text).map_err(|error| vec![syntax_issue(text, &error)])?;
+    clients::add_defaults(&mut raw);
     let mut validator = Validator {
         text,
         issues: Vec::new(),

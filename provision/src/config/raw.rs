@@ -16,7 +16,7 @@ use super::os_updates::RawOsUpdates;
 use super::remote::RawRemote;
 use super::server::RawServer;
 use super::tls::RawTls;
-use super::{AbsolutePath, ByteSize, Calendar, DiskLabel, HttpUrl, MemberName, TimeSpan};
+use super::{AbsolutePath, ByteSize, Calendar, ClientEntry, DiskLabel, HttpUrl, MemberName, TimeSpan};
 
 /// The kind of machine, which determines the default settings and how strict the checks are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
@@ -106,6 +106,8 @@ pub(crate) struct RawSpec {
     pub(crate) tls: RawTls,
     #[serde(default)]
     pub(crate) server: RawServer,
+    #[serde(default)]
+    pub(crate) clients: Vec<Spanned<ClientEntry>>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -30,7 +30,7 @@ impl SpaceLimits {
 }
 
 /// Whether the server's list of budgets can represent the prefix.
-fn is_budget_prefix(prefix: &str) -> bool {
+pub(super) fn is_budget_prefix(prefix: &str) -> bool {
     !prefix.is_empty() && !prefix.contains(|it: char| it == ',' || it.is_whitespace() || it.is_control())
 }
 

@@ -50,7 +50,7 @@ pub(crate) enum UrlKind {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawTls {
-    mode: Option<TlsMode>,
+    pub(super) mode: Option<TlsMode>,
     dir: Option<Spanned<AbsolutePath>>,
     validity: Option<Spanned<TimeSpan>>,
     renew_at: Option<Spanned<f64>>,

@@ -2,6 +2,7 @@
 
 use super::alerts::{Alerts, check_alerts};
 use super::backup::{Backup, check_backup};
+use super::clients::{ClientEntry, check_clients};
 use super::cluster::{Cluster, StartMode, check_cluster};
 use super::defrag::{Defrag, check_defrag};
 use super::drill::{Drill, check_drill};
@@ -67,6 +68,7 @@ pub(crate) struct Spec {
     pub(crate) skipped_checks: Vec<SkippedCheck>,
     pub(crate) alerts: Alerts,
     pub(crate) tls: Tls,
+    pub(crate) clients: Vec<ClientEntry>,
     /// Server flags that have no dedicated configuration key.
     pub(crate) flags: Flags,
     /// Warnings about valid but questionable settings.
@@ -188,8 +190,10 @@ impl Spec {
             flags: check_server(&raw.server, &tls, validator),
             alerts: tls.add_monitored_certificates(alerts),
             tls,
+            clients: Vec::new(),
             notes,
         };
+        check_clients(raw, &mut spec, validator);
         spec.notes.extend(shared_ca_note(&spec.tls, &spec.flags));
         spec.start = StartMode::from_record(None, &spec);
         spec

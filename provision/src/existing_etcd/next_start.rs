@@ -7,7 +7,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
-
 use crate::command::{CommandError, Hint};
 use crate::host::HostError;
 use crate::host::systemd;

@@ -48,7 +48,7 @@ impl ApplicationDir {
     pub(crate) fn open(path: &Path) -> Result<ApplicationDir, PkiError> {
         let settings = state_file::read(&path.join(SETTINGS_FILE))?.ok_or_else(|| PkiError::File {
             path: path.to_owned(),
-            why: format!("it has no {SETTINGS_FILE}; copy all files that provision deploy wrote for the client"),
+            why: format!("it has no {SETTINGS_FILE}; copy all files that provision wrote for the client"),
         })?;
         ApplicationDir::new(path, settings)
     }
@@ -132,7 +132,9 @@ impl ApplicationDir {
                         "to issue new files, run",
                         shell_command!["provision", "deploy", "FILE"],
                     ))
-                    .hint(Hint::text("then copy the client's new files here")),
+                    .hint(Hint::text(
+                        "on a single host, run provision apply instead; then copy the client's new files here",
+                    )),
             ));
         }
         let granted = self.send(&SigningRequest {

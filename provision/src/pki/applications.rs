@@ -1,10 +1,10 @@
-//! The applications whose certificates the signing host renews. `provision deploy` maintains the list.
+//! The applications whose certificates the signing host renews. The list follows `[[clients]]`.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertDir, PkiError, };
+use super::{CertDir, PkiError};
 use crate::host::state_file;
 
 const FILE: &str = "applications.json";

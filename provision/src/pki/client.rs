@@ -23,7 +23,7 @@ use super::protocol::{
 };
 use super::renewal::{IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key};
 use super::token::{Token, TokenSecret};
-use super::{CertDir, CertificateSpec, PkiError, TrustedCas, };
+use super::{CertDir, CertificateSpec, PkiError, TrustedCas};
 use crate::client::TlsFiles;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};

@@ -1,6 +1,7 @@
 //! Decides which certificates of a host must be replaced, and replaces them.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use super::CertificateError;
 use super::authority::PrivateKey;
@@ -10,7 +11,8 @@ use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
 };
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{Cluster, LeafRole, Spec};
+use crate::config::{AdvertisedUrl, Cluster, HttpUrl, LeafRole, Spec, is_certificate_name};
+use crate::host::addresses::{network_addresses, primary_address};
 
 /// Why a certificate is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub(crate) enum RenewalReason {
     },
     /// Another CA issues certificates now.
     CaChanged,
+    /// The host has an address that the certificate lacks.
+    NewAddress(IpAddr),
     /// Requested by the operator.
     Requested,
 }
@@ -63,7 +67,10 @@ impl RenewalReason {
     pub(crate) fn is_broken(&self) -> bool {
         !matches!(
             self,
-            RenewalReason::Age { .. } | RenewalReason::CaChanged | RenewalReason::Requested
+            RenewalReason::Age { .. }
+                | RenewalReason::CaChanged
+                | RenewalReason::NewAddress(_)
+                | RenewalReason::Requested
         )
     }
 }
@@ -81,6 +88,7 @@ impl fmt::Display for RenewalReason {
                 write!(formatter, "it would have expired in {days_left} days")
             }
             RenewalReason::CaChanged => formatter.write_str("issued by another CA"),
+            RenewalReason::NewAddress(address) => write!(formatter, "it did not contain {address}"),
             RenewalReason::Requested => formatter.write_str("requested"),
         }
     }
@@ -226,6 +234,37 @@ pub(crate) fn init(dir: &CertDir, cluster: &str, now: u64) -> Result<Certificate
     Ok(authority)
 }
 
+/// Clients of a wildcard listener may use any address of the host. Only the host with the CA gets them, because the
+/// others may ask only for the names that their token has allowed.
+fn add_own_addresses(request: &mut CertificateSpec, spec: &Spec, host: &str) {
+    if request.role != LeafRole::Server || !spec.listen.client.iter().any(HttpUrl::is_wildcard) {
+        return;
+    }
+    for name in network_addresses()
+        .iter()
+        .map(IpAddr::to_string)
+        .chain([host.to_owned()])
+    {
+        if is_certificate_name(&name) && !request.names.contains(&name) {
+            request.names.push(name);
+        }
+    }
+}
+
+/// Only the primary address counts, because containers and IPv6 add others all the time.
+fn new_address(dir: &CertDir, spec: &Spec, role: LeafRole) -> Option<RenewalReason> {
+    let follows_host = spec
+        .listen
+        .advertise_client
+        .iter()
+        .any(|url| matches!(url, AdvertisedUrl::HostName { .. }));
+    if role != LeafRole::Server || !follows_host || !dir.has_authority() {
+        return None;
+    }
+    let (address, leaf) = (primary_address()?, dir.leaf(role).ok()??);
+    (!leaf.has_names(&[address.to_string()])).then_some(RenewalReason::NewAddress(address))
+}
+
 fn issue_certificates(
     dir: &CertDir,
     spec: &Spec,
@@ -249,7 +288,8 @@ fn issue_certificates(
             .map(|role| certificate_spec(spec, *role, host));
         request
             .filter_map(|request| {
-                let why = select(renewal_reason(dir, spec, &request, trust, issuer, now))?;
+                let why = renewal_reason(dir, spec, &request, trust, issuer, now);
+                let why = select(why.or_else(|| new_address(dir, spec, request.role)))?;
                 Some((request, why))
             })
             .collect()
@@ -260,7 +300,8 @@ fn issue_certificates(
     if dir.has_authority() {
         let authority = dir.authority()?;
         let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::refused)?;
-        for (request, why) in wanted(&trust, Some(&issuer)) {
+        for (mut request, why) in wanted(&trust, Some(&issuer)) {
+            add_own_addresses(&mut request, spec, host);
             let key = key(dir, &request, keys)?;
             let pem = authority.sign(&request, &key.pair, now)?;
             let installed = install_certificate(dir, &request, why, &pem, &key.pem, &trust, now)?;

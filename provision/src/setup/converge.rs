@@ -121,6 +121,7 @@ fn plan_all(prepared: &PreparedTarget, request: &Request) -> Result<Plan, Comman
 
     let member = observe::member(prepared)?;
     plan.final_steps = plan::final_steps(&prepared.configuration.spec, &prepared.facts, &member, &plan, request);
+    plan.losses.extend(member.clients.losses);
     Ok(plan)
 }
 

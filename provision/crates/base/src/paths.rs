@@ -6,6 +6,8 @@ pub const CONFIG_FILE: &str = "/etc/holdfast/provision.toml";
 pub const CONFIG_LAYERS: &str = "/etc/holdfast/provision.d";
 /// The settings in force: the configuration as it was last applied, in one file.
 pub const APPLIED_CONFIG: &str = "/etc/holdfast/applied.toml";
+/// Has the files of each application of a single host.
+pub const CLIENTS_DIR: &str = "/etc/holdfast/clients";
 /// Where `provision deploy` puts the configuration that a host is to get.
 pub const STAGED_CONFIG_PREFIX: &str = "/run/provision/deploy-";
 /// Where cloud-init puts the configuration of a single host.

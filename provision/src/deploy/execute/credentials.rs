@@ -1,16 +1,14 @@
 //! The certificates and settings that the operator's machine keeps, for itself and for the applications.
 
 use super::{save_ca, sign};
-use crate::clock;
+use crate::applications::files::ApplicationFiles;
 use crate::command::CommandError;
-use crate::config::LeafRole;
+use crate::config::{ClientEntry, LeafRole};
 use crate::deploy::DeployError;
 use crate::deploy::context::Context;
-use crate::deploy::file::clients::ClientEntry;
 use crate::deploy::observe::Host;
-use crate::host::file_error;
 use crate::output::StepStatus;
-use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, PkiInventory, SIGNER_PORT, TrustedCas};
+use crate::pki::PkiInventory;
 
 /// The certificates that [`Credentials::update`] has issued.
 #[derive(Clone, Copy, Default)]
@@ -65,25 +63,15 @@ impl<'a> Credentials<'a> {
             .has_current_client(self.ca(), self.context.file.tls.renew_at)
     }
 
-    fn is_due(&self, client: &ClientEntry, dir: &ApplicationDir) -> bool {
-        let (Ok(leaf), Ok(trust)) = (dir.leaf(), TrustedCas::read(&self.pki().bundle)) else {
-            return true;
-        };
-        let now = clock::unix_seconds();
-        dir.is_due(&leaf, now)
-            || !leaf.has_validity(client.validity(&self.context.file.tls))
-            || leaf
-                .verify(LeafRole::Client, &trust.only(self.ca()), leaf.clamp_to_validity(now))
-                .is_err()
-    }
-
     /// Whose certificates [`Credentials::update`] would replace. Those that this machine has never had are no
     /// difference between the cluster and its file.
     pub(crate) fn due(&self) -> Vec<&str> {
         let has_client = self.context.secrets.client_env_path().exists();
+        let files = self.files();
         let is_due = |client: &&ClientEntry| {
-            self.dir(client)
-                .is_ok_and(|dir| dir.path().exists() && self.is_due(client, &dir))
+            files
+                .dir(client)
+                .is_ok_and(|dir| dir.path().exists() && files.is_due(client, &dir))
         };
         let clients = self.context.file.clients.iter().filter(is_due);
         clients
@@ -112,43 +100,28 @@ impl<'a> Credentials<'a> {
         if !bundle.is_empty() {
             secrets.save_client_bundle(bundle)?;
         }
-        for client in &file.clients {
-            let dir = self.dir(client)?;
-            dir.write_settings(bundle)?;
-            if self.is_due(client, &dir) {
-                let validity = client.validity(&file.tls).to_string();
-                let [_, certificate, key] = self.issue(&["--common-name", &client.name, "--validity", &validity])?;
-                dir.write_pair(&certificate, &key)?;
-                show(&format!(
-                    "issued a certificate for {validity} into {}",
-                    dir.path().display()
-                ));
-                issued.for_applications += 1;
-            }
+        let lines = self.files().update(|client| {
+            let validity = client.validity(&file.tls).to_string();
+            let [_, certificate, key] = self.issue(&["--common-name", &client.name, "--validity", &validity])?;
+            Ok((certificate, key))
+        })?;
+        for line in &lines {
+            show(line);
         }
-        for entry in std::fs::read_dir(secrets.applications_path())
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let path = entry.path();
-            let is_listed = file.clients.iter().any(|client| entry.file_name() == *client.name);
-            if !is_listed && ApplicationDir::open(&path).is_ok_and(|dir| entry.file_name() == *dir.settings.name) {
-                std::fs::remove_dir_all(&path).map_err(file_error("remove", path.display()))?;
-            }
-        }
+        issued.for_applications = lines.len();
         Ok(issued)
     }
 
-    fn dir(&self, client: &ClientEntry) -> Result<ApplicationDir, PkiError> {
-        let settings = ApplicationSettings {
-            name: client.name.clone(),
-            kubernetes: client.kubernetes,
-            endpoints: self.context.file.endpoints(),
-            signer_port: SIGNER_PORT,
-            renew_at: self.context.file.tls.renew_at,
-        };
-        ApplicationDir::new(&self.context.secrets.applications_path().join(&client.name), settings)
+    fn files(&self) -> ApplicationFiles<'a> {
+        let file = &self.context.file;
+        ApplicationFiles {
+            parent: self.context.secrets.applications_path(),
+            clients: &file.clients,
+            tls: &file.tls,
+            endpoints: file.endpoints(),
+            bundle: self.pki().bundle.clone(),
+            ca: self.ca().to_owned(),
+        }
     }
 
     /// Returns the trusted CAs, a new certificate and its key.

@@ -1,10 +1,9 @@
 //! The cluster's file: the keys of `provision.toml`, shared by all hosts, plus `[deploy]`, `[seed]`, `[[hosts]]` and
 //! `[[clients]]`.
 
-pub(super) mod clients;
 pub(super) mod settings;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -12,10 +11,10 @@ use serde::Deserialize;
 use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table, Value};
 
-use self::clients::ClientEntry;
 use self::settings::Settings;
 use super::DeployError;
 use crate::command::{CommandError, Hint, shell_command};
+use crate::config::clients::{self, ClientEntry};
 use crate::config::{
     self, AdvertisedUrl, ClusterToken, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, KeySource, MemberName,
     RawSpec, SecretSource, Spec, Tls,
@@ -304,10 +303,8 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
             hosts[0].name, host.name
         ))]);
     }
-    let names_users = |spec: &Spec| spec.tls.client_auth && spec.tls.names_users && spec.local_client().is_https();
-    if !raw.clients.is_empty() && !hosts.iter().all(|host| names_users(&host.spec)) {
-        let message = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users";
-        return Err(vec![issue(message.to_owned())]);
+    if !raw.clients.is_empty() && !hosts.iter().all(|host| host.spec.names_users_by_certificate()) {
+        return Err(vec![issue(clients::NEEDS_TLS.to_owned())]);
     }
     let resolve = |given: &PathBuf| match given.strip_prefix("~").ok().zip(std::env::home_dir()) {
         Some((rest, home)) => home.join(rest),
@@ -376,24 +373,15 @@ fn entries(file: &Table) -> BTreeMap<String, String> {
 
 /// Checks the clients, and adds their budgets to the `shared` settings.
 fn add_clients(text: &str, clients: &[Spanned<ClientEntry>], shared: &mut Settings) -> Vec<ConfigIssue> {
-    let mut issues = Vec::new();
-    let mut names = BTreeSet::new();
-    for table in clients {
-        let client = table.get_ref();
-        let mut problems = Vec::from_iter(client.problem());
-        if !names.insert(&client.name) {
-            problems.push(format!("the client {} is listed twice", client.name));
-        }
-        for (prefix, size) in client.budgets() {
-            let key = ["storage", "budgets", prefix].map(str::to_owned).to_vec();
-            if shared.0.insert(key, size.to_string().into()).is_some() {
-                problems.push(format!("the prefix {prefix:?} already has a budget"));
-            }
-        }
-        let line = Some(config::line_of(text, table.span().start));
-        issues.extend(problems.into_iter().map(|message| ConfigIssue { line, message }));
-    }
-    issues
+    let problems = clients::check_entries(clients, |prefix, size| {
+        let key = ["storage", "budgets", prefix].map(str::to_owned).to_vec();
+        shared.0.insert(key, size.to_string().into()).is_none()
+    });
+    let with_line = |(span, message): (Range<usize>, String)| ConfigIssue {
+        line: Some(config::line_of(text, span.start)),
+        message,
+    };
+    problems.into_iter().map(with_line).collect()
 }
 
 /// Checks the keys of `provision.toml` where they stand in the text, so that an error has its line number.

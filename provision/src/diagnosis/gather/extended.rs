@@ -14,7 +14,7 @@ use crate::config::Cluster;
 use crate::config::Spec;
 use crate::diagnosis::observation::{Drift, Extended, InvalidConfiguration, Observed};
 use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing,  ignores_edits, prepare};
+use crate::host::prepare::{WhenMissing, ignores_edits, prepare};
 use crate::host::render::ARCHIVE_UNIT;
 use crate::host::{ServerBinary, maintenance, systemd, unit_state};
 use crate::output::Output;

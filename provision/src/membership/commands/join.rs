@@ -1,27 +1,21 @@
 //! `provision join` and `provision replace`.
 
-
 use clap::Args;
 use serde_json::json;
 
 use crate::backup::commands as backup;
-use crate::client::contact::{ClusterContact,  contact_any, };
-use crate::client::{
-          MembershipClient,
-    acquire_lock_unless_full, ensure_held, 
-};
-use crate::command::confirm::{ finish_plan_only, prompt_yes_no, show_steps};
-use crate::command::{CommandError,    };
+use crate::client::contact::{ClusterContact, contact_any};
+use crate::client::{MembershipClient, acquire_lock_unless_full, ensure_held};
+use crate::command::CommandError;
+use crate::command::confirm::{finish_plan_only, prompt_yes_no, show_steps};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::membership::host::{self, MembershipArguments, preparations, report_step};
-use crate::membership::{
-      JoinMode,  JoinStep, check_removal,  
-};
-use crate::output::{Output,  };
-use crate::paths::{self, };
-use crate::setup::{self, };
+use crate::membership::{JoinMode, JoinStep, check_removal};
+use crate::output::Output;
+use crate::paths::{self};
+use crate::setup::{self};
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArguments {

@@ -1,7 +1,7 @@
 //! `provision token`: manages the tokens with which other hosts get certificates.
 
 use clap::{Args, Subcommand};
-use provision_base::subprocess::{ SubprocessError};
+use provision_base::subprocess::SubprocessError;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

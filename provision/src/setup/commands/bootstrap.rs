@@ -4,6 +4,7 @@ use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::json;
 
+use crate::applications::single_host;
 use crate::client::{self, MemberAddress};
 use crate::command::CommandError;
 use crate::command::guard::Consent;
@@ -76,8 +77,9 @@ pub(crate) fn client_usage_hint(spec: &config::Spec) -> String {
 
     // Only root and the service can read the certificates.
     let sudo = if url.tls.is_some() { "sudo " } else { "" };
+    let applications = single_host::advice(spec).map(|line| line + "\n").unwrap_or_default();
     format!(
-        "Clients connect to {advertised}\nTry it: {sudo}holdfast put hello world (for etcdctl: . {})",
+        "Clients connect to {advertised}\n{applications}Try it: {sudo}holdfast put hello world (for etcdctl: . {})",
         paths::CLIENT_FILE
     )
 }

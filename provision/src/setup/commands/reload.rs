@@ -9,15 +9,15 @@ use provision_base::text::pluralize;
 use serde_json::json;
 
 use crate::clock;
-use crate::command::{CommandError, ErrorKind,  };
+use crate::command::{CommandError, ErrorKind};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
-use crate::host::{   systemd};
+use crate::host::systemd;
 use crate::output::Output;
 use crate::paths::RELOAD_MARKER;
 use crate::setup::execute::ApplyError;
 use crate::setup::observe::overridden_edits;
-use crate::setup::{ Converged, Outcome, Request, RestartPolicy,  converge};
+use crate::setup::{Converged, Outcome, Request, RestartPolicy, converge};
 
 /// How long the completion waits for another command, such as an upgrade with its trial.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -2,22 +2,24 @@
 
 use serde_json::json;
 
+use crate::applications::single_host;
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
-use crate::command::CommandError;
-use crate::config::{Cluster, Spec,  };
+use crate::command::{CommandError, ErrorKind};
+use crate::config::{Cluster, Spec};
 use crate::existing_etcd::AdoptionRecord;
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
 use crate::pki::commands::token;
 use crate::setup::observe::peer_urls;
-use crate::setup::plan::{FinalStep,  Plan};
-use crate::setup::{first_boot_state, founding};
+use crate::setup::plan::{FinalStep, Plan};
+use crate::setup::{Request, first_boot_state, founding};
 
 /// Executes the final steps of `plan`, and prints each.
 pub(crate) fn execute(
     prepared: &mut PreparedTarget,
     plan: &Plan,
     status: &MemberStatus,
+    request: &Request,
     output: &Output,
 ) -> Result<(), CommandError> {
     for step in &plan.final_steps {
@@ -26,6 +28,12 @@ pub(crate) fn execute(
         match step {
             FinalStep::StartSigner => token::start_signing(spec, output),
             FinalStep::RecordMember => founding::record_member(prepared, status, output)?,
+            FinalStep::SetClients(_) => {
+                single_host::execute(spec, &request.consents, output).map_err(|error| {
+                    let cause = format!("the settings are applied, but not [[clients]]: {}", error.cause());
+                    CommandError::new(ErrorKind::PartlyDone, cause).with_hints(error.hints().to_vec())
+                })?;
+            }
             FinalStep::FinishFirstBoot => first_boot_state::mark_done("an operator")?,
             FinalStep::ProtectAdoptedMember => {
                 if let Some(adoption) = AdoptionRecord::completed()? {

@@ -71,7 +71,7 @@ pub(super) fn all(
     };
     let is_complete = status.is_some() || plan.final_steps.is_empty();
     if let Some(status) = &status {
-        final_steps::execute(&mut prepared, &plan, status, output)?;
+        final_steps::execute(&mut prepared, &plan, status, request, output)?;
     } else {
         // They do not count as done. The next plan has them again, if they are still needed.
         for step in plan.final_steps.drain(..) {

@@ -14,6 +14,7 @@ pub(crate) mod unit_overrides;
 use super::confirm::reload;
 use super::plan::{Goal, MemberFacts, PlanOptions};
 use super::{Request, RestartPolicy, first_boot_state};
+use crate::applications::single_host;
 use crate::backup::local_member::OwnUrls;
 use crate::checks::has_data;
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
@@ -21,7 +22,7 @@ use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::existing_etcd::AdoptionRecord;
-use crate::host::arguments::GlobalArguments;
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::disk_steps;
 use crate::host::prepare::{PreparedTarget, prepare};
 use crate::paths::SERVER_UNIT;
@@ -92,8 +93,31 @@ pub(super) fn member(prepared: &PreparedTarget) -> Result<MemberFacts, CommandEr
             .collect(),
         has_data: has_data(spec),
         is_unprotected: facts.is_live() && AdoptionRecord::completed().ok().flatten().is_some_and(is_unprotected),
+        clients: clients(prepared)?,
         is_first_boot_pending: first_boot_state::is_pending(),
     })
+}
+
+fn clients(prepared: &PreparedTarget) -> Result<single_host::Difference, CommandError> {
+    if !prepared.facts.is_live() {
+        return Ok(single_host::Difference::default());
+    }
+    let wanted = &prepared.configuration;
+    let running = prepared
+        .applied
+        .as_ref()
+        .filter(|_| store::exists(prepared))
+        .unwrap_or(wanted);
+    let difference = single_host::compare(&running.spec, &wanted.spec);
+
+    // A recovery only adds what older data lacks. It takes nobody's access, and does not fail for that.
+    if wanted.version == ConfigVersion::Applied {
+        return Ok(difference
+            .ok()
+            .filter(|difference| difference.losses.is_empty())
+            .unwrap_or_default());
+    }
+    difference
 }
 
 /// The status of this host's member, if it has a leader.

@@ -1,6 +1,7 @@
 //! Plans the steps that need a serving member.
 
 use super::{FinalStep, Plan};
+use crate::applications::single_host;
 use crate::client::MemberStatus;
 use crate::config::{Cluster, Spec, Stage, TlsMode};
 use crate::host::facts::Facts;
@@ -17,6 +18,7 @@ pub(crate) struct MemberFacts {
     /// Whether the installer of the etcd that it has replaced could harm it.
     pub(crate) is_unprotected: bool,
     pub(crate) is_first_boot_pending: bool,
+    pub(crate) clients: single_host::Difference,
 }
 
 /// The steps that follow those of `plan`.
@@ -31,6 +33,9 @@ pub(crate) fn final_steps(
     let mut steps = Vec::new();
     if !is_bootstrap && !starts && member.status.is_none() {
         return steps;
+    }
+    if !member.clients.changes.is_empty() {
+        steps.push(FinalStep::SetClients(member.clients.changes.clone()));
     }
     if request.restart == RestartPolicy::Never {
         return steps;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::applications::single_host;
 use crate::client::MemberAddress;
 use crate::command::guard::Loss;
 use crate::host::UnitAction;
@@ -273,6 +274,8 @@ pub(crate) enum FinalStep {
     StartSigner,
     RecordMember,
     UpdatePeerUrls(Vec<String>),
+    /// With the changes in words.
+    SetClients(Vec<String>),
     FinishFirstBoot,
     ProtectAdoptedMember,
 }
@@ -283,6 +286,7 @@ impl FinalStep {
             FinalStep::StartSigner => ("pki", "start-signer"),
             FinalStep::RecordMember => ("members", "record-member"),
             FinalStep::UpdatePeerUrls(_) => ("members", "update-peer-urls"),
+            FinalStep::SetClients(_) => (single_host::PHASE, "set-clients"),
             FinalStep::FinishFirstBoot => ("files", "finish-first-boot"),
             FinalStep::ProtectAdoptedMember => ("adopt", "protect-member"),
         }
@@ -293,11 +297,7 @@ impl fmt::Display for FinalStep {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FinalStep::StartSigner => formatter.write_str("start the signer, if other hosts need certificates"),
-            FinalStep::RecordMember => write!(
-                formatter,
-                "record this host's membership, also in {}",
-                paths::CLUSTER_FILE
-            ),
+            FinalStep::RecordMember => formatter.write_str("record this host's membership"),
             FinalStep::UpdatePeerUrls(urls) => {
                 write!(
                     formatter,
@@ -305,6 +305,7 @@ impl fmt::Display for FinalStep {
                     urls.join(", ")
                 )
             }
+            FinalStep::SetClients(changes) => formatter.write_str(&changes.join("; ")),
             FinalStep::FinishFirstBoot => formatter.write_str("mark the first boot of this image as done"),
             FinalStep::ProtectAdoptedMember => formatter
                 .write_str("protect this member from the installer and the runbooks of the etcd that it has replaced"),

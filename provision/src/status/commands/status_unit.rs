@@ -5,12 +5,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
-use crate::host::prepare::{PreparedTarget, WhenMissing,  configuration, prepare};
+use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
 use crate::host::render::{DesiredState, FileRole};
 use crate::host::state::{Sha256Hex, State};
 use crate::host::{HostError, RealHost, ServerBinary, systemd};

@@ -1,4 +1,4 @@
-//! `[[clients]]`: the applications of a cluster's file, and the changes of users and roles that they need. Does no I/O.
+//! The changes of users and roles that the applications need. Does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -6,77 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::access::{AccessChange, AccessState, Grant, MANAGED_ROLE_PREFIX, ROOT};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{ByteSize, LeafRole, TimeSpan, Tls, VALIDITY_MAX, is_certificate_name};
-use crate::pki::common_name;
-
-/// The timer on a client's host runs every hour.
-const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(24);
-/// The limit of a common name.
-const NAME_BYTES_MAX: usize = 64;
-const KUBERNETES_PREFIX: &str = "/registry/";
-
-/// One table.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ClientEntry {
-    pub(crate) name: String,
-    #[serde(default)]
-    read: Vec<String>,
-    #[serde(default)]
-    write: Vec<String>,
-    #[serde(default)]
-    pub(crate) kubernetes: bool,
-    validity: Option<TimeSpan>,
-    budget: Option<ByteSize>,
-}
+use crate::config::ClientEntry;
 
 /// The user of a client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ManagedUser {
-    name: String,
+    pub(super) name: String,
     grants: BTreeSet<Grant>,
     is_root: bool,
 }
 
 impl ClientEntry {
-    pub(super) fn problem(&self) -> Option<String> {
-        let name = &self.name;
-        let has_prefixes = !self.read.is_empty() || !self.write.is_empty();
-        let why = if !is_certificate_name(name) || name.contains(['*', ':']) || name.len() > NAME_BYTES_MAX {
-            format!("a name has up to {NAME_BYTES_MAX} letters, digits, hyphens and dots")
-        } else if LeafRole::ALL.iter().any(|role| common_name(*role, &[]) == *name) {
-            "the hosts' own certificates have this name".to_owned()
-        } else if self.kubernetes && has_prefixes {
-            "kubernetes = true gives access to all keys; remove read and write".to_owned()
-        } else if !self.kubernetes && !has_prefixes {
-            "it needs read, write or kubernetes = true".to_owned()
-        } else if self.budget.is_some() && self.budgets().next().is_none() {
-            "a budget needs a prefix in write".to_owned()
-        } else if self.budgets().any(|(prefix, _)| prefix.is_empty()) {
-            "a budget cannot cover all keys; storage.quota does".to_owned()
-        } else if self
-            .validity
-            .is_some_and(|it| !(VALIDITY_MIN..=VALIDITY_MAX).contains(&it))
-        {
-            format!("validity must be {VALIDITY_MIN} to {VALIDITY_MAX}")
-        } else {
-            return None;
-        };
-        Some(format!("client {name:?}: {why}"))
-    }
-
-    pub(super) fn budgets(&self) -> impl Iterator<Item = (&str, ByteSize)> {
-        self.write
-            .iter()
-            .map(String::as_str)
-            .chain(self.kubernetes.then_some(KUBERNETES_PREFIX))
-            .filter_map(|prefix| Some((prefix, self.budget?)))
-    }
-
-    pub(crate) fn validity(&self, tls: &Tls) -> TimeSpan {
-        self.validity.unwrap_or(tls.validity.max(VALIDITY_MIN))
-    }
-
     pub(crate) fn user(&self) -> ManagedUser {
         ManagedUser {
             name: self.name.clone(),
@@ -114,7 +54,7 @@ pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Res
         if state.users.contains_key(name) && !state.managed.contains_key(name) {
             return Err(
                 CommandError::refused(format!("the user {name} was made by hand")).hint(Hint::run(
-                    "rename the client, or let deploy replace that user's roles, but not its password",
+                    "rename the client, or let provision replace that user's roles, but not its password",
                     shell_command!["holdfast", "role", "add", role_of(name)],
                 )),
             );

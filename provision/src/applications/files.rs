@@ -1,0 +1,82 @@
+//! The directories that an operator copies to the hosts of the applications.
+
+use std::path::PathBuf;
+
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::{ClientEntry, LeafRole, Tls};
+use crate::host::file_error;
+use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, SIGNER_PORT, TrustedCas};
+
+pub(crate) struct ApplicationFiles<'a> {
+    /// Has one directory for each application.
+    pub(crate) parent: PathBuf,
+    pub(crate) clients: &'a [ClientEntry],
+    pub(crate) tls: &'a Tls,
+    pub(crate) endpoints: Vec<String>,
+    /// The trusted CAs in PEM, and the fingerprint of the one that signs.
+    pub(crate) bundle: String,
+    pub(crate) ca: String,
+}
+
+impl ApplicationFiles<'_> {
+    pub(crate) fn dir(&self, client: &ClientEntry) -> Result<ApplicationDir, PkiError> {
+        let settings = ApplicationSettings {
+            name: client.name.clone(),
+            kubernetes: client.kubernetes,
+            endpoints: self.endpoints.clone(),
+            signer_port: SIGNER_PORT,
+            renew_at: self.tls.renew_at,
+        };
+        ApplicationDir::new(&self.parent.join(&client.name), settings)
+    }
+
+    pub(crate) fn is_due(&self, client: &ClientEntry, dir: &ApplicationDir) -> bool {
+        let (Ok(leaf), Ok(trust)) = (dir.leaf(), TrustedCas::read(&self.bundle)) else {
+            return true;
+        };
+        let now = clock::unix_seconds();
+        dir.is_due(&leaf, now)
+            || !leaf.has_validity(client.validity(self.tls))
+            || leaf
+                .verify(LeafRole::Client, &trust.only(&self.ca), leaf.clamp_to_validity(now))
+                .is_err()
+    }
+
+    /// The directories of applications that are no longer listed.
+    pub(crate) fn surplus(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(&self.parent).into_iter().flatten().flatten();
+        entries
+            .filter(|entry| self.clients.iter().all(|client| entry.file_name() != *client.name))
+            .filter(|entry| {
+                ApplicationDir::open(&entry.path()).is_ok_and(|dir| entry.file_name() == *dir.settings.name)
+            })
+            .map(|entry| entry.path())
+            .collect()
+    }
+
+    /// `issue` returns a new certificate and its key. The result has a sentence for each.
+    pub(crate) fn update(
+        &self,
+        issue: impl Fn(&ClientEntry) -> Result<(String, String), CommandError>,
+    ) -> Result<Vec<String>, CommandError> {
+        let mut issued = Vec::new();
+        for client in self.clients {
+            let dir = self.dir(client)?;
+            dir.write_settings(&self.bundle)?;
+            if self.is_due(client, &dir) {
+                let (certificate, key) = issue(client)?;
+                dir.write_pair(&certificate, &key)?;
+                issued.push(format!(
+                    "issued a certificate for {} into {}",
+                    client.validity(self.tls),
+                    dir.path().display()
+                ));
+            }
+        }
+        for path in self.surplus() {
+            std::fs::remove_dir_all(&path).map_err(file_error("remove", path.display()))?;
+        }
+        Ok(issued)
+    }
+}

@@ -1,0 +1,168 @@
+//! The applications in the `provision.toml` of a single host, which signs and keeps their files itself.
+
+use provision_base::text::list_words;
+use serde_json::json;
+
+use super::WantedClients;
+use super::files::ApplicationFiles;
+use crate::client::access::AccessState;
+use crate::client::{MemberAddress, MemberClient, MemberError};
+use crate::clock;
+use crate::command::guard::{self, Consent, Loss};
+use crate::command::{CommandError, Hint, shell_command};
+use crate::config::{AdvertisedUrl, ClientEntry, Cluster, Host, LeafRole, Spec, TlsMode};
+use crate::host::addresses::primary_address;
+use crate::host::file_error;
+use crate::output::{Output, StepStatus};
+use crate::paths::CLIENTS_DIR;
+use crate::pki::commands::token::start_signing;
+use crate::pki::{self, ApplicationDir, Applications, CertDir, CertificateSpec};
+
+pub(crate) const PHASE: &str = "clients";
+
+/// How the host differs from its `[[clients]]`.
+#[derive(Debug, Default)]
+pub(crate) struct Difference {
+    /// In words.
+    pub(crate) changes: Vec<String>,
+    pub(crate) losses: Vec<Loss>,
+}
+
+/// `running` has the settings with which the member runs now.
+pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, CommandError> {
+    // The users of any other host belong to the operator, or to a cluster's file.
+    let has_files = std::fs::read_dir(CLIENTS_DIR).is_ok_and(|mut entries| entries.next().is_some());
+    let has_applications = has_files || !running.clients.is_empty() || !spec.clients.is_empty();
+    if spec.cluster != Cluster::Single || !has_applications {
+        return Ok(Difference::default());
+    }
+
+    let access = read_access(running);
+    let is_enabled = access.as_ref().map_or(true, |(state, _)| state.is_enabled);
+    if is_enabled && running.names_users_by_certificate() && !spec.names_users_by_certificate() {
+        return Err(lockout());
+    }
+    let Ok((state, connecting)) = access else {
+        return Ok(Difference {
+            changes: vec!["give the applications their users and files, unless they have them".to_owned()],
+            losses: Vec::new(),
+        });
+    };
+
+    let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
+    let (changes, losses) = wanted.compare(&state, &connecting)?;
+    let mut changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
+    if spec.tls.mode == TlsMode::ClusterCa && !has_current_files(spec, &wanted).unwrap_or(false) {
+        changes.push(format!("update the files in {CLIENTS_DIR}"));
+    }
+    Ok(Difference { changes, losses })
+}
+
+/// Compares again, because the member may have been down during the plan.
+pub(crate) fn execute(spec: &Spec, consents: &[Consent], output: &Output) -> Result<(), CommandError> {
+    let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
+    let (state, connecting) = read_access(spec)?;
+    guard::require_flags(&wanted.compare(&state, &connecting)?.1, consents)?;
+    wanted.execute(spec, output)?;
+    if spec.tls.mode != TlsMode::ClusterCa {
+        return Ok(());
+    }
+
+    // The server's certificate may be older than the address in the endpoints.
+    let (dir, now) = (CertDir::for_host(&spec.tls), clock::unix_seconds());
+    pki::renew(&dir, spec, &pki::host_name(), now)?;
+    start_signing(spec, output);
+
+    let issued = files(spec)?.update(|client| {
+        let request = CertificateSpec {
+            role: LeafRole::Client,
+            common_name: client.name.clone(),
+            names: Vec::new(),
+            validity: client.validity(&spec.tls),
+        };
+        Ok(dir.authority()?.issue(&request, now)?)
+    })?;
+    for line in &issued {
+        output.log(StepStatus::Changed, PHASE, line, json!({}));
+    }
+    Ok(())
+}
+
+/// How the applications get their files.
+pub(crate) fn advice(spec: &Spec) -> Option<String> {
+    let dirs: Vec<String> = spec
+        .clients
+        .iter()
+        .map(|client| format!("{CLIENTS_DIR}/{}", client.name))
+        .collect();
+    (spec.tls.mode == TlsMode::ClusterCa && !dirs.is_empty()).then(|| {
+        format!(
+            "Applications have their files in {}. Copy each directory to its host once, and run there: provision pki renew-client DIR --install",
+            list_words(&dirs)
+        )
+    })
+}
+
+fn lockout() -> CommandError {
+    CommandError::refused("the file turns off client certificates, without which no user could log in, not even root")
+        .hint(Hint::text(
+            "to keep them without [[clients]], set tls.mode = \"cluster-ca\", and https URLs in [listen]",
+        ))
+        .hint(Hint::run(
+            "to do without authentication, first run",
+            shell_command!["holdfast", "auth", "disable"],
+        ))
+}
+
+/// The users, and the names of the certificates that have connected.
+fn read_access(spec: &Spec) -> Result<(AccessState, Vec<String>), MemberError> {
+    let mut client = MemberClient::connect(&MemberAddress::local(spec))?;
+    let seen = client.conditions()?.certificates;
+    Ok((
+        client.access()?,
+        seen.into_iter().map(|certificate| certificate.name).collect(),
+    ))
+}
+
+/// Other hosts may be unable to resolve this host's name, so they get its address.
+fn endpoints(spec: &Spec) -> Vec<String> {
+    let is_local = |url: &&AdvertisedUrl| matches!(url, AdvertisedUrl::Fixed(url) if url.is_loopback());
+    let endpoint = spec
+        .listen
+        .advertise_client
+        .iter()
+        .min_by_key(is_local)
+        .map(|url| match url {
+            AdvertisedUrl::Fixed(url) => url.to_string(),
+            AdvertisedUrl::HostName { port, .. } => {
+                let host = primary_address().map_or_else(|| Host::Name(pki::host_name()), Host::Ip);
+                format!("https://{host}:{port}")
+            }
+        });
+    Vec::from_iter(endpoint)
+}
+
+fn files(spec: &Spec) -> Result<ApplicationFiles<'_>, CommandError> {
+    let dir = CertDir::for_host(&spec.tls);
+    let bundle = dir.bundle_path();
+    Ok(ApplicationFiles {
+        parent: CLIENTS_DIR.into(),
+        clients: &spec.clients,
+        tls: &spec.tls,
+        endpoints: endpoints(spec),
+        bundle: std::fs::read_to_string(&bundle).map_err(file_error("read", bundle.display()))?,
+        ca: dir.authority()?.fingerprint(),
+    })
+}
+
+fn has_current_files(spec: &Spec, wanted: &WantedClients) -> Result<bool, CommandError> {
+    let files = files(spec)?;
+    let is_current = |client: &ClientEntry| {
+        files.dir(client).is_ok_and(|dir| {
+            !files.is_due(client, &dir)
+                && ApplicationDir::open(dir.path()).is_ok_and(|present| present.settings == dir.settings)
+        })
+    };
+    let may_renew = Applications::read(&CertDir::for_host(&spec.tls))? == wanted.applications;
+    Ok(may_renew && spec.clients.iter().all(is_current) && files.surplus().is_empty())
+}

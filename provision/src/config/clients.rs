@@ -1,0 +1,197 @@
+//! `[[clients]]`: the applications of a single host, or of a cluster's file.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::load::Validator;
+use super::space::is_budget_prefix;
+use super::{ByteSize, Cluster, HttpUrl, RawSpec, Spec, TimeSpan, Tls, TlsMode, VALIDITY_MAX, is_certificate_name};
+
+pub(crate) const NEEDS_TLS: &str = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users";
+/// The common names of the hosts' own certificates.
+const RESERVED_NAMES: [&str; 4] = ["holdfast", "holdfast-peer", "root", "metrics"];
+/// The timer on a client's host runs every hour.
+const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(24);
+/// The limit of a common name.
+const NAME_BYTES_MAX: usize = 64;
+const KUBERNETES_PREFIX: &str = "/registry/";
+
+/// One table.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClientEntry {
+    pub(crate) name: String,
+    #[serde(default)]
+    pub(crate) read: Vec<String>,
+    #[serde(default)]
+    pub(crate) write: Vec<String>,
+    #[serde(default)]
+    pub(crate) kubernetes: bool,
+    validity: Option<TimeSpan>,
+    budget: Option<ByteSize>,
+}
+
+impl ClientEntry {
+    fn problem(&self) -> Option<String> {
+        let name = &self.name;
+        let has_prefixes = !self.read.is_empty() || !self.write.is_empty();
+        let why = if !is_certificate_name(name) || name.contains(['*', ':']) || name.len() > NAME_BYTES_MAX {
+            format!("a name has up to {NAME_BYTES_MAX} letters, digits, hyphens and dots")
+        } else if RESERVED_NAMES.contains(&name.as_str()) {
+            "the hosts' own certificates have this name".to_owned()
+        } else if self.kubernetes && has_prefixes {
+            "kubernetes = true gives access to all keys; remove read and write".to_owned()
+        } else if !self.kubernetes && !has_prefixes {
+            "it needs read, write or kubernetes = true".to_owned()
+        } else if self.budget.is_some() && self.budgets().next().is_none() {
+            "a budget needs a prefix in write".to_owned()
+        } else if self.budgets().any(|(prefix, _)| prefix.is_empty()) {
+            "a budget cannot cover all keys; storage.quota does".to_owned()
+        } else if self
+            .validity
+            .is_some_and(|it| !(VALIDITY_MIN..=VALIDITY_MAX).contains(&it))
+        {
+            format!("validity must be {VALIDITY_MIN} to {VALIDITY_MAX}")
+        } else {
+            return None;
+        };
+        Some(format!("client {name:?}: {why}"))
+    }
+
+    fn budgets(&self) -> impl Iterator<Item = (&str, ByteSize)> {
+        self.write
+            .iter()
+            .map(String::as_str)
+            .chain(self.kubernetes.then_some(KUBERNETES_PREFIX))
+            .filter_map(|prefix| Some((prefix, self.budget?)))
+    }
+
+    pub(crate) fn validity(&self, tls: &Tls) -> TimeSpan {
+        self.validity.unwrap_or(tls.validity.max(VALIDITY_MIN))
+    }
+}
+
+/// Passes each budget to `add_budget`, which returns whether it is the first for its prefix.
+pub(crate) fn check_entries(
+    clients: &[Spanned<ClientEntry>],
+    mut add_budget: impl FnMut(&str, ByteSize) -> bool,
+) -> Vec<(Range<usize>, String)> {
+    let (mut names, mut issues) = (BTreeSet::new(), Vec::new());
+    for table in clients {
+        let client = table.get_ref();
+        let mut problems = Vec::from_iter(client.problem());
+        if !names.insert(&client.name) {
+            problems.push(format!("the client {} is listed twice", client.name));
+        }
+        for (prefix, size) in client.budgets().filter(|(prefix, _)| !prefix.is_empty()) {
+            if !is_budget_prefix(prefix) {
+                problems.push(format!(
+                    "the prefix {prefix:?} has a budget, so it cannot have commas or spaces"
+                ));
+            } else if !add_budget(prefix, size) {
+                problems.push(format!("the prefix {prefix:?} already has a budget"));
+            }
+        }
+        issues.extend(problems.into_iter().map(|message| (table.span(), message)));
+    }
+    issues
+}
+
+/// Applications need mutual TLS on the network, so that is the default of a host that has any. It also covers the
+/// listeners that an image has set.
+pub(super) fn add_defaults(raw: &mut RawSpec) {
+    let Some(first) = raw.clients.first().filter(|_| raw.tls.mode.is_none()) else {
+        return;
+    };
+    raw.tls.mode = Some(TlsMode::ClusterCa);
+
+    let listen = &mut raw.listen;
+    let on_network = HttpUrl::on_loopback(2379).with_wildcard_host();
+    listen
+        .client
+        .get_or_insert(Spanned::new(first.span(), vec![on_network]));
+
+    let lists = [
+        &mut listen.client,
+        &mut listen.peer,
+        &mut listen.advertise_client,
+        &mut listen.advertise_peer,
+    ];
+    for url in lists.into_iter().flatten().flat_map(Spanned::get_mut) {
+        *url = url.clone().with_tls(true);
+    }
+}
+
+pub(super) fn check_clients(raw: &RawSpec, spec: &mut Spec, validator: &mut Validator<'_>) {
+    let Some(span) = raw.clients.first().map(Spanned::span) else {
+        return;
+    };
+    if spec.cluster != Cluster::Single {
+        let message =
+            "[[clients]] needs cluster.mode = \"single\"; a cluster has them in its file, for provision deploy";
+        validator.reject(Some(span), message.to_owned());
+    } else if !spec.names_users_by_certificate() {
+        validator.reject(
+            Some(span),
+            format!("{NEEDS_TLS}; remove these keys and tls.mode to get that"),
+        );
+    }
+    if spec.listen.client.iter().all(HttpUrl::is_loopback) {
+        spec.notes
+            .push("listen.client is on loopback, so applications on other hosts cannot connect".to_owned());
+    }
+
+    let budgets = &mut spec.space.budgets;
+    for (span, message) in check_entries(&raw.clients, |prefix, size| {
+        budgets.insert(prefix.to_owned(), size).is_none()
+    }) {
+        validator.reject(Some(span), message);
+    }
+    spec.clients = raw.clients.iter().map(|table| table.get_ref().clone()).collect();
+}
+
+impl Spec {
+    pub(crate) fn names_users_by_certificate(&self) -> bool {
+        self.tls.client_auth && self.tls.names_users && self.local_client().is_https()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Layer, LeafRole, flatten_layers, parse};
+
+    const WEB: &str = "\n[[clients]]\nname = 'web'\nwrite = ['/web/']\nbudget = '1MiB'\n";
+
+    #[test]
+    fn application_turns_on_mutual_tls_also_over_the_listener_of_an_image() {
+        for image in ["", "listen.client = ['http://0.0.0.0:2379']"] {
+            let text = format!("{image}{WEB}");
+            let spec = parse(&text, None).expect("valid");
+            assert_eq!(spec.listen.client[0].to_string(), "https://0.0.0.0:2379");
+            assert_eq!(spec.space.budgets_flag(), "/web/=1048576");
+            assert!(spec.names_users_by_certificate());
+
+            let applied = flatten_layers(&[Layer {
+                name: String::new(),
+                text,
+            }]);
+            assert_eq!(parse(&applied, None), Ok(spec));
+        }
+    }
+
+    #[test]
+    fn application_is_refused_without_certificates_or_with_a_name_of_the_host() {
+        for other in ["tls.mode = 'off'", "tls.client_auth = false", "cluster.mode = 'unset'"] {
+            let issues = parse(&format!("{other}{WEB}"), None).expect_err(other);
+            assert!(issues[0].message.starts_with("[[clients]] needs"), "{issues:?}");
+        }
+        assert_eq!(
+            LeafRole::ALL.map(|role| crate::pki::common_name(role, &[])),
+            RESERVED_NAMES
+        );
+    }
+}
