@@ -199,9 +199,8 @@ impl<'a> LocalMember<'a> {
         let mut host = RealHost::open(None)?;
         let mut state = recorded_state(&host)?;
         state.has_had_store = Some(true);
-        if self.spec.cluster == Cluster::Single {
-            return Ok(write_state(&mut host, &state)?);
-        }
+        let former = state.cluster.take().filter(|record| !record.is_single);
+        let is_single = self.spec.cluster == Cluster::Single && former.is_none();
 
         let initial = new
             .initial_cluster
@@ -213,10 +212,11 @@ impl<'a> LocalMember<'a> {
             });
         state.cluster = Some(ClusterRecord {
             stage: Stage::Member,
+            is_single,
             cluster_id: Some(new.cluster_id()),
             member_id: Some(new.member_id()),
             // The former members stay on record, so that another restore finds them if they run.
-            members: state.cluster.map_or_else(|| initial.collect(), |record| record.members),
+            members: former.map_or_else(|| initial.filter(|_| !is_single).collect(), |record| record.members),
         });
         Ok(write_state(&mut host, &state)?)
     }

@@ -156,7 +156,7 @@ impl StartMode {
     /// Derives the start mode of the member in `spec` from the recorded cluster state.
     pub(crate) fn from_record(record: Option<&ClusterRecord>, spec: &Spec) -> StartMode {
         let name = spec.fixed_name().unwrap_or_default();
-        let Some(record) = record else {
+        let Some(record) = record.filter(|record| !record.is_single) else {
             return match &spec.cluster {
                 Cluster::Static { members, .. } => {
                     let others: Vec<String> = members

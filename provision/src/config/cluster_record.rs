@@ -13,6 +13,9 @@ pub(crate) struct ClusterRecord {
     pub(crate) member_id: Option<MemberId>,
     /// All members of the cluster at the time this host's member started.
     pub(crate) members: Vec<RecordedMember>,
+    /// Whether the host had `cluster.mode = "single"`. Its record then says nothing about the cluster of another mode.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_single: bool,
 }
 
 /// A member at the time this host's member started.

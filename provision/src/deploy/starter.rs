@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use toml::Value;
 
-use super::file::DERIVED_KEYS;
 use super::file::settings::{Key, Settings};
+use super::file::{DERIVED_KEYS, listeners};
 use super::kubernetes_size::KubernetesSize;
 use super::observe::PresentConfig;
 use crate::config::{Host, HttpUrl, Profile, Spec};
@@ -28,6 +28,7 @@ pub(crate) struct Starter {
     shared: Settings,
     packages: Vec<PathBuf>,
     hosts: Vec<StarterHost>,
+    opens_when_grown: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -92,6 +93,7 @@ impl Starter {
         Starter {
             shared,
             packages,
+            opens_when_grown: false,
             hosts: hosts.iter().enumerate().map(host).collect(),
         }
     }
@@ -112,7 +114,8 @@ impl Starter {
             host.name.clone_from(name);
             // A host's defaults differ from those of a cluster's file.
             host.own.set("tls.mode", "off");
-            host.own = host.own.clone().merged(&present.own);
+            host.own = host.own.clone().merged(&present.effective());
+            self.opens_when_grown |= present.is_single();
             let is_derived = |key: &Key| DERIVED_KEYS.contains(&key.join(".").as_str());
             host.own.0.retain(|key, _| !is_derived(key));
             let peer = present
@@ -130,6 +133,9 @@ impl Starter {
             return;
         };
         let mut shared = first.own.clone();
+        shared
+            .0
+            .retain(|key, _| !listeners::names_host(&first.own, &key.join(".")));
         for host in &imported {
             shared.0.retain(|key, value| host.own.0.get(key) == Some(value));
         }
@@ -161,6 +167,10 @@ impl Starter {
             "\n[deploy]\n# The Debian package or tarball for each kind of host; without one, hosts keep the version that they have.\n\
              packages = {packages}"
         );
+        if self.opens_when_grown {
+            text +=
+                "# With more than one host, the listeners on loopback move to all addresses.\nopen_when_grown = true\n";
+        }
         for host in &self.hosts {
             text += "\n[[hosts]]\n";
             let identity = [("name", &host.name), ("address", &host.address), ("ssh", &host.ssh)];

@@ -308,7 +308,12 @@ impl PreparedTarget {
 
     /// The recorded cluster membership.
     pub(crate) fn record(&self) -> Option<&ClusterRecord> {
-        self.facts.state.cluster.as_ref()
+        let is_single = self.configuration.spec.cluster == config::Cluster::Single;
+        self.facts
+            .state
+            .cluster
+            .as_ref()
+            .filter(|record| is_single || !record.is_single)
     }
 }
 

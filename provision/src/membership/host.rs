@@ -315,6 +315,7 @@ impl<'a> HostJoinEnvironment<'a> {
         }
         let record = ClusterRecord {
             stage,
+            is_single: false,
             cluster_id: Some(list.cluster_id),
             member_id: Some(id),
             members,
@@ -495,7 +496,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
             name: self.name.clone(),
             peer: self.peer.clone(),
             data,
-            record: self.prepared.facts.state.cluster.clone(),
+            record: self.prepared.record().cloned(),
             pending: self
                 .prepared
                 .facts

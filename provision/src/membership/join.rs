@@ -353,6 +353,7 @@ impl JoinState {
     fn record(&mut self, stage: Stage, id: MemberId) {
         self.record = Some(ClusterRecord {
             stage,
+            is_single: false,
             cluster_id: Some(self.cluster_id),
             member_id: Some(id),
             members: Vec::new(),

@@ -293,6 +293,7 @@ impl FakeEnvironment {
         };
         let record = ClusterRecord {
             stage,
+            is_single: false,
             cluster_id: Some(ClusterId(5)),
             member_id: Some(id),
             members: self

@@ -1,6 +1,7 @@
 //! The cluster's file: the keys of `provision.toml`, shared by all hosts, plus `[deploy]`, `[seed]`, `[[hosts]]` and
 //! `[[clients]]`.
 
+pub(super) mod listeners;
 pub(super) mod settings;
 
 use std::collections::BTreeMap;
@@ -100,6 +101,8 @@ struct RawDeploy {
     packages: Vec<PathBuf>,
     ssh_config: Option<PathBuf>,
     keep_ca_copy: Option<bool>,
+    #[serde(default)]
+    open_when_grown: bool,
     backup_credentials: Option<PathBuf>,
     backup_identity: Option<PathBuf>,
 }
@@ -263,8 +266,16 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         return Err(issues);
     }
 
-    let complete =
-        |(host, own): (&RawHost, &Settings)| with_defaults(&host.address.get_ref().0, &shared.clone().merged(own));
+    let complete = |(host, own): (&RawHost, &Settings)| {
+        let address = &host.address.get_ref().0;
+        let mut settings = listeners::with_defaults(address, &shared.clone().merged(own));
+        if raw.hosts.len() == 1 {
+            listeners::keep_local_peer(address, &mut settings);
+        } else if raw.deploy.open_when_grown {
+            listeners::open(address, &mut settings);
+        }
+        settings
+    };
     let all: Vec<Settings> = raw.hosts.iter().zip(&own).map(complete).collect();
     let members: Vec<Value> = raw
         .hosts
@@ -446,26 +457,6 @@ fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
         }
     }
     issues
-}
-
-/// Adds the defaults in which a cluster differs from a single host: TLS is on, and members listen on all addresses.
-fn with_defaults(address: &Host, given: &Settings) -> Settings {
-    let mut defaults = Settings::default();
-    defaults.set("tls.mode", "cluster-ca");
-    let is_off = given.get("tls.mode").and_then(Value::as_str) == Some("off");
-    let plain = given.get("tls.plain").and_then(Value::as_array);
-    let any = match address {
-        Host::Ip(ip) if ip.is_ipv6() => "[::]",
-        _ => "0.0.0.0",
-    };
-    for (kind, port) in [("client", 2379), ("peer", 2380)] {
-        let is_plain = is_off || plain.is_some_and(|plain| plain.contains(&kind.into()));
-        let scheme = if is_plain { "http" } else { "https" };
-        let urls = vec![format!("{scheme}://{any}:{port}")];
-        defaults.set(&format!("listen.{kind}"), urls);
-    }
-    defaults.set("listen.metrics", vec![format!("http://{any}:2381")]);
-    defaults.merged(given)
 }
 
 /// The host's entry in `cluster.members`.

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::host_state::{ConfigFile, HostState};
 use crate::command::CommandError;
-use crate::config::Spec;
+use crate::config::{AdvertisedUrl, Cluster, Spec, TlsMode};
 use crate::deploy::file::DERIVED_KEYS;
+use crate::deploy::file::listeners;
 use crate::deploy::file::settings::{Key, Settings, is_from_deploy, show};
 use crate::paths;
 
@@ -79,6 +80,50 @@ impl PresentConfig {
         all.spec().ok().filter(|_| self.exists)
     }
 
+    /// The host's own settings, and the values in force for which a cluster's file has other defaults.
+    pub(crate) fn effective(&self) -> Settings {
+        let mut settings = self.own.clone();
+        let Some(spec) = self
+            .spec()
+            .filter(|spec| self.is_manual || spec.cluster == Cluster::Single)
+        else {
+            return settings;
+        };
+
+        let mode = match spec.tls.mode {
+            TlsMode::Off => "off",
+            TlsMode::ClusterCa => "cluster-ca",
+            TlsMode::Files => "files",
+        };
+        settings.set("tls.mode", mode);
+        let listen = spec.listen;
+        for (key, urls) in listeners::KEYS
+            .into_iter()
+            .zip([listen.client, listen.peer, listen.metrics])
+        {
+            settings.set(key, Vec::from_iter(urls.iter().map(ToString::to_string)));
+        }
+
+        // `[[clients]]` may have changed their scheme.
+        for (key, urls) in [
+            ("listen.advertise_client", listen.advertise_client),
+            ("listen.advertise_peer", listen.advertise_peer),
+        ] {
+            let fixed = urls.iter().filter_map(|url| match url {
+                AdvertisedUrl::Fixed(url) => Some(url.to_string()),
+                AdvertisedUrl::HostName { .. } => None,
+            });
+            if settings.get(key).is_some() {
+                settings.set(key, Vec::from_iter(fixed));
+            }
+        }
+        settings
+    }
+
+    pub(crate) fn is_single(&self) -> bool {
+        self.spec().is_some_and(|spec| spec.cluster == Cluster::Single)
+    }
+
     /// `wanted` with the image's defaults, which a command does not read if it gets `--config`.
     pub(crate) fn complete(&self, wanted: &Settings) -> Settings {
         self.image.clone().merged(wanted)
@@ -89,8 +134,13 @@ impl PresentConfig {
         if !self.exists {
             return Vec::new();
         }
-        let (present, wanted) = (self.complete(&self.own), self.complete(wanted));
+        let (present, wanted) = (self.complete(&self.effective()), self.complete(wanted));
         let wanted_spec = wanted.spec().ok();
+
+        // A single host cannot grow without leaving loopback, so that undoes no choice of the operator.
+        let grows = self.is_single() && wanted_spec.as_ref().is_some_and(|spec| spec.cluster.listed().len() > 1);
+        let is_opened = |name: &str| grows && listeners::only_loopback(&present, name).is_some();
+
         let keys: BTreeSet<&Key> = present.0.keys().chain(wanted.0.keys()).collect();
         // Whether the present values below `prefix` would change the wanted configuration.
         let has_effect = |prefix: &[String]| {
@@ -102,7 +152,8 @@ impl PresentConfig {
         };
         let change = |key: &Key| {
             let (name, old, new) = (key.join("."), present.0.get(key), wanted.0.get(key));
-            if old == new || DERIVED_KEYS.contains(&name.as_str()) {
+            // The applications are compared with the users in the store.
+            if old == new || name == "clients" || DERIVED_KEYS.contains(&name.as_str()) {
                 return None;
             }
             // In a table such as `retention`, the defaults of some keys depend on the others.
@@ -110,7 +161,7 @@ impl PresentConfig {
             (has_effect(key) && (table.len() < 2 || has_effect(table))).then(|| SettingChange {
                 old: show(key, old),
                 new: show(key, new),
-                set_in: self.manual.get(key).cloned(),
+                set_in: self.manual.get(key).filter(|_| !is_opened(&name)).cloned(),
                 key: name,
             })
         };

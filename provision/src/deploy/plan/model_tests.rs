@@ -190,6 +190,7 @@ impl World {
                 host.state.has_data = true;
                 host.state.record = Some(ClusterRecord {
                     stage: Stage::Member,
+                    is_single: false,
                     cluster_id: Some(cluster_id),
                     member_id: Some(id),
                     members: HOSTS

@@ -94,6 +94,7 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
             has_data: true,
             record: Some(ClusterRecord {
                 stage: Stage::Member,
+                is_single: false,
                 cluster_id: Some(ClusterId(0xc1)),
                 member_id: Some(own.id),
                 members: members.iter().map(recorded).collect(),

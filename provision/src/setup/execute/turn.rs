@@ -79,7 +79,7 @@ pub(crate) fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Optio
     if !plan.conflicts.is_empty() || !stops_server || !prepared.facts.unit(SERVER_UNIT).ready {
         return None;
     }
-    let alone = spec.cluster == Cluster::Single && prepared.facts.state.cluster.is_none();
+    let alone = spec.cluster == Cluster::Single && prepared.record().is_none_or(|record| record.is_single);
     let endpoint = running_endpoint(prepared);
     let members = MemberClient::connect(&endpoint).and_then(|mut own| own.members());
     let others = members.map_or(!alone, |members| members.len() > 1);

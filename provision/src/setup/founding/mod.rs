@@ -180,6 +180,7 @@ fn wait_for_others(prepared: &mut PreparedTarget, limit: Duration, output: &Outp
     drop(listener);
     let record = ClusterRecord {
         stage: Stage::Founding,
+        is_single: false,
         cluster_id: Some(bootstrap.cluster_id),
         member_id: None,
         members: members.iter().map(recorded).collect(),
@@ -313,7 +314,13 @@ pub(crate) fn require_own_cluster(
     status: &MemberStatus,
 ) -> Result<(), CommandError> {
     let cluster = status.cluster_id;
-    let record = prepared.facts.state.cluster.as_ref();
+    let record = prepared.record();
+
+    // When a single host grows, `deploy` has seen the other hosts, and adds their members afterwards.
+    if record.is_none() && prepared.configuration.is_from_deploy() && client.members()?.len() == 1 {
+        return Ok(());
+    }
+
     // An earlier run already verified this cluster. Its members may have changed since, so they are not compared again.
     if record.is_some_and(|record| record.cluster_id == Some(cluster)) {
         return Ok(());
@@ -341,16 +348,18 @@ pub(crate) fn record_member(
     output: &Output,
 ) -> Result<(), CommandError> {
     let spec = &prepared.configuration.spec;
-    if spec.cluster == Cluster::Single || status.is_learner {
+    if status.is_learner {
         return Ok(());
     }
     let before = recorded_state(&prepared.host)?.cluster;
-    let members = match &before {
+    let of_cluster = before.as_ref().filter(|record| !record.is_single);
+    let members = match of_cluster {
         Some(record) => record.members.clone(),
         None => spec.cluster.listed().iter().map(recorded).collect(),
     };
     let record = ClusterRecord {
         stage: Stage::Member,
+        is_single: spec.cluster == Cluster::Single && of_cluster.is_none(),
         cluster_id: Some(status.cluster_id),
         member_id: Some(status.member_id),
         members,

@@ -74,7 +74,9 @@ pub(crate) fn loss(prepared: &PreparedTarget) -> Option<CommandError> {
     };
 
     // Any other host of a cluster asks the other members whether it has served before.
-    let membership = prepared.record().filter(|record| record.stage == Stage::Member);
+    let membership = prepared
+        .record()
+        .filter(|record| record.stage == Stage::Member && !record.is_single);
     let past = match membership.map(|record| record.member_id.zip(record.cluster_id)) {
         Some(Some((member, cluster))) => format!("was member {member} of cluster {cluster}"),
         Some(None) => "was a member of a cluster".to_owned(),

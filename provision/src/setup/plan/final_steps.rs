@@ -74,15 +74,13 @@ pub(crate) fn final_steps(
     steps
 }
 
-/// A single host and a learner need no record.
+/// A learner needs no record.
 fn is_recorded(spec: &Spec, facts: &Facts, status: Option<&MemberStatus>) -> bool {
-    if spec.cluster == Cluster::Single {
-        return true;
-    }
     match (&facts.state.cluster, status) {
         (_, Some(status)) if status.is_learner => true,
         (Some(record), Some(status)) => {
             record.stage == Stage::Member
+                && (spec.cluster == Cluster::Single || !record.is_single)
                 && record.cluster_id == Some(status.cluster_id)
                 && record.member_id == Some(status.member_id)
         }
