@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs};
 
-
 use crate::checks::measure_error::MeasureError;
 use crate::config::{AdvertisedUrl, HttpUrl, Spec};
 

@@ -58,7 +58,7 @@ pub(crate) fn losses(applied: &Spec, wanted: &Spec) -> Vec<SettingLoss> {
         losses.push(SettingLoss {
             key,
             effect: effect.to_owned(),
-        })
+        });
     };
 
     for Protection { key, name, is_on } in PROTECTIONS {

@@ -196,6 +196,8 @@ fn silent_member_is_named_and_a_sign_of_life_needs_its_name() {
         let plan = run(&host, "recover", &data, &["--plan"]);
         plan.text().contains("n3 may be alive").then_some(())
     });
-    run(&host, "recover", &data, &[CONFIRM, "--allow=discard:n2"]).expect(8).expect_text("--allow discard:n3");
+    run(&host, "recover", &data, &[CONFIRM, "--allow=discard:n2"])
+        .expect(8)
+        .expect_text("--allow discard:n3");
     run(&host, "recover", &data, &[CONFIRM, "--allow=discard:n3"]).expect(0);
 }

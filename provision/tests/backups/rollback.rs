@@ -8,8 +8,8 @@ use nix::sys::signal::Signal;
 use crate::archive::next_second;
 use crate::disaster::{run, run_restore};
 use crate::host::{CommandOutput, Host, KEEP_ONE};
-use crate::member::{Member, cluster, single_member};
 use crate::member::tool;
+use crate::member::{Member, cluster, single_member};
 use crate::s3_server::{S3Server, SECRET, credentials};
 
 const CONFIRM: &str = "--confirm=holdfast-cluster";
@@ -78,8 +78,15 @@ fn get_writes_back(host: &Host, member: &mut Member) -> CommandOutput {
 
 /// Runs the command that a recovery has printed for the keys that were given up.
 fn copy_given_up_keys(recovered: &CommandOutput, member: &Member) {
-    let text = recovered.lines.iter().find(|line| line["given_up"].is_string()).expect("a file");
-    let (_, arguments) = text["detail"].as_str().and_then(|text| text.split_once(": holdfast ")).expect("a command");
+    let text = recovered
+        .lines
+        .iter()
+        .find(|line| line["given_up"].is_string())
+        .expect("a file");
+    let (_, arguments) = text["detail"]
+        .as_str()
+        .and_then(|text| text.split_once(": holdfast "))
+        .expect("a command");
     let words = arguments.split(' ').map(|word| word.trim_matches('\''));
     tool(member, &Vec::from_iter(words.chain(["--yes"]))).expect("copied");
 }

@@ -223,6 +223,13 @@ impl Comparison {
                 _ if !is_same_log(source.origin, chosen.source.origin) => {
                     format!("belongs to cluster {}", source.origin.cluster)
                 }
+                _ if self
+                    .survey_of(host)
+                    .and_then(|survey| survey.ahead.as_ref())
+                    .is_some_and(|ahead| ahead.is_in(source)) =>
+                {
+                    "has another history".to_owned()
+                }
                 Some(lacks) => format!("lacks {lacks}"),
                 None if source.position.revision > chosen.source.position.revision => {
                     "has entries that a later leader has replaced".to_owned()

@@ -1,7 +1,5 @@
 //! The parts of the report that come from this host's files, its kernel and systemd.
 
-use std::io::ErrorKind;
-use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -13,7 +11,7 @@ use super::Observer;
 use crate::backup::MemberDirs;
 use crate::client::contact::own_peer;
 use crate::command::Failure;
-use crate::config::{ByteSize, Host, HttpUrl, Spec, TlsMode, shared_ca_note};
+use crate::config::{ByteSize, Spec, TlsMode, shared_ca_note};
 use crate::diagnosis::observation::{
     Backup, Backups, Certificate, Disk, Observed, Obstacles, Renewal, Settings, Unit, Validity,
 };
@@ -49,6 +47,7 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
                 .map(|member| member.name.to_string())
                 .collect(),
             shared_ca: shared_ca_note(&spec.tls, &spec.flags),
+            open_listener: None,
         },
         units: systemd::is_running().then(|| units(spec)),
         obstacles: Obstacles {

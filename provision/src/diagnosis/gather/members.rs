@@ -7,10 +7,11 @@ use crate::backup::ahead;
 use crate::client::contact::{other_peer_urls, own_peer};
 use crate::client::net::{NoResponse, Reason};
 use crate::client::{
-    MemberAddress, MemberStatus, PeerListing, PeerMember, ReachedMember, parallel_map, peer_address, reach_member,
-    request_listing, slow_disk, write_refusals,
+    MemberAddress, MemberClient, MemberStatus, PeerListing, PeerMember, ReachedMember, parallel_map, peer_address,
+    reach_member, request_listing, slow_disk, write_refusals,
 };
 use crate::clock;
+use crate::config::protection;
 use crate::config::{ClusterRecord, HttpUrl, Spec};
 use crate::diagnosis::observation::{Budget, Conditions, FillingPrefix, Probe, Response, Validity};
 use crate::diagnosis::{Condition, MemberState, Observation, Peer};
@@ -306,4 +307,19 @@ fn parse_conditions(status: &MemberStatus, mut reported: ConditionsResponse) -> 
         budgets: budgets.collect(),
         clients: clients.collect(),
     }
+}
+
+/// The listener that asks for neither a certificate nor a password.
+pub(super) fn open_listener(spec: &Spec) -> Option<String> {
+    let url = protection::open_listener(spec)?;
+    let mut anonymous = MemberAddress::local(spec);
+    match &mut anonymous.tls {
+        Some(files) if url.is_https() => files.pair = None,
+        _ => anonymous = MemberAddress::at(url.for_local_connect(), None),
+    }
+
+    // Unlike a request for the state of authentication, a read adds no entry to the log.
+    let read =
+        MemberClient::connect_for_probe(&anonymous, TIMEOUT).and_then(|mut client| client.get("/provision/probe"));
+    read.is_ok().then(|| url.to_string())
 }

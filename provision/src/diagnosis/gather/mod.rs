@@ -73,6 +73,10 @@ impl<'a> Observer<'a> {
             }
         }
 
+        if observation.condition == Condition::Serving {
+            observation.settings.open_listener = members::open_listener(self.spec);
+        }
+
         // After a reinstallation, only the bucket remembers that the host has served.
         let has_bucket = matches!(observation.extended.bucket, Some(Ok(_)));
         if has_bucket && !observation.has_served {

@@ -90,6 +90,16 @@ impl Situation {
                 .detail(rotation),
             );
         }
+        if observation.settings.open_listener.is_some() {
+            let remedy = self
+                .check_again_after("list the applications in [[clients]], or set listen.accept_unauthenticated = true");
+            findings.push(finding(
+                State::Notice,
+                "the store is open to the network",
+                "anybody there can write to it",
+                remedy,
+            ));
+        }
         if observation.settings.shared_ca.is_some() {
             let remedy = self.check_again_after("set tls.peer_ca, or peer-cert-allowed-cn in server.flags");
             findings.push(finding(

@@ -15,7 +15,6 @@ use crate::membership::host::{self, MembershipArguments, preparations, report_st
 use crate::membership::{JoinMode, JoinStep, check_removal};
 use crate::output::Output;
 use crate::paths::{self};
-use crate::setup::{self};
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArguments {

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::backup::commands::expired_backups;
-use crate::config::{ Retention};
+use crate::config::Retention;
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
 

@@ -8,8 +8,8 @@ use super::diff::FileDiff;
 use super::disabled_units::disabled_by_operator;
 use super::server_change::{RestartCause, ServerChange, ServerInputs, server_change};
 use super::step::{FinalStep, Phase, Step, WriteReason};
-use crate::command::guard::Loss;
 use crate::client::MemberAddress;
+use crate::command::guard::Loss;
 use crate::host::facts::{Facts, unit_name};
 use crate::host::read_only_usr::relocated;
 use crate::host::render::{DesiredFile, DesiredState, DesiredUnit, FileRole};
@@ -174,7 +174,8 @@ pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions)
     Plan {
         disk: options.disk.clone(),
         steps: builder.steps,
-        final_steps: Vec::new(),losses: Vec::new(),
+        final_steps: Vec::new(),
+        losses: Vec::new(),
         conflicts: builder.conflicts,
         changes: builder.changes,
         server_inputs: ServerInputs::of(desired),

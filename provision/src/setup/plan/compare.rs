@@ -79,7 +79,10 @@ impl fmt::Display for Conflict {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
             ConflictKind::Drifted => write!(formatter, "{} was edited by hand", self.path),
-            ConflictKind::MissingAddress { key, address } => write!(formatter, "{key} has {address}, which is no address of this host, so the server would not serve. Correct it, or add the address first"),
+            ConflictKind::MissingAddress { key, address } => write!(
+                formatter,
+                "{key} has {address}, which is no address of this host, so the server would not serve. Correct it, or add the address first"
+            ),
             ConflictKind::Foreign => {
                 write!(formatter, "{} exists and was not written by provision", self.path)
             }

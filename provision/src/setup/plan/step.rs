@@ -1,7 +1,6 @@
 //! One step of a plan, and its description.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +8,6 @@ use serde_json::{Value, json};
 
 use crate::applications::single_host;
 use crate::client::MemberAddress;
-use crate::command::guard::Loss;
 use crate::host::UnitAction;
 use crate::host::render::{Access, DesiredFile, FileRole};
 use crate::paths;

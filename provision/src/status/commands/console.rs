@@ -22,7 +22,7 @@ use crate::host::systemd::has_replaced_executable;
 use crate::output::{sanitize, wrap_text};
 use crate::setup::first_boot_state;
 use crate::setup::first_boot_state::write;
-use crate::{ client, paths, pki, version};
+use crate::{client, paths, pki, version};
 
 /// The image has a link to it in `/etc/issue.d`.
 const ISSUE_FILE: &str = "/run/holdfast.issue";
