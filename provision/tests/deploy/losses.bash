@@ -8,7 +8,7 @@ follow_status() {
     operate 6 "$1" "cd ${2:-.} && provision status --cluster cluster.toml"
     command=$(sed -n 's/^Next[^:]*: //p' <<<"$OUTPUT")
     operate 0 "is healthy" "cd ${2:-.} && echo $CLUSTER_NAME | NO_COLOR=1 script --quiet --return --command '$command 2>stderr' /dev/null || { cat stderr; false; }"
-    [ "$(grep -c "Type the cluster's name" "$HOME_DIR/${2:-.}/stderr")" -le 1 ] || fail "$command asked twice"
+    [ "$(grep -o "Type the cluster's name" "$HOME_DIR/${2:-.}/stderr" | wc -l)" -le 1 ] || fail "$command asked twice"
 }
 
 wait_for_writes() {
@@ -50,8 +50,10 @@ former_members_return_as_a_second_cluster() {
     wait_for OK db-2 holdfast put side former
     operate 6 "two clusters are serving" "provision members --cluster cluster.toml"
     expect 0 "two clusters are serving" db-3 provision greet
-    operate 8 "that the chosen data lacks" "$recover"
-    follow_status "two clusters are serving"
+    operate 6 "provision recover --cluster cluster.toml" "provision status --cluster cluster.toml"
+    operate 8 "there are two histories" "$recover"
+    operate 0 "is healthy" "$(sed -n 's/^hint: to keep cluster [0-9a-f]* on db-1, [^:]*: //p' <<<"$OUTPUT")"
+    said "holdfast undo --from-snapshot"
     expect 0 recovered db-3 holdfast get side
 }
 

@@ -124,7 +124,7 @@ restore_that_a_colleague_has_finished_is_not_repeated() {
     kill_once_restored /root "$restore"
     operate 0 "finished an earlier run: restore latest" "cd job && provision deploy cluster.toml"
     operate 8 "$restore --again" "$restore"
-    operate 4 "start as a cluster of one" "$restore --again --plan"
+    operate 4 "start a cluster of one" "$restore --again --plan"
 }
 
 # kill_once_restored DIR COMMAND
