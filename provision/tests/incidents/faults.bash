@@ -43,6 +43,22 @@ server_pid() {
     on "$1" systemctl show --property=MainPID --value holdfast
 }
 
+# remember_servers NODE...
+remember_servers() {
+    local node
+    declare -gA SERVER_PIDS=()
+    for node; do
+        SERVER_PIDS[$node]=$(server_pid "$node")
+    done
+}
+
+servers_were_not_restarted() {
+    local node
+    for node in "${!SERVER_PIDS[@]}"; do
+        [ "$(server_pid "$node")" = "${SERVER_PIDS[$node]}" ] || fail "the healthy member $node was restarted"
+    done
+}
+
 take_client_port() {
     stop_server "$1"
     on "$1" systemd-run --quiet --collect --unit=squatter systemd-socket-activate --accept --listen=0.0.0.0:2379 /bin/true
@@ -90,12 +106,27 @@ reload_quota() {
 
 edit_file_without_deploying() {
     edit '1a storage.compaction = { mode = "revision", revisions = 1234 }'
-    SERVER_PIDS=$(server_pid db-1 && server_pid db-2)
+    remember_servers db-1 db-2
 }
 
 edit_is_not_deployed() {
     ! grep '=.\?1234\>' "$WORK"/db-?/etc/holdfast/holdfast.env || fail "the advice has deployed the edit"
-    [ "$SERVER_PIDS" = "$(server_pid db-1 && server_pid db-2)" ] || fail "the advice has restarted healthy members"
+    servers_were_not_restarted
+}
+
+change_settings_without_deploying() {
+    edit_file_without_deploying
+    set_in_layer db-2 storage.quotta 1GiB
+    on_all sh -c 'echo ETCD_MAX_WALS=7 >>/etc/holdfast/holdfast.env'
+}
+
+# Requires that only db-3 is down. If it was reinstalled, it must get the deployed quota.
+recovery_keeps_settings() {
+    find "$WORK"/db-?/etc -path '*/etc/holdfast/*' \( -name '*.toml' -o -name holdfast.env \) -exec sha256sum {} + >"$WORK/settings"
+    VERBOSE=yes COMMAND_SECONDS=$ADVICE_SECONDS operate 0 "the file differs in" "provision recover --cluster cluster.toml"
+    sha256sum --check --quiet "$WORK/settings" || fail "recover has changed settings"
+    edit_is_not_deployed
+    expect 0 "\"dbSizeQuota\":$((${QUOTA%MiB} << 20))" db-3 holdfast status -w json
 }
 
 # ---- Disks and data
@@ -306,6 +337,16 @@ lose() {
     reinstall "$@"
 }
 
+# Only the disk with backup.dir survives, and there is no bucket.
+reinstall_beside_backups() {
+    power_cut db-3
+    mv "$WORK/db-3/var/backups/holdfast" "$WORK/surviving-backups"
+    destroy db-3
+    install_single_host
+    sed -i /^backup.remote/d "$WORK/db-3/etc/holdfast/provision.toml"
+    mv --no-target-directory "$WORK/surviving-backups" "$WORK/db-3/var/backups/holdfast"
+}
+
 # kill_recovery PATTERN: kills `recover` and its connections after such a line of its output.
 kill_recovery() {
     : >"$HOME_DIR/recover.out"
@@ -320,7 +361,7 @@ kill_recovery() {
 
 # chose PATTERN: the chosen source in the comparison that `recover` has printed.
 chose() {
-    matches "$(grep chosen "$WORK/operator.advised")" "$1" || fail "recover did not choose '$1'"
+    matches "$(grep 'is chosen' "$WORK/operator.advised")" "$1" || fail "recover did not choose '$1'"
 }
 
 start_dependent_unit() {
@@ -340,6 +381,21 @@ give_up_writes_since_snapshot() {
     cp "$WORK/acknowledged.earlier" "$WORK/acknowledged"
 }
 
+# A member that was rolled back exits if the leader remembers how far its log had reached.
+serves_or_has_lost_entries() {
+    REQUEST_SECONDS=2 client "$1" get /marker &>/dev/null ||
+        [[ $(on "$1" journalctl --no-pager -o cat -u holdfast) == *"lost entries"* ]]
+}
+
+# db-2 and db-3 go back to a snapshot, and serve. db-1 stays off, and the writer stays paused.
+roll_back_majority() {
+    snapshot_and_write db-2 db-3
+    once_archived power_cut db-1 db-2 db-3
+    pause_writer
+    revert earlier db-2 db-3
+    power_on db-2 db-3
+}
+
 # boot_clone NODE: a copy of it runs at the address of db-4.
 boot_clone() {
     snapshot clone "$1"
@@ -347,4 +403,62 @@ boot_clone() {
     revert clone db-4
     power_on db-4
     wait_for_writes 10
+}
+
+# ---- Signs of life, and two histories
+
+# recover_on NODE CODE PATTERNS [ARGUMENT...]: runs `recover` against the advice, without a terminal.
+recover_on() {
+    local output code=0
+    output=$(COMMAND_SECONDS=$ADVICE_SECONDS on "$1" provision recover "${@:4}" 2>&1 </dev/null) || code=$?
+    printf '%s\n' "$1\$ provision recover ${*:4}" "    ${output//$'\n'/$'\n    '}"
+    [ "$code" = "$2" ] || fail "recover has ended with $code instead of $2"
+    matches "$output" "$3" || fail "the output of recover does not match $3"
+}
+
+# The kernel accepts connections for a frozen server.
+frozen_peer_is_a_sign_of_life() {
+    stop_server db-2
+    signal_server db-3 STOP
+    wait_for 'no leader' db-1 holdfast status
+    recover_on db-1 8 '--allow discard:db-3 & !discard:db-2' --confirm "$CLUSTER_NAME"
+    signal_server db-3 CONT
+    on db-2 systemctl start holdfast
+    wait_until_healthy
+}
+
+# The linearizable read makes sure that db-3 has all writes up to the split.
+found_second_cluster() {
+    client db-3 get /marker >/dev/null
+    cut_off db-3
+    wait_for 'no leader' db-3 holdfast status
+    recover_on db-3 7 'is restored' --confirm "$CLUSTER_NAME" --allow discard:db-1 --allow discard:db-2
+}
+
+# put_keys NODE PREFIX COUNT: first waits for a leader, because a repeated write might count twice.
+put_keys() {
+    local number
+    wait_until client "$1" get "$2"
+    for number in $(seq "$3"); do
+        client "$1" put "$2$number" x >/dev/null
+    done
+}
+
+# has_keys PREFIX COUNT
+has_keys() {
+    local keys
+    keys=$(client db-3 get --prefix --keys-only "$1")
+    [ "$(wc -w <<<"$keys")" = "$2" ] || fail "$1 should have $2 keys, but has: $keys"
+}
+
+# counted SIDE COUNT: the refusal has said that only this history has that many writes.
+counted() {
+    grep -qE "Only in $1: $2 writes" "$WORK/refusal" || fail_later "recover did not count $2 writes in $1"
+}
+
+# Runs the command that `recover --cluster` has printed, on the host that it names.
+copy_given_up_keys() {
+    local line
+    line=$(grep -m 1 'holdfast undo' "$WORK/operator.advised" | tr -d '\r') || fail "recover has saved no keys"
+    expect 0 "" "$(grep -oE 'db-[0-9]' <<<"$line")" sh -c "${line##*: } --yes"
 }

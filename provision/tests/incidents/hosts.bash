@@ -105,7 +105,7 @@ preflight.skip = $(skipped_checks)
 SETTINGS
 }
 
-bootstrap_single_host() {
+install_single_host() {
     reinstall db-3
     ln "$HOME_DIR"/holdfast_*.deb "$WORK/db-3/root/holdfast.deb"
     expect 0 "" db-3 dpkg --install /root/holdfast.deb
@@ -116,6 +116,10 @@ $(common_settings)
 listen = { client = ["https://0.0.0.0:2379"], peer = ["https://127.0.0.1:2380"] }
 tls = { mode = "cluster-ca", names = ["$(address db-3)"] }
 SETTINGS
+}
+
+bootstrap_single_host() {
+    install_single_host
     expect 0 "" db-3 provision bootstrap
     expect 0 "" db-3 systemctl start holdfast-backup
 }
