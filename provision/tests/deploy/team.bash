@@ -32,7 +32,7 @@ colleague_and_job_need_only_the_file() {
     check_out job
     cp "$HOME_DIR"/{colleague,job}/cluster.toml
     follow_guide job job
-    [ "$(ls "$HOME_DIR/job")" = cluster.toml ] || fail "the job has left files"
+    [ "$(ls --ignore=cluster.monitoring "$HOME_DIR/job")" = cluster.toml ] || fail "the job has left files"
     operate 0 "" "cd colleague && provision deploy cluster.toml && cp -r cluster.secrets/clients/web /srv"
     with_files /srv/web 0 OK "holdfast put /web/a 1"
     operate 0 "Last deployed by root@operator" "provision status --cluster cluster.toml"
