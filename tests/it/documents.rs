@@ -115,6 +115,7 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     "rm",
     "sed",
     "sha256sum",
+    "scp",
     "ssh",
     "ssh-keygen",
     "systemctl",

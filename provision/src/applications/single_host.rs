@@ -88,6 +88,16 @@ pub(crate) fn execute(spec: &Spec, consents: &[Consent], output: &Output) -> Res
     Ok(())
 }
 
+/// Restored data has the users of its time, whose access the operator may have ended since.
+pub(crate) fn warn_of_surplus_access(spec: &Spec, output: &Output) {
+    for loss in compare(spec, spec).unwrap_or_default().losses {
+        let apply = shell_command!["provision", "apply"].args(loss.consent.flag());
+        let text =
+            format!("an application has more access in this data than [[clients]] gives it. To end that: {apply}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
+}
+
 /// How the applications get their files.
 pub(crate) fn advice(spec: &Spec) -> Option<String> {
     let dirs: Vec<String> = spec

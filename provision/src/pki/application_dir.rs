@@ -1,4 +1,4 @@
-//! The directory with an application's certificate and settings. `provision deploy` writes it, and
+//! The directory with an application's certificate and settings. `provision` writes it, and
 //! `provision pki renew-client` keeps a copy of it current.
 
 use std::fs::DirBuilder;
@@ -212,7 +212,7 @@ impl ApplicationDir {
 /// The variables for `holdfast` and `etcdctl`, as a shell script.
 pub(crate) fn client_env(endpoints: &[String], tls: Option<&TlsFiles>) -> String {
     let export = |name: &str, value: &str| format!("export ETCDCTL_{name}={}\n", shell_quote(value));
-    let mut text = "# Written by provision deploy, for holdfast and etcdctl.\n".to_owned();
+    let mut text = "# Written by provision, for holdfast and etcdctl.\n".to_owned();
     text += &export("ENDPOINTS", &endpoints.join(","));
     if let Some(TlsFiles {
         ca_file,

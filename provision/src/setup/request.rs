@@ -79,7 +79,12 @@ impl Request {
 
     /// The command that executes this request's plan.
     pub(super) fn command(&self, global: &GlobalArguments) -> ShellCommand {
-        shell_command!["provision", if self.starts_member() { "bootstrap" } else { "apply" }]
+        let command = if self.starts_member() {
+            shell_command!["provision", "bootstrap"]
+        } else {
+            shell_command!["provision", "apply"]
+        };
+        command
             .args(global.flags())
             .args(self.overwrite_drift.then_some("--overwrite-drift"))
             .args(self.recreate.iter().map(|name| format!("--recreate={name}")))

@@ -22,7 +22,7 @@ const NEW_FOR_SECONDS: i64 = 24 * 3600;
 
 #[derive(Debug, Args)]
 pub(crate) struct RenewClientArguments {
-    /// A copy of the directory that provision deploy wrote for the client
+    /// A copy of the directory that provision wrote for the client
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     /// Also install a timer that runs this command every hour

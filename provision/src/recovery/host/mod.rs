@@ -23,6 +23,7 @@ use super::liveness::{ArchiveActivity, Contact};
 use super::pipeline::Target;
 use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
+use crate::applications::single_host;
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::{Comparison, Reading, Source};
 use crate::command::{CommandError, Hint, shell_command};
@@ -319,6 +320,10 @@ impl Target for ThisHost<'_> {
             );
         } else if self.rebuilt.is_some() {
             output.line(RESTART_CLIENTS);
+        }
+
+        if self.rebuilt.is_some() && member.has_service() {
+            single_host::warn_of_surplus_access(self.rebuild.spec, output);
         }
 
         let mut result = match &self.rebuilt {
