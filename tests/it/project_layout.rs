@@ -190,6 +190,19 @@ fn unsafe_code_is_confined_to_one_file() {
     }
 }
 
+#[test]
+fn one_module_runs_systemctl() {
+    let runs_it = |(path, _, line): &(PathBuf, usize, String)| {
+        path.starts_with("provision/src") && line.contains("::new(\"systemctl\")")
+    };
+    let found: Vec<PathBuf> = rust_lines()
+        .into_iter()
+        .filter(runs_it)
+        .map(|(path, ..)| path)
+        .collect();
+    assert_eq!(found, [Path::new("provision/src/host/systemd.rs")]);
+}
+
 /// A string has no kind and no hints. Parsers may return one, because clap and serde take only its text.
 #[test]
 fn provision_has_few_strings_as_errors() {
