@@ -170,6 +170,11 @@ set_owner() {
     on "$1" chown -R "$2:" "$DATA/member"
 }
 
+delete_all_data() {
+    stop_server "${NODES[@]}"
+    on_all rm -r "$DATA/member"
+}
+
 erase_meta_pages() {
     on "$1" dd if=/dev/zero of="$DATA/member/snap/db" bs=4096 count=2 conv=notrunc status=none
 }
@@ -309,6 +314,11 @@ damage_new_backup() {
     on "$1" systemctl start holdfast-backup-drill || true
 }
 
+disable_archive() {
+    on "$1" sed -i '/^backup.archive/s/true/false/' /etc/holdfast/provision.toml
+    expect 0 "" "$1" provision apply --allow disable:backup.archive
+}
+
 # archive_reaches SECOND
 archive_reaches() {
     local end
@@ -416,6 +426,11 @@ recover_on() {
     matches "$output" "$3" || fail "the output of recover does not match $3"
 }
 
+# recover_cluster CODE WORDS
+recover_cluster() {
+    VERBOSE=yes COMMAND_SECONDS=$ADVICE_SECONDS operate "$@" "provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
+}
+
 # The kernel accepts connections for a frozen server.
 frozen_peer_is_a_sign_of_life() {
     stop_server db-2
@@ -460,5 +475,5 @@ counted() {
 copy_given_up_keys() {
     local line
     line=$(grep -m 1 'holdfast undo' "$WORK/operator.advised" | tr -d '\r') || fail "recover has saved no keys"
-    expect 0 "" "$(grep -oE 'db-[0-9]' <<<"$line")" sh -c "${line##*: } --yes"
+    expect 0 "" "$(grep -oE 'db-[0-9]' <<<"$line" | tail -n 1)" sh -c "${line##*: } --yes"
 }
