@@ -146,7 +146,10 @@ impl Archiver<'_> {
     /// Whether the configuration has changed or has become unreadable. If so, the process exits and its unit restarts
     /// it. A single run keeps the configuration with which it started.
     fn has_new_configuration(&self) -> bool {
-        let is_same = |new: Configuration| new.spec.backup == self.configuration.spec.backup;
+        let old = &self.configuration.spec;
+        let is_same = |Configuration { spec: new, .. }| {
+            new.backup == old.backup && new.listen == old.listen && new.tls == old.tls && new.token == old.token
+        };
         !self.arguments.once && !read_configuration(self.global, self.arguments).is_ok_and(is_same)
     }
 
