@@ -19,11 +19,21 @@ use crate::output::Output;
 use crate::pki::commands::token::start_signing;
 use crate::pki::{Applications, CertDir, common_name};
 
+pub(crate) const LOCKOUT: &str =
+    "the file turns off client certificates, without which no user could log in, not even root";
+
 /// The standard input of `provision set-clients`, as JSON.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WantedClients {
     pub(crate) users: Vec<ManagedUser>,
     pub(crate) applications: Applications,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Revocations {
+    Execute,
+    /// A recovery only adds what older data lacks.
+    Skip,
 }
 
 impl WantedClients {
@@ -52,10 +62,19 @@ impl WantedClients {
     }
 
     /// Makes the changes through this host's member.
-    pub(crate) fn execute(&self, spec: &Spec, output: &Output) -> Result<(), CommandError> {
+    pub(crate) fn execute(&self, spec: &Spec, revocations: Revocations, output: &Output) -> Result<(), CommandError> {
         let client = MemberClient::connect(&MemberAddress::local(spec))?;
         for change in access_changes(&client.access()?, &self.users)? {
-            client.change_access(change)?;
+            let revokes = matches!(
+                change,
+                AccessChange::DeleteUser(_)
+                    | AccessChange::DeleteRole(_)
+                    | AccessChange::Forbid { .. }
+                    | AccessChange::RevokeRole { .. }
+            );
+            if !revokes || revocations == Revocations::Execute {
+                client.change_access(change)?;
+            }
         }
 
         let dir = CertDir::for_host(&spec.tls);

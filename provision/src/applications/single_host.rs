@@ -3,8 +3,8 @@
 use provision_base::text::list_words;
 use serde_json::json;
 
-use super::WantedClients;
 use super::files::ApplicationFiles;
+use super::{Revocations, WantedClients};
 use crate::client::access::AccessState;
 use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::clock;
@@ -28,6 +28,16 @@ pub(crate) struct Difference {
     pub(crate) losses: Vec<Loss>,
 }
 
+impl Difference {
+    /// Whatever the applications may lack.
+    pub(crate) fn additions() -> Difference {
+        Difference {
+            changes: vec!["give the applications their users and files, unless they have them".to_owned()],
+            losses: Vec::new(),
+        }
+    }
+}
+
 /// `running` has the settings with which the member runs now.
 pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, CommandError> {
     // The users of any other host belong to the operator, or to a cluster's file.
@@ -43,10 +53,7 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
         return Err(lockout());
     }
     let Ok((state, connecting)) = access else {
-        return Ok(Difference {
-            changes: vec!["give the applications their users and files, unless they have them".to_owned()],
-            losses: Vec::new(),
-        });
+        return Ok(Difference::additions());
     };
 
     let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
@@ -59,11 +66,18 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
 }
 
 /// Compares again, because the member may have been down during the plan.
-pub(crate) fn execute(spec: &Spec, consents: &[Consent], output: &Output) -> Result<(), CommandError> {
+pub(crate) fn execute(
+    spec: &Spec,
+    revocations: Revocations,
+    consents: &[Consent],
+    output: &Output,
+) -> Result<(), CommandError> {
     let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
-    let (state, connecting) = read_access(spec)?;
-    guard::require_flags(&wanted.compare(&state, &connecting)?.1, consents)?;
-    wanted.execute(spec, output)?;
+    if revocations == Revocations::Execute {
+        let (state, connecting) = read_access(spec)?;
+        guard::require_flags(&wanted.compare(&state, &connecting)?.1, consents)?;
+    }
+    wanted.execute(spec, revocations, output)?;
     if spec.tls.mode != TlsMode::ClusterCa {
         return Ok(());
     }
@@ -114,7 +128,7 @@ pub(crate) fn advice(spec: &Spec) -> Option<String> {
 }
 
 fn lockout() -> CommandError {
-    CommandError::refused("the file turns off client certificates, without which no user could log in, not even root")
+    CommandError::refused(super::LOCKOUT)
         .hint(Hint::text(
             "to keep them without [[clients]], set tls.mode = \"cluster-ca\", and https URLs in [listen]",
         ))

@@ -1,6 +1,8 @@
 //! Collects what the hosts would lose with the file's settings.
 
 use super::{Intent, Plan};
+use crate::applications::LOCKOUT;
+use crate::command::{Hint, shell_command};
 use crate::config::Spec;
 use crate::config::protection::{self, CLUSTER_NAME};
 use crate::deploy::observe::{Backups, Host};
@@ -33,8 +35,25 @@ pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
         }
     }
 
+    if let Some(host) = hosts.iter().find(|host| locks_users_out(host)) {
+        plan.refuse(host, LOCKOUT);
+        plan.advise(Hint::run(
+            "to do without authentication, first run",
+            shell_command!["holdfast", "auth", "disable"],
+        ));
+    }
+
     let opening = |host: &Host| protection::opening(host.present.as_ref(), host.spec());
     plan.notes.extend(hosts.iter().find_map(opening));
+}
+
+/// The users that `[[clients]]` creates have no password, and that includes root.
+fn locks_users_out(host: &Host) -> bool {
+    let has_such_users =
+        matches!(&host.state.access, Some(Ok(access)) if access.is_enabled && !access.managed.is_empty());
+    has_such_users
+        && applied(host).is_some_and(Spec::names_users_by_certificate)
+        && !host.spec().names_users_by_certificate()
 }
 
 fn applied(host: &Host) -> Option<&Spec> {

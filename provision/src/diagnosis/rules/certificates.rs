@@ -91,8 +91,9 @@ impl Situation {
             );
         }
         if observation.settings.open_listener.is_some() {
-            let remedy = self
-                .check_again_after("list the applications in [[clients]], or set listen.accept_unauthenticated = true");
+            let remedy = self.check_again_after(
+                "apply a configuration with [[clients]], or with listen.accept_unauthenticated = true",
+            );
             findings.push(finding(
                 State::Notice,
                 "the store is open to the network",

@@ -40,6 +40,12 @@ pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
         retention::warn(prepared, output);
 
         let applied = prepared.applied.as_ref().map(|applied| &applied.spec);
+        let turns_tls_on =
+            applied.is_some_and(|applied| !applied.tls.is_on()) && prepared.configuration.spec.tls.is_on();
+        if turns_tls_on && store::exists(prepared) {
+            let text = "the file turns TLS on, so the present clients need https and new files";
+            output.log(StepStatus::Warning, "config", text, json!({ "note": text }));
+        }
         if let Some(text) = protection::opening(applied, &prepared.configuration.spec) {
             output.log(StepStatus::Warning, "config", &text, json!({ "note": text }));
         }

@@ -2,11 +2,12 @@
 
 use serde_json::json;
 
-use crate::applications::single_host;
+use crate::applications::{Revocations, single_host};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
 use crate::command::{CommandError, ErrorKind};
 use crate::config::{Cluster, Spec};
 use crate::existing_etcd::AdoptionRecord;
+use crate::host::arguments::ConfigVersion;
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
 use crate::pki::commands::token;
@@ -29,7 +30,11 @@ pub(crate) fn execute(
             FinalStep::StartSigner => token::start_signing(spec, output),
             FinalStep::RecordMember => founding::record_member(prepared, status, output)?,
             FinalStep::SetClients(_) => {
-                single_host::execute(spec, &request.consents, output).map_err(|error| {
+                let revocations = match prepared.configuration.version {
+                    ConfigVersion::Applied => Revocations::Skip,
+                    ConfigVersion::Edited => Revocations::Execute,
+                };
+                single_host::execute(spec, revocations, &request.consents, output).map_err(|error| {
                     let cause = format!("the settings are applied, but not [[clients]]: {}", error.cause());
                     CommandError::new(ErrorKind::PartlyDone, cause).with_hints(error.hints().to_vec())
                 })?;

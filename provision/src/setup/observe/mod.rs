@@ -112,10 +112,12 @@ fn clients(prepared: &PreparedTarget) -> Result<single_host::Difference, Command
 
     // A recovery only adds what older data lacks. It takes nobody's access, and does not fail for that.
     if wanted.version == ConfigVersion::Applied {
-        return Ok(difference
-            .ok()
-            .filter(|difference| difference.losses.is_empty())
-            .unwrap_or_default());
+        let difference = difference.unwrap_or_default();
+        return Ok(if difference.losses.is_empty() {
+            difference
+        } else {
+            single_host::Difference::additions()
+        });
     }
     difference
 }
