@@ -16,18 +16,20 @@ use self::steps::ExecutedStep;
 pub(crate) use self::steps::{ApplyError, execute, record_cluster, request_store};
 use self::turn::Turn;
 use super::observe::{status_with_leader, store};
-use super::plan::Plan;
+use super::plan::{Plan, Step};
 use super::{Checks, Converged, Request, RestartPolicy, founding};
 use crate::backup::ahead;
 use crate::client::{self, MemberAddress, MemberClient, peer_address};
+use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::Spec;
-use crate::host::prepare::PreparedTarget;
+use crate::config::{Spec, TlsMode};
+use crate::host::prepare::{Configuration, PreparedTarget};
 use crate::host::render::desired::RELOAD_UNIT;
 use crate::host::render::{Access, PENDING_UNIT};
 use crate::host::{DiskStep, Host, HostError, UnitAction, check_data_disk, remove_if_present};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{RELOAD_MARKER, SERVER_UNIT};
+use crate::pki::{self, CertDir};
 
 /// The phase of the steps on the data disk.
 pub(crate) const DISK_PHASE: &str = "data";
@@ -165,10 +167,32 @@ pub(crate) fn files(prepared: &mut PreparedTarget, plan: &Plan, output: &Output)
     };
     let result = execute(&mut prepared.host, &prepared.desired, plan, &mut report);
     if prepared.facts.is_live() {
+        if matches!(result, Err(ApplyError::RolledBack { .. })) {
+            restore_certificate_names(prepared, plan, output);
+        }
+
         // Only the text of `systemctl status` depends on this unit, and a rollback may have removed it.
         let _ = prepared.host.act_on_unit(PENDING_UNIT, UnitAction::Restart);
     }
     result
+}
+
+/// A rollback keeps the new certificates, which may lack the names of the previous listeners.
+fn restore_certificate_names(prepared: &PreparedTarget, plan: &Plan, output: &Output) {
+    let has_issued = plan.steps.iter().any(|step| matches!(step, Step::MakeCertificates(_)));
+    if let Some(Configuration { spec, .. }) = &prepared.applied
+        && has_issued
+        && spec.tls.mode == TlsMode::ClusterCa
+        && let Err(error) = pki::renew(
+            &CertDir::for_host(&spec.tls),
+            spec,
+            &pki::host_name(),
+            clock::unix_seconds(),
+        )
+    {
+        let text = format!("the certificates may lack their previous names: {error}. Next: provision pki renew");
+        output.log(StepStatus::Warning, "pki", &text, json!({}));
+    }
 }
 
 /// Verifies that the server is healthy, even if nothing was changed.

@@ -88,7 +88,12 @@ pub(crate) fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Optio
 
 /// The client address of the running server, which may differ from the address in the new configuration.
 fn running_endpoint(prepared: &PreparedTarget) -> MemberAddress {
-    let spec = &prepared.configuration.spec;
+    // The running server may need certificates that the new configuration turns off.
+    let with_tls = prepared
+        .applied
+        .as_ref()
+        .filter(|applied| applied.spec.tls.is_on() && !prepared.configuration.spec.tls.is_on());
+    let spec = &with_tls.unwrap_or(&prepared.configuration).spec;
     let listens = |content: &[u8]| {
         let text = String::from_utf8_lossy(content);
         let list = text
