@@ -4,7 +4,7 @@ use provision_base::text::list_words;
 use serde_json::json;
 
 use super::files::ApplicationFiles;
-use super::{Revocations, WantedClients};
+use super::{Revocations, WantedClients, users};
 use crate::client::access::AccessState;
 use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::clock;
@@ -52,11 +52,16 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
     if is_enabled && running.names_users_by_certificate() && !spec.names_users_by_certificate() {
         return Err(lockout());
     }
-    let Ok((state, connecting)) = access else {
-        return Ok(Difference::additions());
-    };
 
     let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
+    let Ok((state, connecting)) = access else {
+        let applied = users::state_with(running.clients.iter().map(ClientEntry::user));
+        return Ok(Difference {
+            losses: super::revocations(&[], &applied, &wanted.users),
+            ..Difference::additions()
+        });
+    };
+
     let (changes, losses) = wanted.compare(&state, &connecting)?;
     let mut changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
     if spec.tls.mode == TlsMode::ClusterCa && !has_current_files(spec, &wanted).unwrap_or(false) {

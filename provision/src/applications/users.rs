@@ -90,6 +90,18 @@ pub(crate) fn lost_access<'a>(state: &'a AccessState, wanted: &[ManagedUser]) ->
     losses
 }
 
+/// The state in which exactly these users exist.
+pub(super) fn state_with(users: impl Iterator<Item = ManagedUser>) -> AccessState {
+    let mut state = AccessState::default();
+    for ManagedUser { name, grants, is_root } in users {
+        state
+            .users
+            .insert(name.clone(), BTreeSet::from_iter(is_root.then(|| ROOT.to_owned())));
+        state.managed.insert(name, grants);
+    }
+    state
+}
+
 fn role_of(user: &str) -> String {
     format!("{MANAGED_ROLE_PREFIX}{user}")
 }

@@ -13,8 +13,8 @@ use super::observe::{hidden_files, overridden_edits, store, unit_overrides};
 use super::plan::Plan;
 use super::{Checks, Request, RestartPolicy};
 use crate::checks;
-use crate::command::{CommandError, Hint, guard};
-use crate::config::{CheckId, protection};
+use crate::command::{CommandError, Hint, guard, shell_command};
+use crate::config::{CheckId, Cluster, protection};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::PreparedTarget;
@@ -81,7 +81,27 @@ pub(super) fn refuse_change(prepared: &PreparedTarget, plan: &Plan, request: &Re
     if request.starts_member() {
         require_binary(prepared)?;
     }
+    refuse_clients_without_member(prepared, request)?;
     refuse_taken_port(prepared, plan)
+}
+
+/// The users are in the store, and a later start of the server would not change them.
+fn refuse_clients_without_member(prepared: &PreparedTarget, request: &Request) -> Result<(), CommandError> {
+    let (wanted, facts) = (&prepared.configuration.spec, &prepared.facts);
+    let differs = prepared
+        .applied
+        .as_ref()
+        .is_some_and(|applied| applied.spec.clients != wanted.clients);
+    let stays_down = facts.is_live() && !facts.unit(SERVER_UNIT).active && !request.starts_member();
+    if differs && stays_down && wanted.cluster == Cluster::Single && store::exists(prepared) {
+        return Err(
+            CommandError::refused("the server is not running, so [[clients]] cannot change").hint(Hint::run(
+                "to start it with these settings",
+                shell_command!["provision", "bootstrap"],
+            )),
+        );
+    }
+    Ok(())
 }
 
 fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
