@@ -73,7 +73,7 @@ removed_hosts_keep_no_secrets_of_the_bucket() {
 teardown_of_a_single_member_saves_every_write() {
     rm "$HOME_DIR"/{stop,acknowledged}
     sed -i 's/number = 0/number = 100000/' "$HOME_DIR/writer"
-    on operator systemd-run --quiet --unit=writer bash /root/writer
+    on operator systemd-run --quiet --unit=writer bash /root/writer cluster.secrets/client /load/
     wait_for /load/100002 operator cat /root/acknowledged
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $CLUSTER_NAME"
     last_backup_has_all_writes
