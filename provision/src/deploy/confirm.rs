@@ -14,7 +14,7 @@ use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
 use crate::command::Hint;
 use crate::command::guard::{self, Consent, Loss};
-use crate::config::{shared_ca_note, size_warning};
+use crate::config::{protection, shared_ca_note, size_warning};
 use crate::deploy::remote::PlanWarning;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
@@ -97,6 +97,11 @@ pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
         host.changes.iter().map(line)
     });
     context.show_once(StepStatus::Pending, "setting", changes);
+
+    let openings = hosts
+        .iter()
+        .filter_map(|host| Some((host.name(), protection::opening(host.present.as_ref(), host.spec())?)));
+    context.show_once(StepStatus::Warning, "setting", openings);
 
     for phase in PlanWarning::PHASES {
         let lines = hosts.iter().flat_map(|host| {

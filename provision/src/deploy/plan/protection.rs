@@ -42,9 +42,6 @@ pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
             shell_command!["holdfast", "auth", "disable"],
         ));
     }
-
-    let opening = |host: &Host| protection::opening(host.present.as_ref(), host.spec());
-    plan.notes.extend(hosts.iter().find_map(opening));
 }
 
 /// The users that `[[clients]]` creates have no password, and that includes root.
