@@ -12,6 +12,7 @@ use holdfast_tests::member_dir::MemberDir;
 use nix::sys::signal::Signal;
 
 use crate::faults::EXIT_STORAGE;
+use crate::reload::wait_until;
 
 const FIXTURE: Fixture = PRODUCTION.single_member("each member checks its own files");
 /// The limit that docs/reference/server.md promises.
@@ -130,6 +131,11 @@ async fn sigterm_after_a_restore_fails_and_leaves_the_restored_directory_alone()
     member.wait_until_ready().await;
     member.client().put("key", "value").await.expect("a put");
 
+    // A new member creates these files in the background. Paused between its check and a creation, it would continue in
+    // the restored directory.
+    let late_files = ["member/wal/1.tmp", "member/incarnation", "member/times"];
+    wait_until(async || late_files.iter().all(|name| data.join(name).exists())).await;
+
     // The pause keeps the periodic check from coming long before the signal.
     member.signal(Signal::SIGSTOP);
     let backup = member.dir().copy();
@@ -140,7 +146,9 @@ async fn sigterm_after_a_restore_fails_and_leaves_the_restored_directory_alone()
     member.signal(Signal::SIGCONT);
 
     assert_stops(&mut member, &data, "was replaced");
-    assert!(member.dir().contents() == restored, "the directory has changed");
+    let contents = member.dir().contents();
+    assert_eq!(Vec::from_iter(contents.keys()), Vec::from_iter(restored.keys()));
+    assert!(contents == restored, "a file has changed");
     let sender = UnixDatagram::unbound().expect("a socket");
     sender
         .send_to(&[], &socket_path)

@@ -78,7 +78,7 @@ fn report(member: &Member) -> Value {
     bytes.map_or(Value::Null, |bytes| serde_json::from_slice(&bytes).expect("JSON"))
 }
 
-async fn wait_until(mut holds: impl AsyncFnMut() -> bool) {
+pub(crate) async fn wait_until(mut holds: impl AsyncFnMut() -> bool) {
     retry(async || holds().await.then_some(()).ok_or_else(|| Status::unknown("not yet"))).await;
 }
 

@@ -8,7 +8,8 @@
 //!   number of an open file cannot be reused.
 //! - The member's own renames and removals pass through the disk, which updates its records.
 //! - Each change by path is preceded by a check, and refused after a loss, because the path may now lead into a restored
-//!   backup. Reads, writes and syncs of open files are never refused.
+//!   backup. Only a change that is already past its check can still arrive there. Reads, writes and syncs of open files
+//!   are never refused.
 //! - A file that is truncated or overwritten keeps its inode, so the check also reads back [`samples`] of its content.
 
 mod samples;
