@@ -88,7 +88,7 @@ impl Decision {
         let restored = &found.source;
         let undone = [members.later_than(restored), undone].concat();
 
-        // Whoever asks for the latest data of a cluster that is down does not want less than a surviving member has.
+        // An operator who asks for the latest data of a cluster that is down does not want less than a surviving member has.
         // A restore on one host is different: there, the operator has had to stop the member on purpose.
         if goal == Goal::RestoreLatest && situation.file.is_some() && situation.is_outage() {
             let loss = |(host, member): (&str, &Source)| {

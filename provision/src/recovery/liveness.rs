@@ -184,7 +184,7 @@ fn is_observed(situation: &Situation, name: &str) -> bool {
     situation.observed().any(|(member, _)| member.name == name)
 }
 
-/// Whether the hosts may be new ones beside a cluster that still runs. Whoever wants a clone names its source.
+/// Whether the hosts may be new ones beside a cluster that still runs. An operator who wants a clone names its source.
 fn may_be_a_copy(situation: &Situation, request: &Request) -> bool {
     let is_new = situation
         .observed()

@@ -22,7 +22,7 @@ pub(super) enum Goal {
     RecoverQuorum,
     /// A new cluster with the newest backup and the log archive.
     RestoreLatest,
-    /// A new cluster with a time, a backup or a file. Whoever names one means to give up what is newer.
+    /// A new cluster with a time, a backup or a file. An operator who names one means to give up what is newer.
     RestoreNamed,
 }
 

@@ -62,15 +62,17 @@ pub(crate) fn show(plan: &Plan, output: &Output, next: &ShellCommand) -> Exit {
         output.line("An earlier run was interrupted; these steps complete it.");
     }
     let steps = pluralize(plan.step_count(), "step");
-    match plan.conflicts.is_empty() {
-        true => output.line(&format!("{steps} pending. Next: {next}")),
-        false if plan.conflicts.iter().all(Conflict::can_be_overwritten) => output.line(&format!(
+    if plan.conflicts.is_empty() {
+        output.line(&format!("{steps} pending. Next: {next}"));
+    } else if plan.conflicts.iter().all(Conflict::can_be_overwritten) {
+        output.line(&format!(
             "{steps} pending, {} conflicting files. Next: move the changes into the configuration, or: {next} --overwrite-drift",
             plan.conflicts.len()
-        )),
-        false => output.line(&format!(
+        ));
+    } else {
+        output.line(&format!(
             "{steps} pending, blocked by the conflicts above. Resolve them, then: {next}"
-        )),
+        ));
     }
     Exit::ChangesPending
 }
