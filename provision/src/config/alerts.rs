@@ -71,7 +71,7 @@ fn overdue_age(calendar: &Calendar, jitter: TimeSpan, missed: usize, grace: Time
     // `apply` refuses a schedule without runs, so the age for such a schedule is arbitrary.
     let intervals = |count| calendar.longest_intervals(count).unwrap_or(TimeSpan::from_hours(24));
     // With a short interval, the jitter and the run itself can take longer than the missed runs.
-    let healthy_age_max = intervals(1).plus(jitter).plus(TimeSpan::from_hours(1));
+    let healthy_age_max = intervals(1).plus(calendar.jitter(jitter)).plus(TimeSpan::from_hours(1));
     intervals(missed).plus(grace).max(healthy_age_max)
 }
 
@@ -267,7 +267,7 @@ mod tests {
         for (config, expected) in [
             ("", "2d1h 3d1h 14d 15d"),
             ("backup.on_calendar = 'hourly'", "3h 4h 14d 15d"),
-            ("backup = { on_calendar = 'hourly', jitter = '6h' }", "8h 8h 14d 15d"),
+            ("backup = { on_calendar = 'hourly', jitter = '6h' }", "3h 4h 14d 15d"),
             ("drill.on_calendar = 'daily'", "2d1h 3d1h 2d 15d"),
             ("defrag.on_calendar = 'monthly'", "2d1h 3d1h 14d 63d"),
             (

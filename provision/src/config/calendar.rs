@@ -31,20 +31,29 @@ impl Calendar {
         &self.0
     }
 
+    /// The random delay for a timer with this schedule. systemd skips the runs that fall into a delay, so a `wanted` one that
+    /// reaches the next run becomes half of the shortest interval.
+    pub(crate) fn jitter(&self, wanted: TimeSpan) -> TimeSpan {
+        match self.shortest_interval_minutes() {
+            // The seconds of the schedule are unknown, so one minute becomes no delay.
+            Some(minutes) if wanted >= TimeSpan::from_secs(60 * minutes) => TimeSpan::from_secs(60 * (minutes / 2)),
+            _ => wanted,
+        }
+    }
+
+    fn shortest_interval_minutes(&self) -> Option<u64> {
+        let schedule = Schedule::parse(&self.0)?;
+        let shortest_gap = |values: &[u64]| values.windows(2).map(|pair| pair[1] - pair[0]).min();
+        let minutes = schedule.minutes_of_day();
+        let overnight = shortest_gap(&days_with_runs(&schedule, 1))? * 24 * 60 + minutes.first()? - minutes.last()?;
+        Some(shortest_gap(&minutes).unwrap_or(overnight).min(overnight))
+    }
+
     /// The longest time that `count` consecutive intervals between runs take, or `None` if there are too few runs. For
     /// `Mon..Fri`, one interval takes up to three days, and two take up to four. Daylight saving time is ignored.
     pub(super) fn longest_intervals(&self, count: usize) -> Option<TimeSpan> {
         let schedule = Schedule::parse(&self.0)?;
-        let horizon = if schedule.repeats_every_week() {
-            7 * (count + 1)
-        } else {
-            CYCLE_DAYS
-        };
-        let dates = std::iter::successors(Some(time::OffsetDateTime::UNIX_EPOCH.date()), |date| date.next_day());
-        let days: Vec<u64> = (0..)
-            .zip(dates.take(horizon))
-            .filter_map(|(number, date)| schedule.selects(date).then_some(number))
-            .collect();
+        let days = days_with_runs(&schedule, count);
 
         // The longest distance from a day with runs to itself, to the next such day, to the one after that, and so on.
         let day_distances: Vec<u64> = (0..=count)
@@ -58,6 +67,20 @@ impl Calendar {
         });
         Some(TimeSpan::from_secs(60 * lengths.max()?))
     }
+}
+
+/// The numbers of enough days to cover every sequence of `count` intervals.
+fn days_with_runs(schedule: &Schedule, count: usize) -> Vec<u64> {
+    let horizon = if schedule.repeats_every_week() {
+        7 * (count + 1)
+    } else {
+        CYCLE_DAYS
+    };
+    let dates = std::iter::successors(Some(time::OffsetDateTime::UNIX_EPOCH.date()), |date| date.next_day());
+    (0..)
+        .zip(dates.take(horizon))
+        .filter_map(|(number, date)| schedule.selects(date).then_some(number))
+        .collect()
 }
 
 impl<'de> Deserialize<'de> for Calendar {
@@ -106,6 +129,21 @@ mod tests {
 
     fn error_for(text: &str) -> String {
         Calendar::try_from(text.to_owned()).expect_err(text)
+    }
+
+    #[test]
+    fn jitter_stays_below_the_shortest_interval() {
+        for (text, minutes) in [
+            ("daily", 60),
+            ("hourly", 30),
+            ("*:0/5", 2),
+            ("*:*:0/10", 0),
+            ("Sun 3:00,20", 10),
+            ("0,23:15", 30),
+        ] {
+            let jitter = Calendar::or_default(None, text).jitter(TimeSpan::from_hours(1));
+            assert_eq!(jitter, TimeSpan::from_secs(60 * minutes), "{text}");
+        }
     }
 
     #[test]

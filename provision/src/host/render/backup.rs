@@ -57,7 +57,7 @@ pub(super) fn backup_service(spec: &Spec) -> Result<String, RenderError> {
 pub(super) fn backup_timer(spec: &Spec) -> Result<String, RenderError> {
     let template = BackupTimer {
         on_calendar: spec.backup.on_calendar.as_str(),
-        jitter: spec.backup.jitter.systemd(),
+        jitter: spec.backup.on_calendar.jitter(spec.backup.jitter).systemd(),
     };
     render_template("holdfast-backup.timer", &template)
 }
@@ -84,7 +84,7 @@ pub(super) fn drill_service(spec: &Spec) -> Result<String, RenderError> {
 pub(super) fn drill_timer(spec: &Spec) -> Result<String, RenderError> {
     let template = DrillTimer {
         on_calendar: spec.drill.on_calendar.as_str(),
-        jitter: spec.drill.jitter.systemd(),
+        jitter: spec.drill.on_calendar.jitter(spec.drill.jitter).systemd(),
     };
     render_template("holdfast-backup-drill.timer", &template)
 }

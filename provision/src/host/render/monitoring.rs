@@ -16,8 +16,8 @@ const STATES_WITH_OWN_ALERT: &[&str] = &[
     "stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost",
     // EtcdMemberDiverged, EtcdDataDiffers, EtcdAlarmActive, EtcdPrefixRefused
     "diverged|corrupt|writes-refused",
-    // EtcdDbSize, EtcdPrefixFillingStore, EtcdDiskSlow
-    "store-filling|slow-disk",
+    // EtcdQuotaReserveInUse, EtcdDbSize, EtcdPrefixFillingStore, EtcdDiskSlow
+    "reserve-in-use|store-filling|slow-disk",
     // EtcdBackupFailed, EtcdBackupAge, EtcdBackupMissing, EtcdDrillFailed
     "backup-failed|no-recent-backup|drill-failed",
     // EtcdCertExpiry, EtcdCertExpiryCritical, EtcdConfigPending
@@ -100,6 +100,7 @@ struct CheckService;
 #[derive(Template)]
 #[template(path = "etc/systemd/system/holdfast-check.timer")]
 struct CheckTimer<'a> {
+    jitter: String,
     on_calendar: &'a str,
 }
 
@@ -183,6 +184,7 @@ pub(super) fn check_service() -> Result<String, RenderError> {
 
 pub(super) fn check_timer(spec: &Spec) -> Result<String, RenderError> {
     let template = CheckTimer {
+        jitter: spec.checks.on_calendar.jitter(TimeSpan::from_hours(1)).systemd(),
         on_calendar: spec.checks.on_calendar.as_str(),
     };
     render_template("holdfast-check.timer", &template)

@@ -441,7 +441,7 @@ fn defrag_timeout(spec: &Spec) -> TimeSpan {
 pub(super) fn defrag_timer(spec: &Spec) -> Result<String, RenderError> {
     let template = DefragTimer {
         on_calendar: spec.defrag.on_calendar.as_str(),
-        jitter: spec.defrag.jitter.systemd(),
+        jitter: spec.defrag.on_calendar.jitter(spec.defrag.jitter).systemd(),
     };
     render_template("holdfast-defrag.timer", &template)
 }
