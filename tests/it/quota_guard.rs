@@ -1,4 +1,4 @@
-//! Near the quota, and at a budget, only the prefix that is at fault loses writes.
+//! Above the quota, and at a budget, only the prefix that is at fault loses writes.
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
@@ -14,7 +14,7 @@ use proto::holdfastpb::{ConditionsRequest, ConditionsResponse};
 use tonic::{Code, Status};
 
 const GUARDED: [&str; 3] = [
-    "--quota-backend-bytes=33554432",
+    "--quota-backend-bytes=27000000",
     "--quota-guard",
     "--quota-min-history=1s",
 ];
@@ -91,6 +91,10 @@ async fn only_the_filling_prefix_is_refused_until_its_keys_are_deleted() {
         format!("/registry/x.io/reports/ci/{number}")
     })
     .await;
+
+    let status = client.status().await;
+    assert_eq!(status.db_size_quota, 27_000_000);
+    assert!(status.db_size_in_use > status.db_size_quota);
 
     // The largest prefix may still grow.
     for number in 0..2 {

@@ -176,7 +176,7 @@ async fn guard_follows_its_switch_and_the_quota_on_a_follower() {
     let cluster = start_cluster(&[(LOG_LEVEL, "info")]).await;
     let follower = &cluster.members[(cluster.leader_index().await + 1) % 3];
     let client = follower.client();
-    reload_all(&cluster, &[(QUOTA, "33554432"), guard]).await;
+    reload_all(&cluster, &[(QUOTA, "27000000"), guard]).await;
     fill(follower, |number| format!("/jobs/{number}")).await;
     assert_eq!(refused_prefixes(&client).await, ["/jobs/"]);
 

@@ -59,7 +59,7 @@ async fn unit_status_names_refusals_while_they_last() {
     let flags = [
         "--prefix-budgets=/a/=150000",
         "--quota-guard",
-        "--quota-backend-bytes=33554432",
+        "--quota-backend-bytes=27000000",
     ];
     let mut member = FIXTURE.spawn_in(Product::Holdfast, dir, &flags, &environment);
     member.wait_until_ready().await;

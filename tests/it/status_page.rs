@@ -97,7 +97,7 @@ async fn refusals_are_reported_while_they_last() {
         "--status-page",
         "--prefix-budgets=/a/=150000",
         "--quota-guard",
-        "--quota-backend-bytes=33554432",
+        "--quota-backend-bytes=27000000",
     ];
     let member = FIXTURE.start_with(HOLDFAST, &flags).await;
     let client = member.client();

@@ -6,11 +6,11 @@ use tonic::Status;
 use crate::client::Client;
 use crate::cluster::retry;
 
-/// Near the quota, waits until the guard reports a growing prefix. With the small quota of a test, a client could
+/// In the reserve, waits until the guard reports a growing prefix. With the small quota of a test, a client could
 /// otherwise fill the store during the leader's first scan.
 pub async fn wait_for_guard(client: &Client) {
     let status = client.status().await;
-    if status.db_size_in_use * 100 < status.db_size_quota * 85 {
+    if status.db_size_in_use * 100 < status.db_size_quota * 106 {
         return;
     }
     retry(async || {

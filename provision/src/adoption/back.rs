@@ -13,6 +13,7 @@ use super::kubeadm::{self, ConfigUpdate};
 use super::rollback::list_members;
 use crate::backup::commands as backup;
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, peer_address, reach_member, runs_holdfast};
+use crate::cluster::hard_quota;
 use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
 use crate::command::{CommandError, Hint};
@@ -54,6 +55,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
         None
     } else {
         rollback.dependents = check_surroundings(&rollback.keeper)?;
+        hard_quota::check_return_to("etcd", &spec, output)?;
         level_to_lower(&rollback, &endpoint)?
     };
     let steps = steps(&rollback, lower.as_deref());

@@ -9,7 +9,7 @@ use proto::holdfastpb::{
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::handle::local_member::LocalMember;
-use crate::space::rule;
+use crate::space::rule::Quota;
 use crate::sys::clock;
 
 pub(super) struct ConditionsService {
@@ -61,7 +61,8 @@ impl conditions_server::Conditions for ConditionsService {
             certificates: certificates.collect(),
             clients: clients.collect(),
             copy_of: member.scrub.copy_marker.sender(),
-            guard_mark_percent: Some(rule::MARK_PERCENT),
+            guard_mark_percent: Some(100),
+            reserve: member.space.guarded_quota().map_or(0, Quota::reserve),
         }))
     }
 

@@ -146,7 +146,7 @@ pub struct Config {
     pub defrag_threshold_bytes: u64,
     /// Whether to disarm the NOSPACE alarm once the database is below its quota again.
     pub nospace_auto_disarm: bool,
-    /// Whether the member compacts early and refuses the filling prefixes near the quota.
+    /// Whether the member compacts early, and has a reserve above the quota.
     pub quota_guard: bool,
     /// The history that an early compaction keeps.
     pub quota_min_history: Duration,

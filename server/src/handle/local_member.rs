@@ -504,11 +504,11 @@ impl LocalMember {
         }
     }
 
-    /// Whether the database can grow by `cost` bytes and stay within its quota.
+    /// Whether the database can grow by `cost` bytes and stay within its hard limit.
     pub(crate) fn has_space_for(&self, cost: u64) -> bool {
         let size = || self.views.load().size_against_quota(self.space.tolerated_free_bytes());
-        let is_full = |quota| cost > 0 && size() + cost >= quota;
-        !self.space.quota().is_some_and(is_full)
+        let is_full = |limit| cost > 0 && size() + cost >= limit;
+        !self.space.hard_limit().is_some_and(is_full)
     }
 
     /// Returns an error and raises the NOSPACE alarm if `cost` more bytes would exceed the database quota.

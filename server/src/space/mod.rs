@@ -58,6 +58,13 @@ struct Tracking {
     growth: Option<Growth>,
 }
 
+impl Tracking {
+    /// The growth, unless the leader has measured it for another quota.
+    fn growth_for(&self, quota: Quota) -> Option<&Growth> {
+        self.growth.as_ref().filter(|growth| growth.record.quota == quota.0)
+    }
+}
+
 /// The bytes that the thresholds refer to. Free pages are left out, because writes reuse them.
 pub(crate) fn used_bytes(view: &View) -> u64 {
     view.committed().size_in_use() + view.uncommitted_bytes()
@@ -76,10 +83,18 @@ impl SpaceGuard {
         }
     }
 
-    /// The database size at which NOSPACE is raised; `None` for no limit.
+    /// The configured quota; `None` for no limit.
     pub(crate) fn quota(&self) -> Option<u64> {
         let bytes = self.quota.load(Ordering::Relaxed);
         (bytes > 0).then_some(bytes)
+    }
+
+    /// The database size at which NOSPACE is raised: the quota, with its reserve if the guard is on.
+    pub(crate) fn hard_limit(&self) -> Option<u64> {
+        match self.guarded_quota() {
+            Some(quota) => Some(quota.0 + quota.reserve()),
+            None => self.quota(),
+        }
     }
 
     /// The quota, if the quota guard is on.
@@ -138,7 +153,7 @@ impl SpaceGuard {
         let Some(quota) = self.guarded_quota() else {
             return false;
         };
-        match &self.tracking().growth {
+        match self.tracking().growth_for(quota) {
             Some(growth) => growth.is_scan_due(quota, view),
             None => used_bytes(view) >= quota.low_space(),
         }
@@ -158,16 +173,14 @@ impl SpaceGuard {
 
     /// The prefixes that fill the store at the Unix time `second`, the refused ones first.
     pub(crate) fn report(&self, view: &View, second: u64) -> Vec<FillingPrefix> {
-        let report = |quota| report::report(quota, used_bytes(view), self.tracking().growth.as_ref(), second);
+        let report = |quota| report::report(quota, used_bytes(view), self.tracking().growth_for(quota), second);
         self.guarded_quota().map(report).unwrap_or_default()
     }
 
     /// Whether [`SpaceGuard::check`] could refuse anything. Every write calls this.
     pub(crate) fn has_limits(&self, view: &View) -> bool {
-        let has_reached_mark = self
-            .guarded_quota()
-            .is_some_and(|quota| used_bytes(view) >= quota.mark());
-        has_reached_mark || self.has_budgets.load(Ordering::Relaxed)
+        let is_in_reserve = self.guarded_quota().is_some_and(|quota| used_bytes(view) >= quota.0);
+        is_in_reserve || self.has_budgets.load(Ordering::Relaxed)
     }
 
     /// Whether a file of this size must shrink soon. The alarm counts free pages too.
@@ -176,8 +189,8 @@ impl SpaceGuard {
             .is_some_and(|quota| size >= quota.percent(FILE_NEAR_QUOTA_PERCENT))
     }
 
-    /// How much of the file may be free pages without counting against the quota. Free pages may be too scattered
-    /// for large values, or held by a backup. They would then raise the alarm before the last reserve.
+    /// How much of the file may be free pages without counting against the limit. Free pages may be too scattered
+    /// for large values, or held by a backup. They would then raise the alarm before the guard acts.
     pub(crate) fn tolerated_free_bytes(&self) -> u64 {
         self.guarded_quota().map_or(0, |quota| quota.0 / 10)
     }
@@ -200,7 +213,7 @@ impl SpaceGuard {
         let (used, tracking) = (used_bytes(view), self.tracking());
         let is_refused = effects
             .iter()
-            .any(|put| rule::refuses(quota, used, tracking.growth.as_ref(), put));
+            .any(|put| rule::refuses(quota, used, tracking.growth_for(quota), put));
         Ok(is_refused.then_some(Refusal::Quota))
     }
 }

@@ -14,13 +14,13 @@ const SECONDS_PER_HOUR: u64 = 3600;
 
 /// What a member with `used` bytes in use reports at the Unix time `second`. The empty prefix stands for all keys.
 pub(super) fn report(quota: Quota, used: u64, growth: Option<&Growth>, second: u64) -> Vec<FillingPrefix> {
-    if used < quota.mark() {
+    if used < quota.0 {
         return Vec::new();
     }
 
     let mut filling = growth.map(|growth| prefixes(quota, growth, second)).unwrap_or_default();
 
-    // In the last reserve, a prefix matters only if it has caused that, or loses its updates too.
+    // Once all growth has ended, a prefix matters only if it has caused that, or loses its updates too.
     if quota.left(used) == 0 {
         filling.retain(|prefix| prefix.is_refused && prefix.bytes >= quota.percent(1));
         filling.insert(

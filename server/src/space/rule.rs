@@ -1,7 +1,7 @@
 //! The rule of the quota guard:
 //!
-//! > Above 80 % of the quota, a put is refused if the directories of its key have together grown by more than three
-//! > times the space that is left below 96 %.
+//! > Below the quota, the guard refuses nothing. At the quota, a reserve of a quarter opens. There, a put is refused if
+//! > the directories of its key have together grown by more than three times the space that is left for growth.
 //!
 //! Switches share a packet buffer in this way (dynamic thresholds; Choudhury and Hahne, 1998). The writer that grows
 //! most is stopped first, and the space that it leaves is room for the others.
@@ -18,25 +18,23 @@ use super::directories::{Directory, DirectoryTable, Size, directories_of};
 use super::essential_keys::is_essential;
 use super::put_effect::PutEffect;
 
-pub(crate) const MARK_PERCENT: u64 = 80;
-const RESERVE_PERCENT: u64 = 96;
+/// All growth ends at this percentage of the quota. The rest of the reserve is for updates.
+const GROWTH_END_PERCENT: u64 = 120;
 pub(super) const FACTOR: u64 = 3;
-/// The scans begin here, so that the sizes are known when the store reaches the mark.
+/// The scans begin here, so that early compactions can keep the store below its quota.
 const LOW_SPACE_PERCENT: u64 = 70;
-/// How much the essential keys may grow, and how far small additions may reach into the last reserve.
-const TOLERANCE_PERCENT: u64 = 2;
 /// The history of a directory may double before it counts as grown, by at most the store's size divided by this.
 const VARIATION_DIVISOR: u64 = 50;
 /// Twice the entries that may wait to be applied. Reading this many records takes milliseconds.
 pub(super) const COUNTED_RECORDS_MAX: usize = 10_000;
 
-/// The quota in bytes, and the amounts that follow from it.
+/// The configured quota in bytes, and the amounts that follow from it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Quota(pub(super) u64);
 
 impl Quota {
     pub(super) fn percent(self, percent: u64) -> u64 {
-        self.0.saturating_mul(percent) / 100
+        u64::try_from(u128::from(self.0) * u128::from(percent) / 100).unwrap_or(u64::MAX)
     }
 
     /// Below this, the store has ample room and the guard does nothing.
@@ -44,31 +42,34 @@ impl Quota {
         self.percent(LOW_SPACE_PERCENT)
     }
 
-    /// Below this, the guard refuses nothing.
-    pub(super) fn mark(self) -> u64 {
-        self.percent(MARK_PERCENT)
+    /// The space above the quota. NOSPACE is raised at its end.
+    pub(crate) fn reserve(self) -> u64 {
+        self.0 / 4
     }
 
-    /// The space that is left below the last reserve.
+    /// The space that is left for growth.
     pub(super) fn left(self, used: u64) -> u64 {
-        self.percent(RESERVE_PERCENT).saturating_sub(used)
+        self.percent(GROWTH_END_PERCENT).saturating_sub(used)
+    }
+
+    /// How much the essential keys may grow, and how far small additions may pass the end of all growth.
+    fn tolerance(self) -> u64 {
+        self.reserve() / 10
     }
 }
 
-/// Whether a member with `used` bytes in use refuses a put. Without a current scan, only the last reserve applies.
+/// Whether a member with `used` bytes in use refuses a put. Without a current scan, only the end of all growth applies.
 pub(super) fn refuses(quota: Quota, used: u64, growth: Option<&Growth>, put: &PutEffect<'_>) -> bool {
     // Any client can give its keys the names of essential ones, so their exemption is bounded.
-    let tolerance = quota.percent(TOLERANCE_PERCENT);
-    let is_exempt = put.is_essential && growth.is_none_or(|growth| growth.of_essential_keys() <= tolerance);
-    if used < quota.mark() || is_exempt {
+    let is_exempt = put.is_essential && growth.is_none_or(|growth| growth.of_essential_keys() <= quota.tolerance());
+    if used < quota.0 || is_exempt {
         return false;
     }
 
-    // Many small additions fill a store too, so they end halfway through the last reserve.
-    let allows_small_additions = used < quota.percent(RESERVE_PERCENT) + tolerance;
+    // Many small additions fill a store too, so they end halfway through the space for updates.
+    let allows_small_additions = used < quota.percent(GROWTH_END_PERCENT) + quota.tolerance();
     let is_update = put.is_small && (put.added == 0 || allows_small_additions);
-    let is_in_reserve = quota.left(used) == 0;
-    if is_in_reserve && !is_update {
+    if quota.left(used) == 0 && !is_update {
         return true;
     }
 
@@ -78,13 +79,10 @@ pub(super) fn refuses(quota: Quota, used: u64, growth: Option<&Growth>, put: &Pu
 
     // Updates add little but history, so a directory that has grown by new keys can still update its old ones.
     let (grown, allowed) = (growth.sum(directories_of(put.key)), growth.allowance(quota));
-    if !is_update {
-        grown.total > allowed.total
-    } else if put.is_deletion_mark {
-        // An object beside a hot key can still be deleted.
-        grown.history > allowed.history.saturating_add(allowed.history / 2)
-    } else {
+    if is_update {
         grown.history > allowed.history
+    } else {
+        grown.total > allowed.total
     }
 }
 
@@ -155,36 +153,29 @@ impl Growth {
         self.scan.used + self.written
     }
 
-    /// By how much the directories of a key may grow together. The last reserve is there for updates.
+    /// By how much the directories of a key may grow together. Updates may use the whole reserve.
     pub(super) fn allowance(&self, quota: Quota) -> Size {
-        let total = if self.used() < quota.mark() {
+        let total = if self.used() < quota.0 {
             u64::MAX
         } else {
             FACTOR * quota.left(self.used())
         };
         Size {
             total,
-            history: total.max(quota.0.saturating_sub(self.used())),
+            history: total.max((quota.0 + quota.reserve()).saturating_sub(self.used())),
         }
     }
 
-    /// The growth of each directory of a path. None counts as grown by more than its parent, so a client that deletes an
-    /// old directory for each new one does not grow.
+    /// The growth of each directory of a path.
     pub(super) fn along<'k>(&self, path: impl Iterator<Item = Directory<'k>>) -> impl Iterator<Item = Size> {
-        let mut growth = Size {
-            total: u64::MAX,
-            history: u64::MAX,
-        };
         path.map(move |directory| {
             let (now, then) = (self.sizes.get(directory), self.baseline_sizes.get(directory));
-            growth.total = growth.total.min(now.total.saturating_sub(then.total));
-            growth.history = growth.history.min(now.history.saturating_sub(then.history));
 
             // No client is perfectly steady. Its variation would count at each depth, and lower the allowance too.
             let variation = then.history.min(self.baseline.used / VARIATION_DIVISOR);
             Size {
-                history: growth.history.saturating_sub(variation),
-                ..growth
+                total: now.total.saturating_sub(then.total),
+                history: now.history.saturating_sub(then.history + variation),
             }
         })
     }

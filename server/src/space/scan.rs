@@ -10,10 +10,12 @@ use super::used_bytes;
 
 /// For each depth. A directory with less than this share of the quota is recorded only as part of its parent.
 const RECORDED_DIRECTORIES_MAX: u64 = 200;
+/// Early compactions aim to keep the store below this percentage of the quota, because writes continue between scans.
+const COMPACTION_TARGET_PERCENT: u64 = 96;
 
 pub(crate) struct Scan {
     pub(crate) record: QuotaRecord,
-    /// The horizon, if a compaction there frees more than half as much as is left below the last reserve.
+    /// The horizon, if a compaction there frees more than half as much as is left below the target.
     pub(crate) early_compaction: Option<Revision>,
 }
 
@@ -61,17 +63,19 @@ pub(crate) fn scan(
         directories: directories.to_record(quota.0.max(used) / RECORDED_DIRECTORIES_MAX),
     };
 
-    // The baseline is the last scan below the mark. The first one above it could come after a fast client's growth.
+    // The baseline is the last scan below the quota. The first one above it could come after a fast client's growth.
     let baseline = match &before.baseline {
-        Some(baseline) if latest.used >= quota.mark() => baseline.clone(),
+        Some(baseline) if latest.used >= quota.0 && before.quota == quota.0 => baseline.clone(),
         _ => latest.clone(),
     };
 
-    let is_compaction_useful = obsolete > quota.left(used).max(quota.percent(1)) / 2;
+    let left = quota.percent(COMPACTION_TARGET_PERCENT).saturating_sub(used);
+    let is_compaction_useful = obsolete > left.max(quota.percent(1)) / 2;
     Ok(Scan {
         record: QuotaRecord {
             baseline: Some(baseline),
             latest: Some(latest),
+            quota: quota.0,
         },
         early_compaction: is_compaction_useful.then_some(horizon),
     })

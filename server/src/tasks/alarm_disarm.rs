@@ -1,5 +1,5 @@
 //! Disarms the alarms whose cause is gone: those of members that were removed, and, if configured, this member's
-//! NOSPACE once compaction and reclaimed space have brought its database below the quota again.
+//! NOSPACE once compaction and reclaimed space have brought its database below its limit again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The alarm is disarmed only if the database is smaller than this percentage of its quota, so that the alarm does not
-/// flap.
-const QUOTA_PERCENT: u64 = 90;
+/// The alarm is disarmed only if the database is smaller than this percentage of its hard limit, so that the alarm does
+/// not flap.
+const LIMIT_PERCENT: u64 = 90;
 
 /// Runs until the future is dropped. Every member does this, because the leader may run etcd.
 pub(crate) async fn run(member: Arc<LocalMember>) {
@@ -29,7 +29,10 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
             (state.alarms.clone(), state.members.clone(), state.size)
         };
         let (quota, disarms_nospace) = (member.space.quota(), member.settings.borrow().nospace_auto_disarm);
-        let has_space = quota.is_none_or(|quota| size < quota / 100 * QUOTA_PERCENT);
+        let has_space = member
+            .space
+            .hard_limit()
+            .is_none_or(|limit| size < limit / 100 * LIMIT_PERCENT);
         for alarm in alarms.iter() {
             if members.is_removed(alarm.member) && disarm(&member, alarm).await {
                 tracing::warn!(member = %alarm.member, alarm = alarm.kind.name(), "cleared the alarm of a removed member");
@@ -38,7 +41,7 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
                 tracing::warn!(
                     size,
                     quota,
-                    "the database is below its quota again: the alarm NOSPACE was cleared"
+                    "the database has space again: the alarm NOSPACE was cleared"
                 );
             }
         }

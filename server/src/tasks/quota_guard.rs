@@ -49,11 +49,9 @@ async fn follow_settings(member: &Arc<LocalMember>) {
     }
 }
 
-/// Keeps the record current whenever this member is the leader.
+/// Keeps the record current whenever this member is the leader. Without the guard it removes the record, so that growth
+/// in the meantime does not count when the guard is turned on again.
 async fn lead(settings: &ReloadableSettings, member: &Arc<LocalMember>) {
-    let Some(quota) = member.space.guarded_quota() else {
-        return std::future::pending().await;
-    };
     let mut leaders = member.consensus.watch_leader();
     let mut repeat_at = clock::monotonic();
     while leaders
@@ -62,13 +60,16 @@ async fn lead(settings: &ReloadableSettings, member: &Arc<LocalMember>) {
         .is_ok()
     {
         let (term, started) = (Term(member.consensus.term()), clock::monotonic());
-        let has_ample_room = used_bytes(&member.state().view) < quota.low_space();
+        let used = used_bytes(&member.state().view);
+        let near_quota = member.space.guarded_quota().filter(|quota| used >= quota.low_space());
         let has_record = member.state().quota_record.latest.is_some();
         let is_due = started >= repeat_at || member.space.is_scan_due(&member.state().view);
 
-        let result = if has_ample_room && has_record {
+        let result = if near_quota.is_none() && has_record {
             store(member, term, QuotaRecord::default()).await
-        } else if !has_ample_room && is_due {
+        } else if let Some(quota) = near_quota
+            && is_due
+        {
             let scanned = scan_and_compact(settings, member, quota, term).await;
             scanned.map(|took| repeat_at = started + (took * PAUSE_FACTOR).max(PAUSE_MIN))
         } else {
@@ -127,9 +128,7 @@ async fn expire_records(member: &LocalMember) {
         if !Arc::ptr_eq(&record, &state.quota_record) || !awaits_scan {
             (record, current_at) = (state.quota_record.clone(), now);
         } else if now - current_at > timeout && member.space.expire(&record) {
-            tracing::warn!(
-                "the leader's scan for the quota guard is overdue; only the last reserve applies until then"
-            );
+            tracing::warn!("the leader's scan for the quota guard is overdue; no single prefix is refused until then");
         }
     }
 }

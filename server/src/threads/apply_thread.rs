@@ -633,7 +633,7 @@ impl ApplyThread {
         if let Ok(scanned) = self.compaction_results.try_recv() {
             self.finish_compaction_step(scanned?);
         }
-        self.apply_loop.machine_mut().store().set_quota(self.space.quota());
+        self.apply_loop.machine_mut().store().set_quota(self.space.hard_limit());
         let started = clock::monotonic();
         match self.apply_loop.compact(self.now())? {
             CompactionAction::Idle => {}

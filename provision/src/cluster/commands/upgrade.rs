@@ -13,6 +13,7 @@ use super::restart::SERVE_TIMEOUT;
 use crate::backup::commands;
 use crate::checks::has_data;
 use crate::client::{LockHolder, MemberAddress, MemberClient, inspect_cluster};
+use crate::cluster::hard_quota;
 use crate::cluster::rolling::{self, GateStep, LiveCluster, LocalOperation, RollingError, find_blockers, turn};
 use crate::command::confirm::finish_plan_only;
 use crate::command::{CommandError, Hint, rerun, shell_command};
@@ -80,7 +81,8 @@ pub(crate) fn run(
     let running = ServerBinary::running()?;
     // A version on trial is not proven, so the return to the selected one is not a downgrade.
     let proven = running.clone().filter(|_| !ServerBinary::is_on_trial());
-    if let Some(present) = proven.or_else(ServerBinary::selected)
+    let present = proven.or_else(ServerBinary::selected);
+    if let Some(present) = &present
         && !arguments.downgrade
         && version::is_older(&new.version, &present.version)
     {
@@ -92,6 +94,10 @@ pub(crate) fn run(
         );
         return Err(CommandError::refused(text).hint(rerun::hint("to go back", &["--downgrade"])));
     }
+    if present.is_some_and(|present| hard_quota::loses_reserve(&present.version, &new.version)) {
+        hard_quota::check_return_to(&format!("version {}", new.version), &spec, output)?;
+    }
+
     let has_outdated_services = restart_outdated_services(arguments.plan, output)?;
     let Some(old) = running else {
         return start_stopped_server(global, arguments, &spec, new, output);

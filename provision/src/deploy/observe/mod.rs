@@ -19,7 +19,9 @@ use super::context::Context;
 use super::history::{self, History};
 use super::remote::{PlanWarning, Progress, Remote, Request, Script};
 use super::{DeployError, HostEntry};
+use crate::cluster::hard_quota;
 use crate::command::{Hint, rerun};
+use crate::config::ByteSize;
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::UnitAction;
@@ -111,6 +113,7 @@ pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, DeployError> {
         Ok(host)
     })?;
 
+    check_return_to_hard_quota(context, &hosts)?;
     secret_files::find_on_other_hosts(&mut hosts)?;
     if context.options.needs_local_files() {
         let unavailable = hosts.iter().flat_map(|host| &host.secrets.unavailable);
@@ -145,6 +148,32 @@ fn refuse_downgrade(host: &Host) -> Result<(), DeployError> {
         }
         _ => Ok(()),
     }
+}
+
+/// The older package brings its own `provision upgrade`, which does not know the reserve.
+fn check_return_to_hard_quota(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+    let mut notice = None;
+    for host in hosts.iter().filter(|host| host.spec().space.quota_guard) {
+        let (Some(package), Some(present)) = (host.remote.machine().package, &host.state.running_version) else {
+            continue;
+        };
+        if hard_quota::loses_reserve(present, &package.version) {
+            let product = format!("version {}", package.version);
+            let size = host
+                .state
+                .observation()
+                .member
+                .map_or(0, |member| member.database_bytes);
+            if let Some(why) = hard_quota::refusal(&product, host.spec(), ByteSize::from_bytes(size)) {
+                return Err(host.remote.error(Exit::RefusedForSafety, &why));
+            }
+            notice = Some(hard_quota::notice(&product, host.spec()));
+        }
+    }
+    if let Some(notice) = notice {
+        context.output.progress(&format!("Note: {notice}"));
+    }
+    Ok(())
 }
 
 fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, DeployError> {

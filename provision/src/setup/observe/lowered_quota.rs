@@ -1,5 +1,5 @@
-//! Refuses to lower the quota to the size of the database, because the member would raise NOSPACE, and the whole cluster
-//! would reject writes.
+//! Refuses to lower the quota to the size of the database, or to take away a reserve that it uses. The whole cluster
+//! would soon reject writes.
 
 use crate::checks::database_size;
 use crate::config::{ByteSize, Spec};
@@ -24,7 +24,10 @@ pub(crate) fn conflict(spec: &Spec, facts: &Facts) -> Option<Conflict> {
     let path = format!("{}/member/snap/db", spec.data_dir);
     let size = database_size(&facts.target.path(&path)).ok()?;
     let quota = spec.quota;
-    (quota.bytes() < present && size > quota.bytes() / 100 * USED_PERCENT_MAX).then_some(Conflict {
+    let is_too_low = quota.bytes() < present && size > quota.bytes() / 100 * USED_PERCENT_MAX;
+    let had_guard = environment.lines().any(|line| line == "ETCD_QUOTA_GUARD=\"true\"");
+    let loses_used_reserve = had_guard && !spec.space.quota_guard && size >= quota.bytes();
+    (is_too_low || loses_used_reserve).then_some(Conflict {
         path,
         kind: ConflictKind::AboveQuota {
             size: ByteSize::from_bytes(size),

@@ -141,7 +141,9 @@ function showSpace(status) {
   first ??= { used, now };
   let text = quota ? `${size(used)} of ${size(quota)} in use.` : `${size(used)} in use.`;
   const [grown, seconds] = [used - first.used, now - first.now];
-  if (quota && grown > 0 && seconds >= 60) {
+  if (quota && used >= quota) {
+    text += " The quota is used up.";
+  } else if (quota && grown > 0 && seconds >= 60) {
     const left = Math.max(0, (quota - used) / (grown / seconds));
     text += ` At the rate of the last ${duration(seconds)}, it will be full in ${duration(left)}.`;
   } else if (quota && seconds < 60) {
@@ -209,6 +211,9 @@ async function showCluster() {
   const problems = [];
   if (!own.leader || own.leader === "0") problems.push("There is no leader.");
   problems.push(...down.map((member) => `${nameOf(member)} is down or cut off from this member.`));
+  if (settings.quota_guard === "true" && own.dbSizeQuota > 0 && Number(own.dbSizeInUse) >= Number(own.dbSizeQuota)) {
+    problems.push("The database has exceeded its quota, and uses the reserve.");
+  }
   for (const error of own.errors ?? []) {
     const [, id, alarm] = error.match(/^memberID:(\d+) alarm:(\w+)/) ?? [];
     const member = members.find(({ ID }) => ID === id);

@@ -16,8 +16,9 @@ use crate::rpc::prefix::prefix_range;
 use crate::space::scan::{Scan, scan};
 use crate::space::*;
 
-const QUOTA: u64 = 8 << 20;
-/// With its key, a value fills one page: 0.05 % of the quota.
+/// With its reserve, the store has 8 MiB.
+pub(super) const QUOTA: u64 = (8 << 20) / 5 * 4;
+/// With its key, a value fills one page: 0.06 % of the quota.
 pub(super) const VALUE_BYTES: usize = 3950;
 /// In ticks. Kubernetes compacts at the same interval, so that history varies by a factor of two.
 pub(super) const MIN_HISTORY: usize = 30;
@@ -128,6 +129,14 @@ impl Cluster {
         used_bytes(&self.view()) * 100 / QUOTA
     }
 
+    /// Whether the leader would raise NOSPACE for a put of this size.
+    pub(super) fn is_out_of_space(&self, bytes: usize) -> bool {
+        let (view, guard) = (self.view(), self.guard());
+        let free_pages = view.committed().size() - view.committed().size_in_use();
+        let size = used_bytes(&view) + free_pages.saturating_sub(guard.tolerated_free_bytes());
+        guard.hard_limit().is_some_and(|limit| size + bytes as u64 >= limit)
+    }
+
     fn apply(&mut self, fill: impl FnOnce(&mut InternalRaftRequest)) {
         let mut request = InternalRaftRequest::default();
         fill(&mut request);
@@ -220,7 +229,9 @@ impl Cluster {
     }
 
     fn start_scan(&mut self) {
-        let quota = Quota(QUOTA);
+        let Some(quota) = self.guard().guarded_quota() else {
+            return;
+        };
         if !self.does_leader_scan || self.scan.is_some() {
             return;
         }
@@ -259,7 +270,7 @@ impl Cluster {
     /// Creates keys under a prefix, a few in each tick, until `percent` of the quota are in use.
     pub(super) fn fill(&mut self, key: impl Fn(u64) -> String, percent: u64) {
         while self.percent_used() < percent {
-            for _ in 0..if self.percent_used() + 8 < percent { 100 } else { 4 } {
+            for _ in 0..if self.percent_used() + 10 < percent { 100 } else { 4 } {
                 let key = key(self.index);
                 assert!(
                     self.put(&key, VALUE_BYTES),

@@ -1,38 +1,39 @@
 //! Runs the guard and the budgets on real state machines.
 
+mod below_quota;
 mod cluster;
 mod workloads;
 
 use prost::Message;
 
-use self::cluster::{Cluster, VALUE_BYTES};
+use self::cluster::{Cluster, QUOTA, VALUE_BYTES};
 use super::*;
 
 #[test]
-fn object_beside_a_hot_key_can_be_marked_for_deletion_once() {
+fn growth_counts_from_a_change_of_the_quota() {
     let mut cluster = Cluster::new(1);
-    assert!(cluster.put("/registry/pods/ci/other", 100));
-    cluster.fill(|number| format!("/registry/secrets/app/{number}"), 80);
-    cluster.compact(cluster.view().revision());
-    while cluster.put("/registry/pods/ci/hot", VALUE_BYTES) {}
-    assert_eq!(cluster.refused(), ["/registry/pods/ci/"]);
-    assert!(!cluster.put("/registry/pods/ci/other", 100));
-    assert!(cluster.put("/registry/pods/ci/other", 130));
-    assert!(!cluster.put("/registry/pods/ci/other", 160));
+    cluster.fill(|number| format!("/app/{number}"), 99);
+    while cluster.put(&format!("/ci/{}", cluster.index), VALUE_BYTES) {}
+    assert_eq!(cluster.refused(), ["/ci/"]);
+
+    // The first put meets the old record, and the others the new one.
+    cluster.guard().set_quota(Some(QUOTA - 1), Some(QUOTA - 1));
+    cluster.fill(|number| format!("/ci/{number}"), cluster.percent_used() + 2);
+    assert_eq!(cluster.record().quota, QUOTA - 1);
 }
 
 #[test]
-fn growth_without_a_common_directory_is_reported_and_refused_in_the_last_reserve() {
+fn growth_without_a_common_directory_is_reported_and_refused_near_the_end_of_the_reserve() {
     let mut cluster = Cluster::new(1);
     let key = |number: u64| format!("/{number}/k");
-    cluster.fill(key, 95);
+    cluster.fill(key, 119);
     let report = cluster.guard().report(&cluster.view(), 0);
     assert!(report[0].prefix.is_empty() && !report[0].is_refused, "{report:?}");
 
     while cluster.put(&key(cluster.index), VALUE_BYTES) {
         cluster.tick();
     }
-    assert_eq!((cluster.percent_used(), cluster.refused()), (96, vec![String::new()]));
+    assert_eq!((cluster.percent_used(), cluster.refused()), (120, vec![String::new()]));
     assert_eq!(cluster.view().compact_revision(), None, "there was no history to free");
     assert_kubernetes_works(&mut cluster, &key(1));
 }
@@ -40,13 +41,13 @@ fn growth_without_a_common_directory_is_reported_and_refused_in_the_last_reserve
 #[test]
 fn runaway_is_refused_without_a_further_scan_until_the_record_expires() {
     let mut cluster = Cluster::new(1);
-    cluster.fill(|number| format!("/app/{number}"), 79);
+    cluster.fill(|number| format!("/app/{number}"), 99);
     cluster.does_leader_scan = false;
     while cluster.put(&format!("/ci/{}", cluster.index), VALUE_BYTES) {}
     assert_eq!(cluster.refused(), ["/ci/"]);
 
     assert!(cluster.guard().is_scan_due(&cluster.view()) && cluster.guard().expire(&cluster.record()));
-    cluster.fill(|number| format!("/ci/{number}"), 95);
+    cluster.fill(|number| format!("/ci/{number}"), 119);
 }
 
 #[test]
@@ -69,7 +70,7 @@ fn kubernetes_works_beyond_a_budget_but_the_exemption_is_bounded() {
     assert_kubernetes_works(&mut cluster, "/registry/pods/0");
 
     while cluster.put(&format!("/registry/{}/masterleases/k", cluster.index), VALUE_BYTES) {}
-    assert!(cluster.percent_used() < 60);
+    assert!(cluster.percent_used() < 75);
 }
 
 fn assert_kubernetes_works(cluster: &mut Cluster, old_object: &str) {

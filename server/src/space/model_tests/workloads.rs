@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::cluster::{Cluster, MIN_HISTORY, VALUE_BYTES};
 
-/// The number of puts that fill 1 % of the quota.
+/// The number of puts that fill 1 % of the quota with its reserve.
 const PUTS_PER_PERCENT: usize = 20;
 const TICKS: usize = 2 * MIN_HISTORY;
 const STEADY_PODS: usize = 20;
@@ -23,7 +23,7 @@ struct Workload {
 }
 
 impl Workload {
-    /// Fills a store to about 78 %, and lets the history of the steady clients reach its size.
+    /// Fills a store to about 97 %, and lets the history of the steady clients reach its size.
     fn new(seed: u64) -> Workload {
         let (mut cluster, mut rng) = (Cluster::new(2), Rng::with_seed(seed));
         cluster.scan_entries = rng.u64(1..3 * PUTS_PER_PERCENT as u64);
@@ -61,13 +61,13 @@ impl Workload {
             cluster.compact(horizon);
         }
         cluster.tick();
-        assert!(cluster.percent_used() < 100);
+        assert!(cluster.percent_used() < 125);
         if self.rng.u8(..20) == 0 {
             cluster.restart_and_elect(self.rng.usize(..2));
         }
     }
 
-    /// Tries to write 1 % of the quota in each tick. Returns the use at the first refusal, and the prefixes named then.
+    /// Tries to write 1 % in each tick. Returns the use at the first refusal, and the prefixes named then.
     fn run_away(&mut self, mut key: impl FnMut(usize) -> String) -> (u64, Vec<String>) {
         let mut first = None;
         for number in 0..TICKS * PUTS_PER_PERCENT {
@@ -82,11 +82,11 @@ impl Workload {
     }
 }
 
-/// The runaway is refused before the last reserve, under a name that begins with `prefix`, and nobody else is.
+/// The runaway is refused before all growth ends, under a name that begins with `prefix`, and nobody else is.
 fn check(prefix: &str, key: impl Fn(usize) -> String) -> Workload {
     let mut workload = Workload::new(prefix.len() as u64);
     let (percent, names) = workload.run_away(key);
-    assert!((80..96).contains(&percent), "{percent}");
+    assert!((100..120).contains(&percent), "{percent}");
     assert!(
         !names.is_empty() && names.iter().all(|name| name.starts_with(prefix)),
         "{names:?}"
@@ -177,7 +177,7 @@ fn rotating_log_of_constant_size_is_never_refused() {
             workload.tick();
         }
     }
-    assert!(workload.cluster.percent_used() > 80 && !workload.was_pod_refused);
+    assert!(workload.cluster.percent_used() > 100 && !workload.was_pod_refused);
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn random_shapes_of_directories() {
             format!("{root}{}{number}", directories.collect::<String>())
         });
 
-        // A runaway without a common directory is stopped only by the last reserve.
+        // A runaway without a common directory is stopped only when all growth ends.
         assert!(
             root.len() <= 1 || !workload.was_pod_refused,
             "seed {seed}: {root} {levels:?} {keys}"

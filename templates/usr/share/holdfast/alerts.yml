@@ -173,7 +173,7 @@ groups:
         labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
         annotations:
           summary: '{{ $labels.instance }}: the database has used {{ $value | humanize }} % of its quota'
-          description: 'At 100 % the alarm NOSPACE is raised and all writes fail.'
+          description: 'At 100 % the quota guard opens its reserve. Without the guard, all writes fail there.'
           runbook: 'Find the client that fills the database and delete its unneeded keys; provision defrag --plan shows how much space defragmentation reclaims. To raise the limit (at most 16GiB), set storage.quota in provision.toml, then: provision apply.'
       - alert: etcdExcessiveDatabaseGrowth
         expr: |-
@@ -267,6 +267,16 @@ groups:
           summary: '{{ $labels.instance }}: the database has grown to {{ $value | humanize1024 }}B'
           description: 'The limit is alerts.database_critical in provision.toml, or a share of the quota.'
           runbook: 'Find the client that writes so much. provision status shows size, use and quota; provision defrag --plan shows how much space defragmentation reclaims.'
+      - alert: EtcdQuotaReserveInUse
+        expr: |-
+          etcd_mvcc_db_total_size_in_use_in_bytes{job=~"<$ job $>"} >= (etcd_server_quota_backend_bytes{job=~"<$ job $>"} > 0)
+          and on (job, instance) holdfast_config_info{quota_guard="true"}
+          <$ unless_foreign_member|safe $>
+        labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
+        annotations:
+          summary: '{{ $labels.instance }}: the database is in the reserve above its quota'
+          description: 'The client that grows most will be refused. At 125 % of the quota, all writes fail.'
+          runbook: 'provision status names that client. Stop it and delete its keys, or raise storage.quota.'
       - alert: EtcdDataDiffers
         expr: |-
           holdfast_scrub_damage{job=~"<$ job $>"} > 0
