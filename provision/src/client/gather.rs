@@ -147,8 +147,18 @@ fn reach_at(address: MemberAddress, id: MemberId, timeout: Duration) -> Result<R
 /// # Errors
 /// When that member does not respond, or there is no quorum.
 pub(crate) fn inspect_cluster(spec: &Spec, endpoint: &MemberAddress) -> Result<ClusterView, MemberError> {
+    inspect_cluster_without(&[], spec, endpoint)
+}
+
+/// Like [`inspect_cluster`], for work that can do without the `absent` members, and should not wait for their timeouts.
+pub(crate) fn inspect_cluster_without(
+    absent: &[MemberId],
+    spec: &Spec,
+    endpoint: &MemberAddress,
+) -> Result<ClusterView, MemberError> {
     let mut client = MemberClient::connect(endpoint)?;
-    let listed = client.members_linearizable()?;
+    let mut listed = client.members_linearizable()?;
+    listed.retain(|member| !absent.contains(&member.id));
     // After a linearizable call, the status has the current alarms.
     let own = client.status()?;
     let members = parallel_map(listed, |member| {

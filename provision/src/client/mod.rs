@@ -28,7 +28,8 @@ mod write_refusal;
 pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
 pub(crate) use dns::listed_by_dns;
 pub(crate) use gather::{
-    MEMBER_TIMEOUT, ReachError, ReachedMember, advertised_client_urls, client_urls, inspect_cluster, reach_member,
+    MEMBER_TIMEOUT, ReachError, ReachedMember, advertised_client_urls, client_urls, inspect_cluster,
+    inspect_cluster_without, reach_member,
 };
 pub(crate) use grpc::{Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, access, usage};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};

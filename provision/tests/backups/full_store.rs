@@ -6,6 +6,7 @@ use holdfast_tests::fixture::block_on;
 use holdfast_tests::member::Product;
 use holdfast_tests::quota::wait_for_guard;
 use holdfast_tests::tools::EtcdVersion;
+use nix::sys::signal::Signal;
 use tempfile::TempDir;
 use tonic::Code;
 
@@ -135,7 +136,7 @@ fn nospace_of_etcd_costs_the_history_only_where_that_helps() {
 #[test]
 fn guard_accepts_writes_right_after_the_runaway_is_deleted() {
     let store = Store::start(Product::Holdfast, &["--quota-guard"]);
-    store.put_many("/app/", 200);
+    store.put_many("/app/", 250);
     store.run_away(|number| format!("/ci/{number}"));
     store.check_recovery_needs_deletion();
 }
@@ -150,6 +151,21 @@ fn history_of_a_hot_key_is_discarded_unless_compaction_is_off() {
 
     store.host.configure("");
     store.recover(&[]).expect(0);
+    assert!(store.accepts("/loop/status"));
+}
+
+#[test]
+fn nospace_ends_while_the_member_that_raised_it_is_down() {
+    let mut store = Store::start(Product::Holdfast, &[]);
+    store.members.swap(0, 1);
+    store.fill(|_| "/loop/status".to_owned());
+    store.members.swap(0, 1);
+    store.members[1].stop(Signal::SIGKILL);
+
+    store
+        .recover(&[])
+        .expect(0)
+        .expect_text("it frees its space when it returns");
     assert!(store.accepts("/loop/status"));
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::RollingError;
 use crate::client::LockLoss;
-use crate::client::{ClusterLock, ClusterView, MemberAddress, MemberClient, inspect_cluster};
+use crate::client::{ClusterLock, ClusterView, MemberAddress, MemberClient, inspect_cluster, inspect_cluster_without};
 use crate::clock;
 use crate::config::{MemberId, Spec};
 use crate::host::{Host, RealHost, UnitAction};
@@ -66,6 +66,8 @@ pub(crate) struct LiveCluster<'a> {
     pub(crate) endpoint: &'a MemberAddress,
     /// The new address of this host's member, if the operation changes the address.
     pub(crate) new_endpoint: Option<&'a MemberAddress>,
+    /// Members that are down, and that do not hold up an operation that takes no member offline.
+    pub(crate) absent: &'a [MemberId],
     pub(crate) lock: &'a ClusterLock,
     /// Shows the progress.
     pub(crate) output: &'a Output,
@@ -85,6 +87,7 @@ impl<'a> LiveCluster<'a> {
             spec,
             endpoint,
             new_endpoint: None,
+            absent: &[],
             lock,
             output,
             work,
@@ -94,7 +97,10 @@ impl<'a> LiveCluster<'a> {
 
 impl ClusterOps for LiveCluster<'_> {
     fn inspect(&mut self) -> Result<ClusterView, RollingError> {
-        match (inspect_cluster(self.spec, self.endpoint), self.new_endpoint) {
+        match (
+            inspect_cluster_without(self.absent, self.spec, self.endpoint),
+            self.new_endpoint,
+        ) {
             (Err(_), Some(endpoint)) => Ok(inspect_cluster(self.spec, endpoint)?),
             (view, _) => Ok(view?),
         }

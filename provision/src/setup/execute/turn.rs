@@ -53,6 +53,7 @@ impl Turn {
             failed: None,
         };
         let mut cluster = LiveCluster {
+            absent: &[],
             spec: &spec,
             endpoint,
             new_endpoint: Some(&MemberAddress::local(&spec)),

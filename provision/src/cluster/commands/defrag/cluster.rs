@@ -10,8 +10,8 @@ use serde_json::json;
 
 use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip};
 use crate::client::{
-    self, AcquireResult, Alarm, ClusterLock, ClusterView, MemberAddress, MemberClient, MemberStatus, MemberView,
-    acquire_lock, inspect_cluster,
+    self, AcquireResult, Alarm, ClusterLock, ClusterView, MemberAddress, MemberClient, MemberError, MemberStatus,
+    MemberView, acquire_lock, inspect_cluster_without,
 };
 use crate::cluster::defrag_policy::{DefragDecision, DefragInputs, decide_defrag};
 use crate::cluster::rolling::turn::no_space_message;
@@ -75,6 +75,8 @@ pub(crate) struct ClusterDefrag<'a> {
     pub(crate) endpoint: &'a MemberAddress,
     pub(crate) arguments: &'a DefragArguments,
     history: BTreeMap<MemberId, LastDefrag>,
+    /// The members without which `--recover-space` works.
+    pub(super) absent: Vec<MemberId>,
     pub(crate) output: &'a Output,
 }
 
@@ -90,9 +92,14 @@ impl<'a> ClusterDefrag<'a> {
             spec,
             endpoint,
             arguments,
+            absent: Vec::new(),
             history: history(endpoint, view, arguments)?,
             output,
         })
+    }
+
+    pub(super) fn inspect(&self) -> Result<ClusterView, MemberError> {
+        inspect_cluster_without(&self.absent, self.spec, self.endpoint)
     }
 
     /// Logs a line that has no JSON facts.
@@ -213,7 +220,8 @@ impl<'a> ClusterDefrag<'a> {
             timeout: self.spec.defrag.timeout.as_duration(),
         };
         let mut cluster = LiveCluster::new(self.spec, self.endpoint, lock, self.output, &mut work);
-        let view = inspect_cluster(self.spec, self.endpoint)?;
+        cluster.absent = &self.absent;
+        let view = self.inspect()?;
         let own = view.local_id;
         let run = DefragRun {
             decide: &|view, member| self.decide(view, member),
@@ -300,7 +308,7 @@ impl<'a> ClusterDefrag<'a> {
 
     /// Clears the NOSPACE alarm if every member is below its quota again.
     fn disarm(&self) -> Result<(), CommandError> {
-        let view = inspect_cluster(self.spec, self.endpoint)?;
+        let view = self.inspect()?;
         let has_headroom =
             |status: &MemberStatus| is_below(status.size, HEADROOM_THRESHOLD_PERCENT, self.quota(status));
         let all_have_headroom = view

@@ -61,7 +61,7 @@ fn decide_and_run(
     if view.members.len() > 1 || arguments.recover_space {
         let job = ClusterDefrag::new(&spec, &url, &view, arguments, output)?;
         return if arguments.recover_space {
-            recover_space::run(&job, &view)
+            recover_space::run(job, view)
         } else {
             cluster::run(&job, &view)
         };

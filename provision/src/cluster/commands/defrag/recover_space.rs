@@ -18,7 +18,7 @@ use crate::clock;
 use crate::cluster::rolling::turn::show_steps_and_blockers;
 use crate::cluster::rolling::{DefragOutcome, GateStep, find_blockers};
 use crate::command::{CommandError, shell_command};
-use crate::config::Compaction;
+use crate::config::{Compaction, quorum};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
@@ -32,7 +32,32 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Revisions kept by the first compaction if the configuration does not give a number.
 const REVISIONS_KEPT: i64 = 1000;
 
-pub(crate) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, CommandError> {
+pub(crate) fn run(mut job: ClusterDefrag<'_>, view: ClusterView) -> Result<Exit, CommandError> {
+    // Holdfast reclaims space without a pause, so a majority is enough. The others get the compaction from the log.
+    let serving = view.serving();
+    let mut present = view.clone();
+    present
+        .members
+        .retain(|member| serving.contains(&member.listed.id) && !member.listed.is_learner);
+    if present.members.len() < quorum(view.voters()) || !job.recovers_in_place(&present) {
+        return recover(&job, &view);
+    }
+
+    for member in view
+        .members
+        .into_iter()
+        .filter(|member| present.member(member.listed.id).is_none())
+    {
+        job.log(
+            StepStatus::Warning,
+            &format!("{} does not serve; it frees its space when it returns", member.name()),
+        );
+        job.absent.push(member.listed.id);
+    }
+    recover(&job, &present)
+}
+
+fn recover(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, CommandError> {
     let state = SpaceState::observe(job)?;
     if state.refusals.is_empty() && !view.has_alarm(Alarm::Corrupt) {
         return Ok(report_skip(job.output, "no limit on space refuses writes"));

@@ -8,18 +8,17 @@ use proto::holdfastpb::ConditionsResponse;
 use super::cluster::{ClusterDefrag, HEADROOM_THRESHOLD_PERCENT, is_below};
 use crate::client::usage::StoreUsage;
 use crate::client::{
-    ClusterView, MemberAddress, MemberClient, MemberError, MemberStatus, WriteRefusal, inspect_cluster, is_holdfast,
-    write_refusals,
+    ClusterView, MemberAddress, MemberClient, MemberError, MemberStatus, WriteRefusal, is_holdfast, write_refusals,
 };
 use crate::command::CommandError;
 use crate::config::ByteSize;
 
-// These are percentages of the quota. The guard's rule is in the server's `space/rule.rs`.
+// These are percentages of the quota with its reserve. The guard's rule is in the server's `space/rule.rs`.
 
 /// Below this, the guard of release 0.2.0 forgets its refusals. Later releases report their own mark.
 const EARLIER_GUARD_MARK_PERCENT: u64 = 70;
-/// The last reserve begins at 96 %. With less room than this, it would refuse writes again at once.
-const BELOW_RESERVE_PERCENT: u64 = 94;
+/// The guard ends all growth at 96 %. With less space than this, it would refuse writes again at once.
+const BELOW_GROWTH_END_PERCENT: u64 = 94;
 /// A larger file would raise NOSPACE again at once.
 const FILE_PERCENT_MAX: u64 = 98;
 /// The loss of this much history gives a refused prefix room again.
@@ -55,7 +54,7 @@ pub(super) struct Forecast {
 
 impl SpaceState {
     pub(super) fn observe(job: &ClusterDefrag<'_>) -> Result<SpaceState, CommandError> {
-        let view = inspect_cluster(job.spec, job.endpoint)?;
+        let view = job.inspect()?;
         let mut members = Vec::new();
         let mut refusals = BTreeSet::new();
         for member in view.members.iter().filter(|member| !member.listed.is_learner) {
@@ -126,9 +125,9 @@ impl SpaceState {
             forecast.ending.insert(WriteRefusal::NoSpace);
         }
 
-        let last_reserve = WriteRefusal::Guard { prefix: String::new() };
-        if self.refusals.contains(&last_reserve) && self.all_below(BELOW_RESERVE_PERCENT, &remaining) {
-            forecast.ending.insert(last_reserve);
+        let all_growth = WriteRefusal::Guard { prefix: String::new() };
+        if self.refusals.contains(&all_growth) && self.all_below(BELOW_GROWTH_END_PERCENT, &remaining) {
+            forecast.ending.insert(all_growth);
         }
 
         forecast
@@ -151,8 +150,14 @@ impl SpaceState {
             .map(|member| member.conditions.guard_mark_percent)
             .min()
             .flatten();
-        let is_below_mark = self.all_below(mark.unwrap_or(EARLIER_GUARD_MARK_PERCENT), remaining);
-        let has_room = mark.is_some() && self.all_below(BELOW_RESERVE_PERCENT, remaining);
+        let is_below_mark = self.members.iter().all(|member| {
+            is_below(
+                remaining(&member.status),
+                mark.unwrap_or(EARLIER_GUARD_MARK_PERCENT),
+                member.quota,
+            )
+        });
+        let has_room = mark.is_some() && self.all_below(BELOW_GROWTH_END_PERCENT, remaining);
 
         let filling = self.members.iter().flat_map(|member| &member.conditions.filling);
         let refused = filling.filter(|filling| filling.is_refused && !filling.prefix.is_empty());
@@ -173,9 +178,15 @@ impl SpaceState {
         Ok(usage.past >= usage.live || !is_below(usage.past, USEFUL_HISTORY_PERCENT, self.smallest_quota()))
     }
 
-    /// Whether every member responds, and has a `size` below `percent` of its quota.
+    /// Whether every member responds, and has a `size` below `percent` of its quota with the reserve.
     fn all_below(&self, percent: u64, size: &dyn Fn(&MemberStatus) -> ByteSize) -> bool {
-        let fits = |member: &MemberSpace| is_below(size(&member.status), percent, member.quota);
+        let fits = |member: &MemberSpace| {
+            is_below(
+                size(&member.status),
+                percent,
+                member.quota.plus(ByteSize::from_bytes(member.conditions.reserve)),
+            )
+        };
         self.members.len() == self.view.members.len() && self.members.iter().all(fits)
     }
 
