@@ -8,9 +8,10 @@ use std::time::Duration;
 use proto::etcdserverpb::ResponseHeader;
 use serde::{Deserialize, Serialize};
 
-use super::BackupError;
-use super::snapshot::{BackupMeta, check_free_space, remove_tree, write_private};
+use super::locations::SCRATCH;
+use super::snapshot::{BackupMeta, remove_tree, write_private};
 use super::source::connect;
+use super::{BackupError, JobSpace, check_free_space};
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
 use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
@@ -105,6 +106,14 @@ impl ScratchDir {
         let scratch = ScratchDir(path);
         check_free_space(&scratch.0, size)?;
         Ok(scratch)
+    }
+
+    /// Creates the directory of a job, unless `size` would take the server's share of the disk.
+    pub(crate) fn for_job(space: JobSpace<'_>, size: ByteSize) -> Result<ScratchDir, BackupError> {
+        let path = space.dir.join(SCRATCH);
+        ScratchDir::clear(&path)?;
+        space.check_temporary(size)?;
+        ScratchDir::create(path, size)
     }
 
     /// Removes the files of an interrupted drill.

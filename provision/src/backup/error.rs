@@ -4,6 +4,7 @@ use crate::backup::encryption::EncryptionError;
 use crate::backup::store::StoreError;
 use crate::client::MemberError;
 use crate::command::{ErrorKind, Failure, Hint, shell_command};
+use crate::config::ByteSize;
 use crate::host::{HostError, ToolError};
 
 #[derive(Debug, thiserror::Error)]
@@ -12,11 +13,15 @@ pub(crate) enum BackupError {
     Member(#[from] MemberError),
     #[error(transparent)]
     Host(#[from] HostError),
-    #[error("not enough space for a backup in {dir}: {available} free, about {needed} needed")]
+    #[error(
+        "not enough space for a backup or its copies in {dir}: about {} are missing{}",
+        missing.rounded(),
+        if *is_beside_server { ", because the server's share of that disk stays free" } else { "" }
+    )]
     InsufficientSpace {
         dir: String,
-        available: String,
-        needed: String,
+        missing: ByteSize,
+        is_beside_server: bool,
     },
     #[error("the snapshot is incomplete or damaged: {0}; no backup was made, the old ones are kept")]
     InvalidSnapshot(String),
@@ -93,6 +98,11 @@ impl Failure for BackupError {
             BackupError::Tool(error) => error.hints(),
             BackupError::Remote(error) => error.hints(),
             BackupError::Encryption(error) | BackupError::Segment { cause: error, .. } => error.hints(),
+            BackupError::InsufficientSpace {
+                is_beside_server: true, ..
+            } => vec![Hint::text(
+                "free some space, move backup.dir to another disk, or lower storage.quota",
+            )],
             BackupError::InsufficientSpace { .. } => vec![Hint::text("free some space or choose another backup.dir")],
             BackupError::SuspectSource { .. } => vec![
                 Hint::run("see", shell_command!["provision", "status"]),

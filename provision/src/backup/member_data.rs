@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::BackupError;
+use super::check_free_space;
 use super::name::format_compact;
-use super::snapshot::{check_free_space, remove_tree};
+use super::snapshot::remove_tree;
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
 use crate::host::{

@@ -22,6 +22,7 @@ pub(crate) mod revision;
 pub(crate) mod scratch_member;
 mod snapshot;
 pub(crate) mod source;
+mod space;
 mod store;
 
 pub(crate) use confirmation::create_confirmed;
@@ -34,7 +35,7 @@ pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 #[cfg(test)]
 pub(crate) use snapshot::tests::meta as example_meta;
 pub(crate) use snapshot::{
-    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, check_free_space, cluster_of_newest, create, hash_file, list,
-    verify,
+    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, cluster_of_newest, create, hash_file, list, verify,
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};
+pub(crate) use space::{Displacement, JobSpace, check_free_space};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::backup::JobSpace;
 use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage, RestorePlan};
 use crate::backup::locations::SCRATCH;
@@ -70,6 +71,8 @@ pub(crate) struct Recovery<'a> {
     /// The cluster's name in this host's configuration.
     pub(crate) name: &'a str,
     data: &'a Path,
+    /// Limits the temporary files. `None` in a restore, which may use the server's share of the disk.
+    space: Option<JobSpace<'a>>,
     pub(crate) tool: ServerTool,
     pub(crate) output: &'a Output,
 }
@@ -106,8 +109,22 @@ impl<'a> Recovery<'a> {
             host: HostIdentity::query(spec, data, &test_paths.state_dir),
             name: spec.token.as_str(),
             data,
+            space: None,
             tool: test_paths.tool(),
             output,
+        })
+    }
+
+    /// Like [`Recovery::open`], for a job that leaves the server running.
+    pub(crate) fn beside_server(
+        spec: &'a Spec,
+        dir: &'a Path,
+        test_paths: &TestPaths,
+        output: &'a Output,
+    ) -> Result<Recovery<'a>, BackupError> {
+        Ok(Recovery {
+            space: Some(JobSpace { spec, dir }),
+            ..Recovery::open(spec, dir, spec.data_dir.as_path(), test_paths, output)?
         })
     }
 
@@ -348,6 +365,7 @@ impl<'a> Recovery<'a> {
         let copies = copies + 2 * u64::from(base.remote.is_some());
         let space = ByteSize::from_bytes(base.meta.size.saturating_mul(copies));
         let scratch = ScratchDir::create(path, space)?;
+        self.check_share(space)?;
         let path = if let Some((remote, backup)) = remote.as_ref().zip(base.remote.as_ref()) {
             let path = scratch.path().join("base.db");
             remote.verify(backup, &path, &self.tool, deadline)?;
@@ -377,9 +395,25 @@ impl<'a> Recovery<'a> {
 
         let (settings, directory) = (self.repository.settings, self.repository.directory);
         let bar = self.output.bar(PHASE);
-        let result = archive::download(|| archive::open(settings, directory, id), &needed, log, &bar);
+        let job_space = self.space;
+        let shares = job_space.map(|space| space.shares()).transpose()?;
+        let check_space = |bytes| match job_space.zip(shares) {
+            Some((space, shares)) => space.require(&shares, shares.missing_to_run(bytes)),
+            None => Ok(()),
+        };
+        let result = archive::download(
+            || archive::open(settings, directory, id),
+            check_space,
+            &needed,
+            log,
+            &bar,
+        );
         bar.clear();
         result
+    }
+
+    fn check_share(&self, size: ByteSize) -> Result<(), BackupError> {
+        self.space.map_or(Ok(()), |space| space.check_temporary(size))
     }
 
     pub(crate) fn fetch(&self, plan: &RestorePlan<'_>, deadline: Deadline) -> Result<FetchedBackup, BackupError> {
@@ -387,6 +421,8 @@ impl<'a> Recovery<'a> {
         let log = scratch.path().join("log");
         self.fetch_log(plan.id, &plan.segments, &plan.duplicates, &log)
             .map_err(|error| *error.cause)?;
+        // The size of the segments was unknown before.
+        self.check_share(ByteSize::from_bytes(plan.base.meta.size).times(2))?;
         let sources = LogSources {
             backup,
             backup_time: plan.base.meta.finished().0,

@@ -13,18 +13,19 @@ use super::retention::Expired;
 use super::store::StoreError;
 use super::{BackupError, BackupName, RemoteBackups, UnixTime, snapshot};
 use crate::command::Failure;
-use crate::config::{Spec, StoragePrefix};
+use crate::config::{Retention, Spec, StoragePrefix};
 use crate::output::{Output, StepStatus};
 use crate::paths;
+use crate::progress::ProgressLine;
 
 const PHASE: &str = "backup";
 
-pub(super) fn expired_in_dir(spec: &Spec, dir: &Path, output: &Output) -> Result<Expired, BackupError> {
-    let mut expired = snapshot::expired(dir, spec.backup.retention)?;
+pub(super) fn expired_in_dir(spec: &Spec, dir: &Path, retention: Retention) -> Result<Expired, BackupError> {
+    let mut expired = snapshot::expired(dir, retention)?;
 
     // An archive in a bucket has its base backups there.
     if spec.backup.archive.enabled && spec.backup.remote.is_none() {
-        for incarnation in BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?.incarnations()? {
+        for incarnation in BackupRepository::open(&spec.backup, dir, ProgressLine::new(PHASE, false))?.incarnations()? {
             expired = expired.except(&needed_by_archive(spec, &incarnation));
         }
     }
@@ -33,7 +34,7 @@ pub(super) fn expired_in_dir(spec: &Spec, dir: &Path, output: &Output) -> Result
 
 /// Returns the names of the removed backups.
 pub(super) fn prune_dir(spec: &Spec, dir: &Path, output: &Output) -> Result<Vec<String>, BackupError> {
-    let expired = expired_in_dir(spec, dir, output)?;
+    let expired = expired_in_dir(spec, dir, spec.backup.retention)?;
     snapshot::remove_expired(dir, &expired)?;
     for name in expired.names() {
         output.log(

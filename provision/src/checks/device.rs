@@ -7,6 +7,8 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::host::space::existing_ancestor;
+
 /// Real block device stacks are never this deep; the limit guards against cycles.
 const STACK_DEPTH_MAX: usize = 16;
 
@@ -105,12 +107,6 @@ impl LeafKind {
             LeafKind::Memory => "memory",
         }
     }
-}
-
-/// `path`, or the deepest existing directory above it.
-pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
-    let existing = path.ancestors().find(|dir| dir.exists());
-    existing.unwrap_or(Path::new("/")).to_owned()
 }
 
 /// The storage of `path`, or of the directory that it will be created in. `proc`, `sys` and `dev` are `/proc`, `/sys`

@@ -9,7 +9,7 @@ use super::baseline::{Baseline, baseline};
 use super::certificates::{Certificates, certificates};
 use super::clock_sync::{ClockSync, clock_sync};
 use super::data::{DataState, data_state};
-use super::device::{PathStorage, existing_ancestor, inspect_storage};
+use super::device::{PathStorage, inspect_storage};
 use super::firewall::{Firewall, firewall};
 use super::fsync::{FsyncRound, probe, probe_commits};
 use super::load::{MemberLoad, load};
@@ -23,9 +23,10 @@ use crate::checks::measure_error::MeasureError;
 use crate::client::peer_address;
 use crate::client::srv::{SrvError, SrvTarget, srv_targets};
 use crate::clock;
-use crate::config::{AbsolutePath, ByteSize, HttpUrl, Spec};
+use crate::config::{AbsolutePath, HttpUrl, Spec};
 use crate::host::addresses::own_addresses;
 use crate::host::os_update::{kernel_fallback, reboot_reason};
+use crate::host::space::DiskUsage;
 
 /// All measurements. An `Err` says why a value could not be measured.
 #[derive(Clone, Debug)]
@@ -40,7 +41,7 @@ pub(crate) struct Measurements {
     pub(crate) commits: Result<Vec<FsyncRound>, MeasureError>,
     /// The disk's baseline; `None` before the first report is stored.
     pub(crate) baseline: Option<Baseline>,
-    pub(crate) space: Result<DiskSpace, MeasureError>,
+    pub(crate) space: Result<DiskUsage, MeasureError>,
     pub(crate) machine: Machine,
     pub(crate) clock: ClockSync,
     pub(crate) ports: Option<Vec<Port>>,
@@ -77,16 +78,6 @@ pub(crate) struct OtherMembers {
     pub(crate) peers: Vec<HttpUrl>,
     /// The domain whose SRV records list the members.
     pub(crate) srv_domain: Option<String>,
-}
-
-/// Space on the file system of the data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DiskSpace {
-    pub(crate) total: ByteSize,
-    /// The space available to the service user, plus the size of the existing database.
-    pub(crate) available: ByteSize,
-    /// The size of the existing database.
-    pub(crate) database: ByteSize,
 }
 
 /// Measures this host for `spec`. The disk probes take up to ten seconds and leave no file. `progress` is called before
@@ -138,7 +129,7 @@ pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
         fsync_rounds: not_measured(),
         commits: not_measured(),
         baseline: None,
-        space: space(spec.data_dir.as_path()).map_err(MeasureError::from),
+        space: DiskUsage::measure(spec, spec.data_dir.as_path()).map_err(|error| std::io::Error::other(error).into()),
         machine: machine(Path::new("/proc"), Path::new("/sys")),
         clock: ClockSync::Unknown,
         load: None,
@@ -207,17 +198,4 @@ fn listen_ports(spec: &Spec) -> BTreeSet<u16> {
     let http = spec.client_http_listeners();
     let urls = [&spec.listen.client, &http, &spec.listen.peer, &spec.listen.metrics];
     urls.into_iter().flatten().map(HttpUrl::port).collect()
-}
-
-/// Space on the file system of `path`.
-pub(crate) fn space(path: &Path) -> std::io::Result<DiskSpace> {
-    let found = nix::sys::statvfs::statvfs(&existing_ancestor(path))?;
-    let unit = found.fragment_size();
-    let database = std::fs::metadata(path.join("member/snap/db")).map_or(0, |file| file.len());
-    Ok(DiskSpace {
-        total: ByteSize::from_bytes(found.blocks().saturating_mul(unit)),
-        available: ByteSize::from_bytes(found.blocks_available().saturating_mul(unit))
-            .plus(ByteSize::from_bytes(database)),
-        database: ByteSize::from_bytes(database),
-    })
 }

@@ -116,9 +116,9 @@ checks! {
     DiskFree {
         name: "disk.free",
         question: "Is there enough free space for a full database and its copies?",
-        why: "A full disk stops the member. Besides a database of up to the quota, the disk must hold a copy of it (during defragmentation or while a snapshot is sent to another member), the log and snapshots.",
-        measured: "The space that statvfs reports as available to the service user, plus the current size of the database.",
-        threshold: "ok: three times the quota plus 1 GiB. Warns below. Fails below twice the quota.",
+        why: "A full disk stops the member. Besides the quota and its reserve, the disk must hold the log, a snapshot that the member receives, and by default the backups.",
+        measured: "The space that statvfs reports as available to the service user, plus the files of the server and of the backups.",
+        threshold: "ok: the server's share, and one more copy of a full database. If the backups are on this disk, also what a drill needs. Warns below. Fails below twice the quota.",
         fix: "Free some space, enlarge the disk, or lower storage.quota.",
         source: "calculated from the files that a member keeps",
     }
@@ -145,7 +145,7 @@ checks! {
         question: "Does the database fit in memory?",
         why: "The database is read through the page cache. What does not fit is read from disk, at the disk's speed.",
         measured: "MemTotal of /proc/meminfo.",
-        threshold: "ok: at least 1.75 GiB, which a machine with 2 GiB reports, and at least the quota plus 1 GiB, or plus an eighth if that is more. Warns below. Fails below half the quota.",
+        threshold: "ok: at least 1.75 GiB, which a machine with 2 GiB reports, and at least the quota plus 1 GiB, or plus an eighth if that is more. The quota's reserve may take half of that addition. Warns below. Fails below half the quota.",
         fix: "Add memory, or lower storage.quota.",
         source: ETCD_HARDWARE,
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::load::Validator;
 use super::raw::RawStorage;
 use super::time_span::at_least_a_second;
-use super::{ByteSize, TimeSpan};
+use super::{ByteSize, Spec, TimeSpan};
 
 /// What kube-apiserver keeps at least.
 const MIN_HISTORY_SECONDS: u64 = 300;
@@ -15,6 +15,18 @@ pub(crate) struct SpaceLimits {
     pub(crate) quota_guard: bool,
     pub(crate) min_history: TimeSpan,
     pub(crate) budgets: BTreeMap<String, ByteSize>,
+}
+
+impl Spec {
+    /// The size at which the server raises NOSPACE. The quota guard adds a reserve of a quarter to the quota.
+    pub(crate) fn database_limit(&self) -> ByteSize {
+        let reserve = if self.space.quota_guard {
+            self.quota.bytes() / 4
+        } else {
+            0
+        };
+        self.quota.plus(ByteSize::from_bytes(reserve))
+    }
 }
 
 impl SpaceLimits {

@@ -42,6 +42,8 @@ pub(crate) enum State {
     Network,
     /// It can make the archive seem old, and a bucket reject requests.
     ClockSkew,
+    /// The database is above its quota, and only the reserve of the quota guard keeps it writable.
+    ReserveInUse,
     /// Any other failure, such as that of a timer or of the log archive.
     Degraded,
     ChangesPending,
@@ -55,6 +57,8 @@ pub(crate) enum State {
     BackupFailed,
     DrillFailed,
     NoRecentBackup,
+    /// Backups that the retention would keep were removed for lack of space.
+    RetentionNotMet,
     /// Another scheduled job has failed.
     JobFailed,
     FileChanged,
@@ -74,7 +78,7 @@ impl State {
 
     /// Whether clients or the redundancy are affected, as opposed to the maintenance.
     pub(crate) fn affects_service(self) -> bool {
-        self.exit() == Exit::Unhealthy && self != State::Degraded
+        self.exit() == Exit::Unhealthy && !matches!(self, State::ReserveInUse | State::Degraded)
     }
 
     pub(crate) fn name(self) -> String {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use provision_base::image_release::ImageRelease;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::backup::Displacement;
 use crate::backup::ahead::Ahead;
 use crate::client::net::NoResponse;
 use crate::client::{MemberHealth, MemberStatus, PeerMember, WriteRefusal};
@@ -144,6 +145,7 @@ pub(crate) struct Conditions {
     pub(crate) refusals: Vec<WriteRefusal>,
     pub(crate) damage: Option<String>,
     pub(crate) scrubbed: Option<u64>,
+    pub(crate) reserve: u64,
     pub(crate) filling: Vec<FillingPrefix>,
     pub(crate) budgets: Vec<Budget>,
     /// The certificates of its clients, with a description of each. The first expires first.
@@ -214,9 +216,20 @@ pub(crate) struct Obstacles {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Disk {
     pub(crate) dir: String,
+    #[serde(default)]
+    pub(crate) mount_point: String,
     pub(crate) size: ByteSize,
     pub(crate) available: ByteSize,
     pub(crate) has_free_inodes: bool,
+    /// The bytes that the server needs in addition to its present files.
+    #[serde(default)]
+    pub(crate) server_growth: u64,
+    /// The bytes of the server's share that `backup prune` would free.
+    #[serde(default)]
+    pub(crate) prunable: u64,
+    /// What takes the space, the largest part first.
+    #[serde(default)]
+    pub(crate) parts: Vec<(String, ByteSize)>,
 }
 
 /// A certificate file of the host.
@@ -260,6 +273,7 @@ pub(crate) struct Backups {
     pub(crate) has_last_run_failed: bool,
     /// When and why the last drill has failed.
     pub(crate) failed_drill: Option<(u64, String)>,
+    pub(crate) displacement: Option<Displacement>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -18,6 +18,7 @@ use super::{
 use crate::clock;
 use crate::command::{CommandError, Hint};
 use crate::config::{ByteSize, DataDisk, Spec};
+use crate::host::space::FileSystem;
 use crate::paths::SERVER_UNIT;
 
 const GUARD: &str = "/etc/systemd/system/holdfast.service.d/40-data-move.conf";
@@ -124,8 +125,7 @@ fn copy_member(from: &Path, to: &Path, disk: &DataDisk, guard: &str) -> Result<(
 
 fn check_space(from: &Path, to: &Path, disk: &DataDisk) -> Result<(), CommandError> {
     let needed = ByteSize::from_bytes(tree_bytes(from)?);
-    let space = nix::sys::statvfs::statvfs(to).map_err(|error| file_error("examine", to.display())(error.into()))?;
-    let free = ByteSize::from_bytes(space.blocks_available().saturating_mul(space.fragment_size()));
+    let free = FileSystem::of(to)?.available;
     if free.bytes() > needed.bytes() {
         return Ok(());
     }

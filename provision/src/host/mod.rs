@@ -29,6 +29,7 @@ mod secret;
 pub(crate) mod server_tool;
 pub(crate) mod set_aside;
 mod signals;
+pub(crate) mod space;
 pub(crate) mod state;
 pub(crate) mod state_file;
 pub(crate) mod systemd;

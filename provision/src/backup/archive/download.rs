@@ -29,14 +29,15 @@ impl<E: Into<BackupError>> From<E> for DownloadError {
 }
 
 /// Writes `segments` into the directory `to`, under names that sort in the same order. Each thread calls `open`,
-/// because a store serves one request at a time.
+/// because a store serves one request at a time. `check_space` gets the total size before each write.
 pub(crate) fn download<'s>(
     open: impl Fn() -> Result<ArchiveStore<'s>, BackupError> + Sync,
+    check_space: impl Fn(u64) -> Result<(), BackupError> + Sync,
     segments: &[Segment],
     to: &Path,
     bar: &ProgressLine,
 ) -> Result<(), DownloadError> {
-    let next = AtomicUsize::new(0);
+    let (next, written) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let work = |done: &mpsc::Sender<()>| -> Result<(), DownloadError> {
         let storage = open()?;
         loop {
@@ -49,6 +50,7 @@ pub(crate) fn download<'s>(
                 segment: Some(Box::new(*segment)),
                 cause: Box::new(cause),
             })?;
+            check_space((written.fetch_add(content.len(), Ordering::Relaxed) + content.len()) as u64)?;
             std::fs::write(&path, content).map_err(file_error("write", path.display()))?;
             done.send(()).expect("the receiver waits for all threads");
         }

@@ -12,7 +12,8 @@ use crate::backup::locations::{BackupDirArguments, SCRATCH};
 use crate::backup::pruning::{prune_bucket, prune_dir};
 use crate::backup::store::StoreError;
 use crate::backup::{
-    self, BackupError, BackupMeta, BackupOptions, CreatedBackup, RemoteBackups, ScratchDir, SnapshotSource, catalog,
+    self, BackupError, BackupMeta, BackupOptions, CreatedBackup, JobSpace, RemoteBackups, ScratchDir, SnapshotSource,
+    catalog,
 };
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
@@ -208,13 +209,10 @@ fn save(
             error.with_advice()
         ));
     }
+    let space = JobSpace { spec, dir };
+    let displaced = space.prepare_backup(client.status().map_err(BackupError::from)?.size, output)?;
+
     let created = match backup::create_confirmed(spec, &mut client, &backup_job) {
-        // The previous run may have stopped after its backup, before it removed older backups. So prune now, and retry
-        // if any backup was removed.
-        Err(error @ BackupError::InsufficientSpace { .. }) => match prune_dir(spec, backup_job.dir, output)?.len() {
-            0 => return Err(error.into()),
-            _ => backup::create_confirmed(spec, &mut client, &backup_job)?,
-        },
         Err(BackupError::SuspectSource { name, why: damage })
             if arguments.endpoint.is_none() && address.to_string() != endpoint.to_string() =>
         {
@@ -244,6 +242,16 @@ fn save(
         let text = "no majority has confirmed this backup, so older confirmed ones are kept. See: provision members";
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
+    // The backup itself is good, and must still leave the host.
+    if let Err(error) = space.finish_backup(ByteSize::from_bytes(meta.size), displaced, output) {
+        output.log(
+            StepStatus::Warning,
+            PHASE,
+            &format!("older backups could not be removed: {error}"),
+            json!({}),
+        );
+    }
+
     let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));
     if let Some(Err(error)) = &uploaded {
         // A full bucket refuses every upload until something is removed. The upload's error is the one to report.

@@ -5,10 +5,10 @@ use serde_json::json;
 
 use crate::backup::UnixTime;
 use crate::backup::catalog::Unrestorable;
-use crate::backup::locations::{BackupDirArguments, SCRATCH};
+use crate::backup::locations::BackupDirArguments;
 use crate::backup::numbers::to_seconds;
 use crate::backup::point_in_time::{Recovery, RestoreTarget};
-use crate::backup::{self, BackupError, BackupMeta, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::backup::{self, BackupError, BackupMeta, JobSpace, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
@@ -17,13 +17,12 @@ use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
+use crate::host::space::with_drill_log;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 
 /// The phase label of this command's log lines.
 const PHASE: &str = "drill";
-/// Extra disk space for the test member's log, including its preallocated part.
-const SPARE_SPACE: ByteSize = ByteSize::from_mib(256);
 /// The log archive must have caught up with a backup within this many seconds plus the archive interval.
 const ARCHIVE_DELAY_MAX: u64 = 300;
 
@@ -138,7 +137,7 @@ fn test_newest_backup(
                 return Err(BackupError::NoBackup(remote.display_url()));
             };
             drill.backup.clone_from(&backup.name);
-            let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed_for(backup))?;
+            let scratch = ScratchDir::for_job(JobSpace { spec, dir }, space_needed_for(backup))?;
             let snapshot = scratch.path().join("snapshot.db");
             let meta = remote.fetch(backup, &snapshot, deadline)?;
             (scratch, snapshot, meta)
@@ -149,8 +148,8 @@ fn test_newest_backup(
                 return Err(BackupError::NoBackup(dir.display().to_string()));
             };
             drill.backup.clone_from(&meta.name);
-            let space_needed = ByteSize::from_bytes(meta.size).plus(SPARE_SPACE);
-            let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
+            let space_needed = with_drill_log(ByteSize::from_bytes(meta.size));
+            let scratch = ScratchDir::for_job(JobSpace { spec, dir }, space_needed)?;
             let snapshot = dir.join(&meta.name).join("snapshot.db");
             (scratch, snapshot, meta.clone())
         }
@@ -196,13 +195,7 @@ fn test_point_in_time_restore(
     deadline: Deadline,
     output: &Output,
 ) -> Result<Result<Option<u64>, ReplayFailure>, BackupError> {
-    let recovery = Recovery::open(
-        spec,
-        arguments.backup_dir.dir(spec),
-        spec.data_dir.as_path(),
-        &arguments.test_paths,
-        output,
-    )?;
+    let recovery = Recovery::beside_server(spec, arguments.backup_dir.dir(spec), &arguments.test_paths, output)?;
     let id = meta.storage_prefix();
     let incarnation = recovery.repository.incarnation(id)?;
     if let Err(why) = incarnation.plan_to_end()
@@ -280,5 +273,5 @@ fn can_decrypt_backups(remote: &Remote, output: &Output) -> bool {
 
 /// Space for the download, the decrypted snapshot, and the restored data.
 fn space_needed_for(backup: &RemoteBackupInfo) -> ByteSize {
-    ByteSize::from_bytes(backup.size.saturating_mul(3)).plus(SPARE_SPACE)
+    with_drill_log(ByteSize::from_bytes(backup.size).times(3))
 }

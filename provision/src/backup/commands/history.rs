@@ -47,13 +47,7 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
         .transpose()?;
     // Take the maintenance lock, because the drill uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
-    let recovery = Recovery::open(
-        spec,
-        arguments.backup_dir.dir(spec),
-        spec.data_dir.as_path(),
-        &arguments.test_paths,
-        output,
-    )?;
+    let recovery = Recovery::beside_server(spec, arguments.backup_dir.dir(spec), &arguments.test_paths, output)?;
     let (start, end) = (UnixTime(since), until.map_or(UnixTime::MAX, UnixTime));
     let lineage = recovery.lineage(BackupSelection::default(), |own| {
         restore_plan(own, start, end).is_some()

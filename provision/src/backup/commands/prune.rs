@@ -1,4 +1,5 @@
-//! `provision backup prune`: removes the backups that the retention does not keep.
+//! `provision backup prune`: removes the backups that the retention does not keep, or that take the server's
+//! share of the disk.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,9 +10,10 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::backup::catalog::HostIdentity;
-use crate::backup::locations::BackupDirArguments;
+use crate::backup::locations::{BackupDirArguments, SCRATCH};
 use crate::backup::pruning::{expired_in_bucket, expired_in_dir, prune_bucket, prune_dir};
-use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackups};
+use crate::backup::snapshot::remove_leftovers;
+use crate::backup::{self, BackupError, BackupInfo, BackupMeta, JobSpace, RemoteBackups, ScratchDir};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
@@ -42,15 +44,20 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         return Ok(deferred(PHASE, output));
     }
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
+    let dir = arguments.backup_dir.dir(spec);
+    let space = JobSpace { spec, dir };
+    let shares = space.shares()?;
+    let lacks_space = shares.missing_to_run(0) > 0 || shares.missing_to_keep(0) > 0;
+
     // A bucket that responds may refuse backups because it is full.
     let responds = |remote| RemoteBackups::open(remote, output.bar(PHASE)).is_ok_and(|it| it.clusters().is_ok());
     if let Err(refusal) = refuse_if_last_backup_failed(&arguments.test_paths)
+        && !lacks_space
         && !remote.is_some_and(responds)
     {
         return Err(refusal);
     }
 
-    let dir = arguments.backup_dir.dir(spec);
     let (status, word) = if arguments.plan {
         (StepStatus::Pending, "would remove")
     } else {
@@ -64,11 +71,20 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
 
     let count = backup::list(dir)?.len();
     let removed = if arguments.plan {
-        let expired = expired_in_dir(spec, dir, output)?.names();
+        let mut expired = expired_in_dir(spec, dir, spec.backup.retention)?.names();
+        expired.extend(space.in_servers_share()?.names());
+        expired.sort();
+        expired.dedup();
         show(&expired, "");
         expired
     } else {
-        prune_dir(spec, dir, output)?
+        if lacks_space {
+            remove_leftovers(dir)?;
+            ScratchDir::clear(&dir.join(SCRATCH))?;
+        }
+        let mut removed = prune_dir(spec, dir, output)?;
+        removed.extend(space.displace(&space.in_servers_share()?, output)?);
+        removed
     };
     let removed_remotely = match remote.and(own_incarnation(spec, dir, &arguments.test_paths.state_dir)?) {
         Some(id) if arguments.plan => expired_in_bucket(spec, dir, id, output)?.names(),
@@ -92,7 +108,7 @@ pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<S
         return Ok(BTreeSet::new());
     }
 
-    let local = expired_in_dir(spec, dir, output)?.names();
+    let local = expired_in_dir(spec, dir, spec.backup.retention)?.names();
     let mut expired: BTreeSet<String> = local.iter().map(|name| dir.join(name).display().to_string()).collect();
 
     if let Some(id) = own_incarnation(spec, dir, paths::MAINTENANCE_DIR.as_ref())? {

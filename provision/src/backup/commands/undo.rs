@@ -54,13 +54,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     let second = parse_time("--to", &arguments.to)?;
     // Take the maintenance lock, because the restore drill (`provision backup drill`) uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
-    let recovery = Recovery::open(
-        spec,
-        arguments.backup_dir.dir(spec),
-        spec.data_dir.as_path(),
-        &arguments.test_paths,
-        output,
-    )?;
+    let recovery = Recovery::beside_server(spec, arguments.backup_dir.dir(spec), &arguments.test_paths, output)?;
     // Unlike a restore, an undo never falls back to the archive of another cluster.
     let own = recovery
         .host

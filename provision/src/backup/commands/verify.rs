@@ -4,9 +4,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::common::PHASE;
-use crate::backup::locations::{BackupDirArguments, SCRATCH, remote_of};
+use crate::backup::locations::{BackupDirArguments, remote_of};
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::backup::{self, BackupError, BackupInfo, BackupMeta, JobSpace, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{ByteSize, Spec};
@@ -54,7 +54,7 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
         let verify_one = |backup: &RemoteBackupInfo| {
             // The encrypted and the decrypted copy exist at the same time, so twice the backup's size is needed.
             let space_needed = ByteSize::from_bytes(backup.size.saturating_mul(2));
-            let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
+            let scratch = ScratchDir::for_job(JobSpace { spec, dir }, space_needed)?;
             remote.verify(backup, &scratch.path().join("snapshot.db"), &tool, deadline)
         };
         chosen

@@ -14,7 +14,7 @@ use super::super::name::BackupName;
 use super::meta::{BackupInfo, BackupMeta, META_SCHEMA};
 use super::prune::remove_leftovers;
 use super::verify::summarize_snapshot;
-use super::{CONFIG, META, PART, SNAPSHOT, SUMS, check_free_space, list, new_file, sums_text, write_private};
+use super::{CONFIG, META, PART, SNAPSHOT, SUMS, list, new_file, sums_text, write_private};
 use crate::backup::LogIndex;
 use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberClient};
@@ -58,7 +58,7 @@ pub(crate) struct CreatedBackup {
 /// Saves a snapshot of the member.
 ///
 /// # Errors
-/// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the
+/// When the member does not send the snapshot, or the snapshot is damaged. Then the
 /// directory contains only the old backups.
 pub(crate) fn create(
     client: &mut MemberClient,
@@ -79,7 +79,6 @@ pub(crate) fn create(
     predecessors.extend(options.incarnations);
     predecessors.remove(&before.storage_prefix());
     remove_leftovers(dir)?;
-    check_free_space(dir, status.size)?;
     let mut name = BackupName {
         unix_seconds: clock::unix_seconds(),
         revision: u64::try_from(status.revision).unwrap_or(0),

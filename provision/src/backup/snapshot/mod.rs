@@ -26,17 +26,14 @@ use std::path::Path;
 use super::BackupError;
 use super::name::BackupName;
 use crate::clock;
-use crate::config::{ByteSize, StoragePrefix};
+use crate::config::StoragePrefix;
 use crate::host::state::Sha256Hex;
 use crate::host::{Ownership, file_error, replace_file};
 pub(crate) use create::{BackupOptions, CreatedBackup, create};
 pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
-pub(crate) use prune::{expired, remove_expired};
+pub(crate) use prune::{expired, remove_expired, remove_leftovers};
 pub(super) use verify::verify_snapshot;
 pub(crate) use verify::{hash_file, verify};
-
-/// Space that must be free in addition to the database's size.
-const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(16);
 
 pub(super) const SNAPSHOT: &str = "snapshot.db";
 pub(super) const META: &str = "meta.json";
@@ -91,21 +88,6 @@ fn file_names(dir: &Path) -> Result<Vec<String>, BackupError> {
     Ok(entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .collect())
-}
-
-/// Checks that `size` plus a margin fits into the directory.
-pub(crate) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), BackupError> {
-    let found = nix::sys::statvfs::statvfs(dir).map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
-    let available = ByteSize::from_bytes(found.blocks_available().saturating_mul(found.fragment_size()));
-    let needed = size.plus(FREE_SPACE_MARGIN);
-    if available < needed {
-        return Err(BackupError::InsufficientSpace {
-            dir: dir.display().to_string(),
-            available: available.rounded(),
-            needed: needed.rounded(),
-        });
-    }
-    Ok(())
 }
 
 /// Removes a directory with its content; does nothing if it does not exist.

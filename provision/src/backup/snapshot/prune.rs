@@ -8,10 +8,10 @@ use super::super::BackupError;
 use super::super::name::BackupName;
 use super::super::retention::{self, Expired, Quality};
 use super::meta::BackupInfo;
-use super::{PART, file_names, list};
+use super::{PART, SUMS, file_names, list};
 use crate::backup::UnixTime;
 use crate::config::Retention;
-use crate::host::{file_error, sync_parent};
+use crate::host::{file_error, remove_if_present, sync_parent};
 
 /// How long the last backup of each cluster stays, because this host's present cluster may have been created by mistake.
 const LAST_BACKUP_MIN_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -41,6 +41,8 @@ pub(crate) fn remove_expired(dir: &Path, expired: &Expired) -> Result<(), Backup
 /// Removes a backup. Renames it first, so that a partly removed backup is not taken for a complete one.
 fn remove(dir: &Path, name: &str) -> Result<(), BackupError> {
     let (path, part) = (dir.join(name), dir.join(format!("{name}{PART}")));
+    // On a full disk, the rename may need the block of this file. A backup without it does not count as verified.
+    remove_if_present(&path.join(SUMS))?;
     std::fs::rename(&path, &part).map_err(file_error("remove", path.display()))?;
     sync_parent(&path)?;
     std::fs::remove_dir_all(&part).map_err(file_error("remove", part.display()))?;
@@ -48,7 +50,7 @@ fn remove(dir: &Path, name: &str) -> Result<(), BackupError> {
 }
 
 /// Removes the leftovers of interrupted runs. The caller holds the lock, so no other run is using them.
-pub(super) fn remove_leftovers(dir: &Path) -> Result<(), BackupError> {
+pub(crate) fn remove_leftovers(dir: &Path) -> Result<(), BackupError> {
     for name in file_names(dir)? {
         let ours = name.strip_suffix(PART).and_then(BackupName::parse);
         if ours.is_some() {

@@ -8,19 +8,15 @@ use super::{micros, millis, unknown};
 use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::fsync::{self, FsyncRound};
-use crate::checks::measure::{DiskSpace, Measurements};
+use crate::checks::measure::Measurements;
 use crate::checks::measure_error::MeasureError;
-use crate::config::{ByteSize, CheckId, Spec};
+use crate::config::{CheckId, Spec};
 
 /// Synced writes per second: what a busy member needs, and the minimum for any member.
 const FSYNC_IOPS_OK: f64 = 500.0;
 const FSYNC_IOPS_MIN: f64 = 50.0;
 /// No disk syncs faster than this; a shorter time means that a cache acknowledges the writes.
 const FSYNC_IMPLAUSIBLE: Duration = Duration::from_micros(10);
-/// Disk space for log segments and snapshots.
-pub(super) const DISK_SPARE: ByteSize = ByteSize::from_gib(1);
-/// How many times a full database should fit on the disk.
-pub(super) const DATABASE_COPIES: u64 = 3;
 /// Schedulers that do not delay requests to divide the disk between processes.
 pub(in crate::checks) const LOW_LATENCY_SCHEDULERS: [&str; 3] = ["none", "mq-deadline", "kyber"];
 
@@ -259,22 +255,21 @@ pub(super) fn usable(
 
 pub(super) fn free(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::DiskFree;
-    let good = spec.quota.times(DATABASE_COPIES).plus(DISK_SPARE);
-    let least = spec.quota.times(2);
+    let usage = match &measured.space {
+        Ok(usage) => usage,
+        Err(error) => return unknown(id, "at least 2 times the quota", error),
+    };
+    let (available, good, least) = (usage.capacity(), usage.recommended_capacity(spec), spec.quota.times(2));
     let threshold = format!(
-        "{} (3 times the quota plus 1 GiB), fails below 2 times the quota",
+        "{} (a full store and its copies), fails below 2 times the quota",
         good.rounded()
     );
-    let DiskSpace { available, .. } = match &measured.space {
-        Ok(space) => *space,
-        Err(error) => return unknown(id, &threshold, error),
-    };
     let (verdict, advice) = if available >= good {
         (Verdict::Ok, "")
     } else if available >= least {
         (
             Verdict::Warn,
-            "free some space: a copy of the database, the log and snapshots need it",
+            "free some space, or lower storage.quota: a full store would leave too little for its copies",
         )
     } else {
         (Verdict::Fail, "free some space, or lower storage.quota")

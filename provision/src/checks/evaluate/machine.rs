@@ -27,12 +27,16 @@ pub(super) fn memory(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::MemoryTotal;
     // The key index and the buffers grow with the database.
     let spare = MEMORY_SPARE.max(ByteSize::from_bytes(spec.quota.bytes() / 8));
-    let good = MEMORY_MIN.max(spec.quota.plus(spare));
+    // The reserve is for emergencies, so it may take half of that spare memory.
+    let with_reserve = spec.database_limit().plus(ByteSize::from_bytes(spare.bytes() / 2));
+    let good = MEMORY_MIN.max(spec.quota.plus(spare)).max(with_reserve);
     let threshold = format!(
         "{} ({}), fails below half the quota",
         good.rounded(),
         if good == MEMORY_MIN {
             "a machine with 2 GiB"
+        } else if good > spec.quota.plus(spare) {
+            "the quota, its reserve and the index"
         } else if spare == MEMORY_SPARE {
             "the quota plus 1 GiB"
         } else {
@@ -191,7 +195,7 @@ pub(super) fn quota(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::Quota;
     let threshold = "at most 16 GiB, and half the disk";
     let quota = spec.quota;
-    let disk = measured.space.as_ref().ok().map(|space| space.total);
+    let disk = measured.space.as_ref().ok().map(|space| space.file_system.size);
     let (verdict, advice) = if disk.is_some_and(|disk| quota.bytes() > disk.bytes() / 2) {
         (
             Verdict::Fail,

@@ -1,9 +1,8 @@
 //! The checks `mem.total`, `disk.free` and `quota` in reverse: a quota that fits a machine.
 
-use super::disk::{DATABASE_COPIES, DISK_SPARE};
 use super::machine::MEMORY_SPARE;
 use crate::checks::measure::Measurements;
-use crate::config::ByteSize;
+use crate::config::{ByteSize, Spec};
 
 /// Quotas are multiples of this size.
 const STEP: u64 = ByteSize::from_mib(128).bytes();
@@ -12,22 +11,33 @@ const SMALLEST: u64 = 2 * STEP;
 /// The reported memory varies with the firmware and the kernel's version.
 const MEMORY_MARGIN: ByteSize = ByteSize::from_mib(64);
 
-/// The largest quota up to `limit` with which the machine passes the checks. An existing database overrides both: it
+/// The largest quota up to that of `spec` with which the machine passes the checks. An existing database overrides both: it
 /// can always grow by a quarter.
-pub(crate) fn fitting_quota(measured: &Measurements, limit: ByteSize) -> ByteSize {
+pub(crate) fn fitting_quota(measured: &Measurements, spec: &Spec) -> ByteSize {
     let space = measured.space.as_ref().ok();
     let reserved = MEMORY_SPARE.plus(MEMORY_MARGIN).bytes();
     let by_memory = measured
         .machine
         .memory
         .map(|memory| memory.bytes().saturating_sub(reserved));
-    // Leave a quarter for the log, the journal and backups, so that the check still passes once they have grown.
-    let usable = space.map(|space| space.available.bytes() / 4 * 3);
-    let by_disk = usable.map(|usable| usable.saturating_sub(DISK_SPARE.bytes()) / DATABASE_COPIES);
-    let fitting = by_memory.into_iter().chain(by_disk).fold(limit.bytes(), u64::min);
-    let database = space.map_or(0, |space| space.database.bytes());
+    let largest = by_memory.unwrap_or(u64::MAX).min(spec.quota.bytes());
+
+    // Leave a quarter for the journal and for updates, so that the check still passes once they have grown.
+    let fits_disk = |bytes: &u64| {
+        let spec = Spec {
+            quota: ByteSize::from_bytes(*bytes),
+            ..spec.clone()
+        };
+        space.is_none_or(|space| space.recommended_capacity(&spec).bytes() <= space.capacity().bytes() / 4 * 3)
+    };
+    let fitting = (1..=largest / STEP)
+        .map(|steps| steps * STEP)
+        .rfind(fits_disk)
+        .unwrap_or(0);
+
+    let database = space.and_then(|space| space.database).map_or(0, ByteSize::bytes);
     let needed = (database + database / 4).next_multiple_of(STEP);
-    ByteSize::from_bytes((fitting / STEP * STEP).max(SMALLEST).max(needed))
+    ByteSize::from_bytes(fitting.max(SMALLEST).max(needed))
 }
 
 #[cfg(test)]
@@ -36,8 +46,8 @@ mod tests {
     use super::super::tests::healthy_host;
     use super::*;
     use crate::checks::finding::Verdict;
-    use crate::checks::measure::DiskSpace;
-    use crate::config::CheckId;
+    use crate::config::{CheckId, Profile};
+    use crate::host::space::DiskUsage;
 
     /// `sizes` are the memory, the disk and the existing database in MiB. `not_ok` are the expected findings.
     #[track_caller]
@@ -45,12 +55,8 @@ mod tests {
         let [memory, disk, database] = sizes.map(ByteSize::from_mib);
         let mut measured = healthy_host();
         measured.machine.memory = Some(memory);
-        measured.space = Ok(DiskSpace {
-            total: disk,
-            available: disk,
-            database,
-        });
-        let found = fitting_quota(&measured, ByteSize::from_gib(2));
+        measured.space = Ok(DiskUsage::example(disk, database));
+        let found = fitting_quota(&measured, &Spec::defaults(Profile::Prod));
         assert_eq!(found.to_string(), quota);
         let config = format!("[storage]\nquota = \"{quota}\"\n");
         let spec = crate::config::parse(&config, None).expect("configuration");
@@ -67,7 +73,7 @@ mod tests {
     fn fitting_quota_passes_the_checks() {
         check([64_000, 500_000, 0], "2GiB", &[]);
         check([1_970, 7_000, 0], "768MiB", &[]);
-        check([64_000, 7_000, 0], "1408MiB", &[]);
+        check([64_000, 7_000, 0], "1280MiB", &[]);
         check([64_000, 2_000, 0], "256MiB", &[]);
         check([960, 7_000, 0], "256MiB", &[(CheckId::MemoryTotal, Verdict::Warn)]);
     }

@@ -9,10 +9,10 @@ use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Sched
 use crate::checks::firewall::{Firewall, FirewallManager};
 use crate::checks::fsync::FsyncRound;
 use crate::checks::machine::{Machine, Virtualization};
-use crate::checks::measure::DiskSpace;
 use crate::checks::ports::{Port, PortUse};
 use crate::checks::updates::SecurityUpdates;
 use crate::config::ByteSize;
+use crate::host::space::DiskUsage;
 
 const DEV: &str = "profile = \"dev\"\n";
 
@@ -29,11 +29,7 @@ pub(in crate::checks) fn healthy_host() -> Measurements {
         fsync_rounds: Ok(vec![round(2); 3]),
         commits: Ok(vec![round(2); 3]),
         baseline: None,
-        space: Ok(DiskSpace {
-            total: ByteSize::from_gib(100),
-            database: ByteSize::from_bytes(0),
-            available: ByteSize::from_gib(50),
-        }),
+        space: Ok(DiskUsage::example(ByteSize::from_gib(50), ByteSize::from_bytes(0))),
         machine: Machine {
             memory: Some(ByteSize::from_gib(8)),
             swaps: Some(Vec::new()),
@@ -324,15 +320,11 @@ fn fsync_rate_has_warn_and_fail_thresholds() {
 fn space_and_memory_thresholds_scale_with_quota() {
     let available = |gib| {
         move |measured: &mut Measurements| {
-            measured.space = Ok(DiskSpace {
-                total: ByteSize::from_gib(100),
-                database: ByteSize::from_bytes(0),
-                available: ByteSize::from_gib(gib),
-            });
+            measured.space = Ok(DiskUsage::example(ByteSize::from_gib(gib), ByteSize::from_bytes(0)));
         }
     };
-    check(CheckId::DiskFree, Verdict::Ok, available(7));
-    check(CheckId::DiskFree, Verdict::Warn, available(6));
+    check(CheckId::DiskFree, Verdict::Ok, available(8));
+    check(CheckId::DiskFree, Verdict::Warn, available(7));
     check(CheckId::DiskFree, Verdict::Warn, available(4));
     check(CheckId::DiskFree, Verdict::Fail, available(3));
     let memory = |mib| {
@@ -358,8 +350,8 @@ fn quota_warns_above_16_gib_and_fails_if_too_large_for_the_disk() {
     check_with(&quota("16GiB"), id, Verdict::Ok, with(64));
     check_with(&quota("17GiB"), id, Verdict::Warn, with(64));
     check_with(&quota("51GiB"), id, Verdict::Fail, with(64));
-    check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Warn, with(17));
-    check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Ok, with(18));
+    check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Warn, with(20));
+    check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Ok, with(21));
 }
 
 #[test]

@@ -1,14 +1,14 @@
 //! The parts of the report that come from this host's files, its kernel and systemd.
 
+use std::cmp::Reverse;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use nix::sys::statvfs::statvfs;
 use nix::unistd::User;
 use provision_base::image_release::ImageRelease;
 
 use super::Observer;
-use crate::backup::MemberDirs;
+use crate::backup::{Displacement, JobSpace, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
 use crate::config::{ByteSize, Spec, TlsMode, shared_ca_note};
@@ -20,6 +20,7 @@ use crate::host::addresses::missing_address;
 use crate::host::os_update::kernel_fallback;
 use crate::host::render::PKI_UNIT;
 use crate::host::render::desired::{PENDING_PATH, desired_units};
+use crate::host::space::{DiskUsage, existing_ancestor};
 use crate::host::systemd::UnitReport;
 use crate::host::{is_data_disk_unmounted, maintenance, service_can_read, systemd};
 use crate::membership::repair::LastRepair;
@@ -55,7 +56,11 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
             missing_peer_address: own_peer(spec).and_then(|url| missing_address(&url.parse().ok()?)),
             ..Obstacles::default()
         },
-        disks: [dirs.data].into_iter().chain(dirs.wal).filter_map(disk).collect(),
+        disks: [dirs.data]
+            .into_iter()
+            .chain(dirs.wal)
+            .filter_map(|dir| disk(spec, dir))
+            .collect(),
         certificates: certificates(spec, now),
         divergence: checks::divergence(dirs.data),
         backup: backup_age.flatten(),
@@ -101,17 +106,53 @@ fn units(spec: &Spec) -> Observed<Vec<Unit>> {
     Ok(units.filter(|unit| !is_idle_signer(unit)).collect())
 }
 
-fn disk(dir: &Path) -> Option<Disk> {
-    let usage = statvfs(&checks::existing_ancestor(dir)).ok()?;
-    let size_of = |blocks: u64| ByteSize::from_bytes(blocks.saturating_mul(usage.fragment_size()));
+fn disk(spec: &Spec, dir: &Path) -> Option<Disk> {
+    let usage = DiskUsage::measure(spec, dir).ok()?;
+    let (shares, file_system) = (usage.divide(spec), usage.file_system);
+    let prunable = usage.backups.and_then(|_| {
+        JobSpace {
+            spec,
+            dir: spec.backup.dir.as_path(),
+        }
+        .prunable_bytes()
+        .ok()
+    });
 
-    // A file system without a limit reports a total of zero.
-    (usage.blocks() > 0).then(|| Disk {
+    let own = [
+        ("the database", usage.database),
+        ("the log", usage.log),
+        ("backups", usage.backups),
+        ("the log archive", usage.archive),
+    ];
+    let mut parts = usage.set_aside;
+    parts.extend(
+        own.into_iter()
+            .filter_map(|(name, size)| Some((name.to_owned(), size?))),
+    );
+    let known: u64 = parts.iter().map(|(_, size)| size.bytes()).sum();
+    parts.push((
+        "other files".to_owned(),
+        ByteSize::from_bytes(file_system.used.bytes().saturating_sub(known)),
+    ));
+    parts.sort_by_key(|(_, size)| Reverse(*size));
+
+    Some(Disk {
         dir: dir.display().to_string(),
-        size: size_of(usage.blocks()),
-        available: size_of(usage.blocks_available()),
-        has_free_inodes: usage.files() == 0 || usage.files_available() > 0,
+        mount_point: mount_point(dir).display().to_string(),
+        size: file_system.size,
+        available: file_system.available,
+        has_free_inodes: file_system.has_free_inodes,
+        server_growth: shares.server_growth().bytes(),
+        prunable: prunable.unwrap_or(0),
+        parts,
     })
+}
+
+fn mount_point(dir: &Path) -> PathBuf {
+    let dir = existing_ancestor(dir).canonicalize().unwrap_or_default();
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let top = dir.ancestors().take_while(|above| device(above) == device(&dir)).last();
+    top.unwrap_or(&dir).to_owned()
 }
 
 /// These checks start processes and list files, which is worthwhile only if the server does not respond.
@@ -260,6 +301,7 @@ fn backups(spec: &Spec, now: u64) -> (Backups, Option<BackupAge>) {
             })
         }),
         has_last_run_failed: runs.and_then(|runs| runs.result).is_some_and(|code| code != 0),
+        displacement: Displacement::read(spec.backup.dir.as_path()).ok().flatten(),
         failed_drill: failed_drill.map(|drill| (drill.unix_seconds, drill.why)),
     };
     (backups, age)

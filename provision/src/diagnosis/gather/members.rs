@@ -302,6 +302,7 @@ fn parse_conditions(status: &MemberStatus, mut reported: ConditionsResponse) -> 
         error: None,
         refusals: write_refusals(status, &reported),
         damage: Some(reported.damage.clone()).filter(|damage| !damage.is_empty()),
+        reserve: reported.reserve,
         scrubbed: u64::try_from(reported.scrubbed).ok().filter(|time| *time > 0),
         filling: filling.collect(),
         budgets: budgets.collect(),

@@ -263,18 +263,29 @@ impl HostRules<'_> {
             );
         }
 
+        if let Some(displacement) = &backups.displacement {
+            self.add(
+                State::RetentionNotMet,
+                "old backups were removed for lack of space",
+                &format!("{} keeps {}", displacement.dir, pluralize(backups.count, "backup")),
+                "backup.retention is not met",
+                back_up().after("free space there, move backup.dir, or shorten backup.retention"),
+            );
+        }
+
         let is_drill_wanted = self.observation.unit(DRILL_TIMER).is_none_or(|unit| unit.is_wanted);
         let recorded = backups.failed_drill.as_ref();
         if let Some(why) = recorded.map(|(_, why)| why.as_str()).or(drill_failure)
             && is_drill_wanted
         {
-            // A second drill of the same backup would fail in the same way.
+            // A second drill of the same backup would fail in the same way, unless the first could not run.
             let newest = backups.newest.iter().flatten().next().map(|newest| newest.unix_seconds);
-            let remedy = if recorded.is_some_and(|(time, _)| newest <= Some(*time)) {
-                back_up().note("to have a new backup for the next drill")
-            } else {
-                retry("holdfast-backup-drill")
-            };
+            let remedy =
+                if recorded.is_some_and(|(time, why)| newest <= Some(*time) && !why.starts_with("not enough space")) {
+                    back_up().note("to have a new backup for the next drill")
+                } else {
+                    retry("holdfast-backup-drill")
+                };
             self.add(
                 State::DrillFailed,
                 "the last restore drill has failed",

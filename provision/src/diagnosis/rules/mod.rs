@@ -5,6 +5,7 @@
 
 mod certificates;
 mod deployment;
+mod disk;
 mod maintenance;
 mod membership;
 mod network;
@@ -22,7 +23,7 @@ impl Situation {
         let mut found = self.availability();
         let is_serving = self.serving_clusters().len() == 1;
         if is_serving {
-            found.extend(self.refused_writes(&found));
+            found.extend(self.refused_writes());
             found.extend(self.store_findings());
             found.extend(self.deployment_findings());
             found.extend(self.missing_backup());

@@ -5,16 +5,10 @@ use provision_base::text::list_words;
 
 use crate::client::net::Reason;
 use crate::command::{Hint, ShellCommand, shell_command};
-use crate::config::ByteSize;
-use crate::diagnosis::observation::{Disk, Obstacles};
+use crate::diagnosis::observation::Obstacles;
 use crate::diagnosis::{Condition, Finding, Member, Observation, Remedy, Situation, State};
 use crate::host::systemd::UnitReport;
 use crate::paths;
-
-/// The database file grows in steps of this size.
-const DISK_FULL_BELOW: ByteSize = ByteSize::from_mib(16);
-/// The size of one file of the log, which the server allocates in advance.
-const LOG_SEGMENT: ByteSize = ByteSize::from_mib(64);
 
 impl Situation {
     pub(super) fn server_findings(&self, member: &Member, observation: &Observation) -> Vec<Finding> {
@@ -38,53 +32,6 @@ impl Situation {
         let cause = "the member has committed writes that its leader lacks";
         let finding = Finding::on(&member.name, State::Diverged, cause, &self.effect_of_absence(), remedy);
         Some(finding.detail("disks were probably rolled back"))
-    }
-
-    fn disk_space(&self, member: &Member, observation: &Observation) -> Option<Finding> {
-        let disk = observation
-            .disks
-            .iter()
-            .min_by_key(|disk| (disk.has_free_inodes, disk.available))?;
-        let has_run_out = has_failed_with(observation, &[Errno::ENOSPC, Errno::EDQUOT]);
-        let needed = if has_run_out {
-            LOG_SEGMENT.times(2)
-        } else {
-            DISK_FULL_BELOW
-        };
-        let is_full = disk.available < needed || !disk.has_free_inodes;
-
-        let action = format!("free space on the disk of {}", disk.dir);
-        let (state, cause, effect, remedy) = match member.condition {
-            Condition::Stopped if is_full => {
-                let start = Remedy::run(self.start_command("start")).on(&[member]).after(action);
-                (State::DiskFull, "the disk is full", self.effect_of_absence(), start)
-            }
-            _ if is_full => {
-                let effect = "the server stops as soon as its files grow".to_owned();
-                (
-                    State::DiskFull,
-                    "the disk is full",
-                    effect,
-                    self.check_again_after(action),
-                )
-            }
-            _ if is_filling(disk, observation) => {
-                let effect = "the server may stop before it reaches its quota".to_owned();
-                (
-                    State::DiskFilling,
-                    "the disk is nearly full",
-                    effect,
-                    self.check_again_after(action),
-                )
-            }
-            _ => return None,
-        };
-        let left = if disk.has_free_inodes {
-            disk.available.rounded()
-        } else {
-            "no inode".to_owned()
-        };
-        Some(Finding::on(&member.name, state, cause, &effect, remedy).detail(format!("{} has {left} free", disk.dir)))
     }
 
     /// Why the server has failed, cannot start, or hangs. `None` if it is merely stopped, or waits for other members.
@@ -219,20 +166,11 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
     )
 }
 
-fn has_failed_with(observation: &Observation, errors: &[Errno]) -> bool {
+pub(super) fn has_failed_with(observation: &Observation, errors: &[Errno]) -> bool {
     let failed = observation.server().filter(|server| server.failure.is_some());
     failed
         .and_then(|server| server.errno)
         .is_some_and(|errno| errors.contains(&Errno::from_raw(errno)))
-}
-
-/// Whether the disk is in its last tenth, and lacks the space that the server may still take. A small store on a disk that
-/// could never hold its quota is no finding.
-fn is_filling(disk: &Disk, observation: &Observation) -> bool {
-    let used = observation.member.as_ref().map_or(0, |member| member.database_bytes);
-    let growth = observation.settings.quota_bytes.saturating_sub(used) + LOG_SEGMENT.times(2).bytes();
-    let last_tenth = (disk.size.bytes() / 10).max(LOG_SEGMENT.bytes());
-    disk.available.bytes() < growth.min(last_tenth)
 }
 
 fn operator_drop_ins(server: &UnitReport) -> Vec<&String> {

@@ -69,8 +69,7 @@ impl FillingPrefix {
 }
 
 impl Situation {
-    /// `known` says why members are down.
-    pub(super) fn refused_writes(&self, known: &[Finding]) -> Vec<Finding> {
+    pub(super) fn refused_writes(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for member in &self.members {
             let own = member.observation.as_ref().map(|observation| &observation.refusals);
@@ -78,7 +77,7 @@ impl Situation {
             for refusal in refusals.into_iter().flatten() {
                 let (effect, remedy) = (
                     "clients get \"database space exceeded\"",
-                    self.way_to_free_space(refusal, known),
+                    self.way_to_free_space(refusal),
                 );
                 findings.push(Finding::on(
                     &member.name,
@@ -92,7 +91,7 @@ impl Situation {
         findings
     }
 
-    fn way_to_free_space(&self, refusal: &WriteRefusal, known: &[Finding]) -> Remedy {
+    fn way_to_free_space(&self, refusal: &WriteRefusal) -> Remedy {
         // The file may already have the larger limit.
         if let Some(file) = &self.file
             && self.deployed.unfinished.is_some()
@@ -104,18 +103,6 @@ impl Situation {
         let mut recover_space = Remedy::run(self.with_file(shell_command!["provision", "defrag", "--recover-space"]));
         if let WriteRefusal::Budget { prefix } = refusal {
             return recover_space.after(format!("delete keys below {prefix}, or raise its budget"));
-        }
-        let absence = known
-            .iter()
-            .filter(|finding| finding.state.affects_service())
-            .min_by_key(|finding| finding.state);
-        if let Some(absence) = absence
-            && !self.members.iter().all(Member::is_serving)
-        {
-            return absence
-                .remedy
-                .clone()
-                .note("because space is freed only while all members serve");
         }
 
         // A compaction frees only past versions.
@@ -146,7 +133,8 @@ impl Situation {
             );
             findings.extend(member_conditions(member, response));
             if response.conditions.refusals.is_empty() {
-                findings.extend(self.large_database(member, &response.status));
+                findings
+                    .extend(reserve_in_use(member, response).or_else(|| self.large_database(member, &response.status)));
             }
         }
         findings.extend(self.unequal_quotas().map(|quotas| {
@@ -247,6 +235,25 @@ impl Situation {
             .any(|(_, quota)| *quota != quotas[0].1)
             .then(|| format!("storage.quota is {}", listed.join(", ")))
     }
+}
+
+fn reserve_in_use(member: &Member, response: &Response) -> Option<Finding> {
+    let (in_use, quota, reserve) = (
+        response.status.in_use,
+        response.status.quota?,
+        response.conditions.reserve,
+    );
+    if reserve == 0 || in_use < quota {
+        return None;
+    }
+    let remedy = Remedy::run(shell_command!["holdfast", "du"])
+        .note("to see whether to delete keys, shorten the history or raise storage.quota");
+    let (cause, effect) = (
+        "the database is in the reserve above its quota",
+        "the client that grows most will be refused",
+    );
+    let finding = Finding::on(&member.name, State::ReserveInUse, cause, effect, remedy.on(&[member]));
+    Some(finding.detail(format!("{} of {}", in_use.rounded(), quota.rounded())))
 }
 
 fn member_conditions(member: &Member, response: &Response) -> Vec<Finding> {

@@ -40,7 +40,7 @@ pub(super) fn tune(global: &GlobalArguments, output: &Output) -> Result<(), Comm
         ));
     }
     if is_quota_open(&configuration) {
-        let quota = checks::fitting_quota(&measured, spec.quota);
+        let quota = checks::fitting_quota(&measured, spec);
         write(&quota_path(), &quota_layer(quota), 0o644)?;
         output.progress(&format!(
             "The quota for this machine is {quota}; to change it, set storage.quota in {}",

@@ -11,6 +11,7 @@ use crate::command::guard::Consent;
 use crate::config::{self, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
+use crate::host::space::DiskUsage;
 use crate::output::Output;
 use crate::paths::{self};
 use crate::setup::plan::Plan;
@@ -113,6 +114,15 @@ fn show_result(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, 
         spec.data_dir,
         paths::CONFIG_FILE
     ));
+    if spec.backup.enabled
+        && let Ok(usage) = DiskUsage::measure(spec, spec.backup.dir.as_path())
+    {
+        let (dir, quota) = (&spec.backup.dir, spec.quota);
+        output.line(&match usage.backups_at_quota(spec) {
+            0 => format!("  backups in {dir}: they stop before the store has {quota}, for lack of space"),
+            count => format!("  backups in {dir}: space for {count} of a full store ({quota})"),
+        });
+    }
     let details = if output.is_brief() {
         "; for the details of the checks: provision check"
     } else {

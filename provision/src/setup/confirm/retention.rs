@@ -3,8 +3,9 @@
 use serde_json::json;
 
 use crate::backup::commands::expired_backups;
-use crate::config::Retention;
+use crate::config::{ByteSize, Retention};
 use crate::host::prepare::PreparedTarget;
+use crate::host::space::DiskUsage;
 use crate::output::{Output, StepStatus};
 
 /// `provision deploy` passes on the events of this phase.
@@ -17,6 +18,20 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
     };
     let (old, new) = (&applied.spec.backup, &wanted.backup);
     let warn = |text: String, facts| output.log(StepStatus::Warning, PHASE, &text, facts);
+
+    // A larger quota enlarges the server's share of the disk.
+    if wanted.database_limit() > applied.spec.database_limit()
+        && let Ok(usage) = DiskUsage::measure(wanted, new.dir.as_path())
+        && let excess @ 1.. = usage.divide(wanted).missing_to_keep(0)
+    {
+        let excess = ByteSize::from_bytes(excess).rounded();
+        warn(
+            format!(
+                "the server will need {excess} that backups have now, so the next backup will delete the oldest ones"
+            ),
+            json!({}),
+        );
+    }
 
     // A class that a new `retention` leaves out becomes 0, which no changed line shows.
     if new.retention != old.retention {

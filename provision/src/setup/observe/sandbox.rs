@@ -3,8 +3,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::checks::existing_ancestor;
 use crate::config::{LOG_OUTPUTS, Spec, log_files};
+use crate::host::space::existing_ancestor;
 use crate::host::{DropInSetting, Target, server_drop_ins, service_can_access};
 use crate::setup::plan::{Conflict, ConflictKind};
 

@@ -12,16 +12,22 @@ use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use crate::command::CommandError;
+use crate::config::ByteSize;
 use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments};
 use crate::host::file_error;
+use crate::host::space::FileSystem;
 use crate::output::{Output, sanitize};
 use crate::{clock, paths};
 
 /// Timeout for collecting each section.
 const SECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// Enough for the report of a large cluster.
+const SPACE_MIN: ByteSize = ByteSize::from_mib(8);
+/// A file system in memory, to which every user may write.
+const MEMORY_DIR: &str = "/dev/shm";
 
 #[derive(Debug, Args)]
 pub(crate) struct ReportArguments {
@@ -65,6 +71,17 @@ pub(crate) fn run(
         Some(out) => out.clone(),
         None => format!("holdfast-report-{host}-{}.txt", time.replace(':', "")).into(),
     };
+    // A report is needed most when the disk is full.
+    let is_full = |here: FileSystem| here.available < SPACE_MIN || !here.has_free_inodes;
+    let out = if arguments.out.is_none() && FileSystem::of(Path::new(".")).is_ok_and(is_full) {
+        output.progress(&format!(
+            "The disk of this directory is full, so the report goes to {MEMORY_DIR}"
+        ));
+        Path::new(MEMORY_DIR).join(out)
+    } else {
+        out
+    };
+
     let is_printed = out == Path::new("-");
     // Create the file before collecting anything, so that an unwritable directory is reported at once.
     let file = if is_printed {

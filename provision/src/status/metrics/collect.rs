@@ -13,6 +13,7 @@ use crate::diagnosis::{Finding, Observation};
 use crate::exit_code::Exit;
 use crate::host::maintenance;
 use crate::host::maintenance::RunHistory;
+use crate::host::space::FileSystem;
 use crate::pki::expiry::first_to_expire;
 use crate::{backup, paths};
 
@@ -329,9 +330,7 @@ fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Comma
     if let Ok(metadata) = std::fs::metadata(database) {
         page.set_integer("holdfast_database_bytes", metadata.len());
     }
-    let found = nix::sys::statvfs::statvfs(&checks::existing_ancestor(data_dir))
-        .map_err(|error| CommandError::failed(format!("{}: {error}", data_dir.display())))?;
-    let available = found.blocks_available().saturating_mul(found.fragment_size());
+    let available = FileSystem::of(data_dir)?.available.bytes();
     page.set_integer("holdfast_data_available_bytes", available);
     Ok(())
 }

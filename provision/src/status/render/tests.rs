@@ -70,6 +70,10 @@ fn disk(available_mib: u64) -> Disk {
         size: ByteSize::from_gib(8),
         available: ByteSize::from_mib(available_mib),
         has_free_inodes: true,
+        mount_point: "/".to_owned(),
+        server_growth: 3 << 30,
+        prunable: 0,
+        parts: Vec::new(),
     }
 }
 
@@ -147,7 +151,7 @@ fn every_form_names_a_failure() {
 #[test]
 fn every_form_names_a_warning() {
     let warns = |cause, fault: fn(&mut Observation)| check(Exit::Done, cause, fault);
-    warns("the disk is nearly full", |host| host.disks.push(disk(500)));
+    warns("the disk is nearly full", |host| host.disks.push(disk(2000)));
     warns("a certificate expires soon", |host| {
         host.certificates.push(certificate(3600));
     });
@@ -173,6 +177,7 @@ fn every_form_names_a_warning() {
             count: 0,
             newest: Ok(None),
             has_last_run_failed: false,
+            displacement: None,
             failed_drill: Some((NOW, "hash".to_owned())),
         });
     });

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use prost::Message;
 use proto::holdfastpb::PastMoment;
 use serde_json::json;
 
@@ -11,7 +12,7 @@ use crate::backup::archive::{self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, S
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
 use crate::backup::commands::create::base_for_archive;
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupMeta, BackupName, LogIndex, UnixTime};
+use crate::backup::{self, BackupError, BackupMeta, BackupName, JobSpace, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
 use crate::command::{CommandError, Failure};
@@ -22,6 +23,9 @@ use crate::output::StepStatus;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of the entries that are buffered in memory before they are stored.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
+/// A check of the disk examines every segment, so it is repeated only after this many bytes, or after this time.
+const SPACE_CHECK_BYTES: usize = 16 << 20;
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the final run before exit waits for a quorum to confirm that it has received all committed entries.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time between two rounds of pruning.
@@ -51,6 +55,9 @@ struct ArchiveSession<'a, 'c> {
     upkeep_due: Instant,
     /// The number of consecutive checks that found new segments written by another host.
     contested: u32,
+    space_check_due: Instant,
+    /// The bytes that the last check of the disk has allowed, and that are not used yet.
+    allowed_bytes: usize,
 }
 
 pub(super) fn run(
@@ -71,13 +78,15 @@ pub(super) fn run(
         obsolete: Vec::new(),
         upkeep_due: clock::now(),
         contested: 0,
+        space_check_due: clock::now(),
+        allowed_bytes: 0,
     };
     let result = session.archive();
-    // A full bucket refuses every segment until something is removed.
+    // A full bucket or disk refuses every segment until something is removed.
     if let Err(error) = &result
         && matches!(
             error.downcast_ref(),
-            Some(BackupError::Remote(StoreError::Refused { .. }))
+            Some(BackupError::Remote(StoreError::Refused { .. }) | BackupError::InsufficientSpace { .. })
         )
         && session.find_obsolete(position).is_ok()
     {
@@ -264,6 +273,10 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             if !message.entries.is_empty() {
                 changed = now;
             }
+            if let Err(error) = self.claim_space(message.encoded_len()) {
+                writer.flush()?;
+                return Err(error.into());
+            }
             writer.push(message)?;
             let is_idle = now - changed > IDLE_INTERVAL && !writer.has_entries();
             let due = if is_idle { interval.max(IDLE_INTERVAL) } else { interval };
@@ -305,6 +318,24 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 }
             }
         }
+    }
+
+    /// Refuses to let a local archive take the server's share of the disk, or the space of the next backup.
+    fn claim_space(&mut self, bytes: usize) -> Result<(), BackupError> {
+        let spec = &self.archiver.configuration.spec;
+        let is_due = bytes > self.allowed_bytes || clock::now() >= self.space_check_due;
+        if is_due && spec.backup.remote.is_none() {
+            let space = JobSpace {
+                spec,
+                dir: self.archiver.arguments.backup_dir.dir(spec),
+            };
+            let (shares, wanted) = (space.shares()?, bytes.max(SPACE_CHECK_BYTES));
+            let next_backup = backup::list(space.dir)?.last().map_or(0, |newest| newest.size);
+            space.require(&shares, shares.missing_for_archive(wanted as u64, next_backup))?;
+            (self.allowed_bytes, self.space_check_due) = (wanted, clock::now() + SPACE_CHECK_INTERVAL);
+        }
+        self.allowed_bytes = self.allowed_bytes.saturating_sub(bytes);
+        Ok(())
     }
 
     fn finish(&mut self, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {

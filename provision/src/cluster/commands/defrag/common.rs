@@ -7,8 +7,9 @@ use serde_json::json;
 
 use crate::config::{ByteSize, HttpUrl, Spec};
 use crate::exit_code::Exit;
+use crate::host::space::FileSystem;
 use crate::output::{Output, StepStatus};
-use crate::{checks, paths};
+use crate::paths;
 
 /// The phase label of this command's log lines.
 pub(super) const PHASE: &str = "defrag";
@@ -42,11 +43,7 @@ pub(super) fn free_disk_space(spec: &Spec, arguments: &DefragArguments) -> Optio
     if arguments.endpoint.is_some() {
         return None;
     }
-    let found = nix::sys::statvfs::statvfs(&checks::existing_ancestor(spec.data_dir.as_path()));
-    found.ok().map(|found| {
-        let bytes = found.blocks_available().saturating_mul(found.fragment_size());
-        ByteSize::from_bytes(bytes)
-    })
+    Some(FileSystem::of(spec.data_dir.as_path()).ok()?.available)
 }
 
 /// Reports the decision of `--plan` to defragment.

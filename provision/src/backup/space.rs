@@ -1,0 +1,219 @@
+//! Keeps the jobs within their share of the disk. Only the oldest local backups are ever displaced for that.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::pruning::{expired_in_dir, prune_dir};
+use super::retention::Expired;
+use super::{BackupError, snapshot};
+use crate::config::{ByteSize, Retention, Spec};
+use crate::host::maintenance::runs::write_history;
+use crate::host::space::{DATABASE_STEP, DiskUsage, FileSystem, Shares, drill_space};
+use crate::host::{remove_if_present, state_file};
+use crate::output::{Output, StepStatus};
+
+const PHASE: &str = "backup";
+/// The file in the backup directory that has the [`Displacement`].
+const RECORD: &str = "displaced.json";
+/// Even this retention keeps the newest verified backup, and those that the archive or a rollback needs.
+const NO_RETENTION: Retention = Retention {
+    hourly: 0,
+    daily: 0,
+    weekly: 0,
+};
+
+/// The last removal of backups that the retention would have kept. A backup that displaces none deletes the record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Displacement {
+    pub(crate) dir: String,
+    pub(crate) names: Vec<String>,
+}
+
+impl Displacement {
+    pub(crate) fn read(dir: &Path) -> Result<Option<Displacement>, BackupError> {
+        Ok(state_file::read(&dir.join(RECORD))?)
+    }
+}
+
+/// Checks that `size` fits into `dir` at all. This is for the work that brings the server back, which may use its share.
+pub(crate) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), BackupError> {
+    let missing = size
+        .plus(DATABASE_STEP)
+        .bytes()
+        .saturating_sub(FileSystem::of(dir)?.available.bytes());
+    refuse_if_missing(dir, missing, 0)
+}
+
+/// The space for the jobs that write to the backup directory `dir` while the server runs.
+#[derive(Clone, Copy)]
+pub(crate) struct JobSpace<'a> {
+    pub(crate) spec: &'a Spec,
+    pub(crate) dir: &'a Path,
+}
+
+impl JobSpace<'_> {
+    pub(super) fn shares(&self) -> Result<Shares, BackupError> {
+        Ok(DiskUsage::measure(self.spec, self.dir)?.divide(self.spec))
+    }
+
+    /// Refuses a job for which `missing` bytes would have to be freed.
+    pub(super) fn require(&self, shares: &Shares, missing: u64) -> Result<(), BackupError> {
+        refuse_if_missing(self.dir, missing, shares.server_growth().bytes())
+    }
+
+    /// Refuses a job whose temporary files of `size` would take the server's share.
+    pub(super) fn check_temporary(&self, size: ByteSize) -> Result<(), BackupError> {
+        let shares = self.shares()?;
+        self.require(&shares, shares.missing_to_run(size.bytes()))
+    }
+
+    /// Makes space for a backup of `size`, or refuses it. Returns the names of the displaced backups.
+    pub(super) fn prepare_backup(&self, size: ByteSize, output: &Output) -> Result<Vec<String>, BackupError> {
+        snapshot::remove_leftovers(self.dir)?;
+        let newest = snapshot::list(self.dir)?.last().map_or(0, |backup| backup.size);
+        let missing = |shares: Shares| shares.missing_for_backup(size.bytes(), newest);
+        if missing(self.shares()?) == 0 {
+            return Ok(Vec::new());
+        }
+
+        prune_dir(self.spec, self.dir, output)?;
+        let shares = self.shares()?;
+        let candidates = self.candidates()?;
+        if missing(shares) <= candidates.bytes() {
+            return self.displace(&candidates.oldest(missing(shares)), output);
+        }
+
+        // Nothing is given up for a backup that cannot be made. But the server's share grows with its store.
+        self.displace(&self.in_servers_share()?, output)?;
+        let shares = self.shares()?;
+        self.require(&shares, missing(shares)).map(|()| Vec::new())
+    }
+
+    /// Now that a backup of `size` is verified, its predecessor may go too: for the server's share, and for the next drill.
+    /// `displaced` is the result of [`JobSpace::prepare_backup`].
+    pub(super) fn finish_backup(
+        &self,
+        size: ByteSize,
+        mut displaced: Vec<String>,
+        output: &Output,
+    ) -> Result<(), BackupError> {
+        // The archive grows into this space too.
+        let wants_space = self.spec.drill.enabled || self.spec.backup.archive.enabled;
+        let for_drill = if wants_space {
+            drill_space(self.spec, size).bytes()
+        } else {
+            0
+        };
+        let missing = |shares: Shares| shares.missing_to_run(for_drill).max(shares.missing_to_keep(0));
+
+        if missing(self.shares()?) > 0 && self.is_configured_dir() {
+            prune_dir(self.spec, self.dir, output)?;
+            let (missing, candidates) = (missing(self.shares()?), self.candidates()?);
+            let oldest = if missing <= candidates.bytes() {
+                candidates.oldest(missing)
+            } else {
+                self.in_servers_share()?
+            };
+            displaced.extend(self.displace(&oldest, output)?);
+        }
+
+        if displaced.is_empty() {
+            remove_if_present(&self.dir.join(RECORD))?;
+        }
+        Ok(())
+    }
+
+    /// The oldest backups that take the server's share. None if the disk would be full without them too.
+    pub(super) fn in_servers_share(&self) -> Result<Expired, BackupError> {
+        let shares = self.shares()?;
+        if shares.missing_to_keep(0) == 0 {
+            return Ok(Expired::default());
+        }
+        let candidates = self.candidates()?;
+        let would_stay_full = shares.missing_for_server() > candidates.bytes();
+        Ok(candidates.oldest(if would_stay_full { 0 } else { shares.missing_to_keep(0) }))
+    }
+
+    /// The size of [`JobSpace::in_servers_share`].
+    pub(crate) fn prunable_bytes(&self) -> Result<u64, BackupError> {
+        let names = self.in_servers_share()?.names();
+        let backups = snapshot::list(self.dir)?.into_iter();
+        Ok(backups
+            .filter(|backup| names.contains(&backup.name))
+            .map(|backup| backup.size)
+            .sum())
+    }
+
+    /// Removes `backups`, and records that the retention is not met. Returns their names.
+    pub(super) fn displace(&self, backups: &Expired, output: &Output) -> Result<Vec<String>, BackupError> {
+        let record = Displacement {
+            dir: self.dir.display().to_string(),
+            names: backups.names(),
+        };
+        if record.names.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        snapshot::remove_expired(self.dir, backups)?;
+        for name in &record.names {
+            let text = format!("removed {name} for lack of space, although backup.retention would keep it");
+            output.log(StepStatus::Warning, PHASE, &text, json!({ "name": name }));
+        }
+        write_history(&self.dir.join(RECORD), &record)?;
+        Ok(record.names)
+    }
+
+    /// Backups in any other directory are the operator's own.
+    fn is_configured_dir(&self) -> bool {
+        self.dir == self.spec.backup.dir.as_path()
+    }
+
+    fn candidates(&self) -> Result<Candidates, BackupError> {
+        if !self.is_configured_dir() {
+            return Ok(Candidates::default());
+        }
+        let removable = expired_in_dir(self.spec, self.dir, NO_RETENTION)?;
+        let names = removable.names();
+        let mut backups = snapshot::list(self.dir)?;
+        backups.retain(|backup| names.contains(&backup.name));
+        Ok(Candidates { removable, backups })
+    }
+}
+
+/// The backups that may be displaced.
+#[derive(Default)]
+struct Candidates {
+    removable: Expired,
+    /// The oldest first.
+    backups: Vec<snapshot::BackupInfo>,
+}
+
+impl Candidates {
+    fn bytes(&self) -> u64 {
+        self.backups.iter().map(|backup| backup.size).sum()
+    }
+
+    /// As few as free `bytes`, or all.
+    fn oldest(self, bytes: u64) -> Expired {
+        let mut freed = 0;
+        let kept = self.backups.into_iter().skip_while(|backup| {
+            let is_needed = freed < bytes;
+            freed += backup.size;
+            is_needed
+        });
+        self.removable.except(&kept.map(|backup| backup.name).collect())
+    }
+}
+
+fn refuse_if_missing(dir: &Path, missing: u64, server_growth: u64) -> Result<(), BackupError> {
+    if missing == 0 {
+        return Ok(());
+    }
+    Err(BackupError::InsufficientSpace {
+        dir: dir.display().to_string(),
+        missing: ByteSize::from_bytes(missing),
+        is_beside_server: server_growth > 0,
+    })
+}

@@ -1,0 +1,128 @@
+//! Measures a file system, and the files of the appliance on it. Writes nothing, so it works on a full disk.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
+use nix::sys::statvfs::statvfs;
+
+use super::DiskUsage;
+use crate::config::{ByteSize, Spec};
+use crate::host::{HostError, file_error, is_set_aside};
+
+const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
+/// Stands in for the size of a file system without a limit, which reports a total of zero.
+const UNLIMITED: ByteSize = ByteSize::from_gib(1 << 20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FileSystem {
+    pub(crate) size: ByteSize,
+    pub(crate) used: ByteSize,
+    /// Without the blocks that are reserved for root.
+    pub(crate) available: ByteSize,
+    pub(crate) has_free_inodes: bool,
+}
+
+impl FileSystem {
+    /// The file system on which `dir` is, or will be created.
+    pub(crate) fn of(dir: &Path) -> Result<FileSystem, HostError> {
+        let found =
+            statvfs(&existing_ancestor(dir)).map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
+        let size_of = |blocks: u64| match found.blocks() {
+            0 => UNLIMITED,
+            _ => ByteSize::from_bytes(blocks.saturating_mul(found.fragment_size())),
+        };
+        Ok(FileSystem {
+            size: size_of(found.blocks()),
+            used: size_of(found.blocks().saturating_sub(found.blocks_free())),
+            available: size_of(found.blocks_available()),
+            has_free_inodes: found.files() == 0 || found.files_available() > 0,
+        })
+    }
+}
+
+impl DiskUsage {
+    /// Measures the file system of `dir`.
+    pub(crate) fn measure(spec: &Spec, dir: &Path) -> Result<DiskUsage, HostError> {
+        let (data, backups) = (spec.data_dir.as_path(), spec.backup.dir.as_path());
+        let log = spec
+            .wal_dir
+            .as_ref()
+            .map_or_else(|| data.join("member/wal"), |wal| wal.as_path().to_owned());
+        let size_if_here = |parent: &Path, is_counted: fn(&str) -> bool| {
+            let bytes = || {
+                entries(parent, is_counted)
+                    .iter()
+                    .map(|path| allocated_bytes(path))
+                    .sum()
+            };
+            have_same_space(parent, dir).then(|| ByteSize::from_bytes(bytes()))
+        };
+
+        // The backup directory may have unrelated files too.
+        let mut set_aside = entries(backups, |name| {
+            name.starts_with("before-recovery-") || name.starts_with("given-up-")
+        });
+        for own in [data, &log] {
+            let prefix = format!("{}.", own.file_name().unwrap_or_default().display());
+            set_aside.extend(entries(own, is_kept_copy));
+            set_aside.extend(entries(own.parent().unwrap_or(own), |name| {
+                name.starts_with(&prefix) && is_kept_copy(name)
+            }));
+        }
+        set_aside.retain(|path| have_same_space(path, dir));
+        let with_size = |path: &PathBuf| (path.display().to_string(), ByteSize::from_bytes(allocated_bytes(path)));
+
+        Ok(DiskUsage {
+            database: size_if_here(&data.join("member/snap"), |name| name == "db"),
+            log: size_if_here(&log, |name| name.ends_with(".wal") || name.ends_with(".tmp")),
+            backups: size_if_here(backups, |name| {
+                name.starts_with("holdfast-") || name.ends_with(".scratch")
+            }),
+            archive: size_if_here(backups, |name| name == "log"),
+            set_aside: set_aside.iter().map(with_size).collect(),
+            file_system: FileSystem::of(dir)?,
+        })
+    }
+}
+
+/// `path` itself, or the nearest directory above it that exists.
+pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
+    let existing = path.ancestors().find(|dir| dir.exists());
+    existing.unwrap_or(Path::new("/")).to_owned()
+}
+
+fn is_kept_copy(name: &str) -> bool {
+    is_set_aside(name) || name.starts_with("removed-")
+}
+
+/// Subvolumes of btrfs and datasets of ZFS have their own device numbers, but share their free space.
+fn have_same_space(left: &Path, right: &Path) -> bool {
+    let pool = |path: &Path| {
+        let path = existing_ancestor(path);
+        let found = statfs(&path).ok()?;
+        let number = match found.filesystem_type() {
+            BTRFS_SUPER_MAGIC => found.blocks(),
+            ZFS_SUPER_MAGIC => 0,
+            _ => path.metadata().ok()?.dev(),
+        };
+        Some((found.filesystem_type(), number))
+    };
+    pool(left) == pool(right)
+}
+
+fn entries(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let all = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    all.filter(|entry| is_wanted(&entry.file_name().to_string_lossy()))
+        .map(|entry| entry.path())
+        .collect()
+}
+
+/// The server and the jobs remove files at any time, so one that cannot be read counts as empty.
+fn allocated_bytes(path: &Path) -> u64 {
+    match path.symlink_metadata() {
+        Ok(metadata) if metadata.is_dir() => entries(path, |_| true).iter().map(|path| allocated_bytes(path)).sum(),
+        Ok(metadata) => metadata.blocks() * 512,
+        Err(_) => 0,
+    }
+}

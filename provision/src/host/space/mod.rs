@@ -1,0 +1,184 @@
+//! Divides the space of a file system between the server and the jobs of the appliance.
+//!
+//! The server comes first. Backups, the log archive, drills and downloads share the rest. Data that was set aside only
+//! makes that rest smaller, like the files of other programs.
+
+mod measure;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use measure::{FileSystem, existing_ancestor};
+
+use crate::config::{ByteSize, Cluster, Spec};
+
+/// The size of one file of the log, which the server allocates in advance.
+pub(crate) const LOG_SEGMENT: ByteSize = ByteSize::from_mib(64);
+/// The database file grows in steps of this size.
+pub(crate) const DATABASE_STEP: ByteSize = ByteSize::from_mib(16);
+/// The five segments that the server keeps, and the next one.
+const LOG_USUAL: u64 = 6 * LOG_SEGMENT.bytes();
+/// Up to 512 MiB are written between two raft snapshots. They begin and end within a segment, and the next one is ready.
+const LOG_MAX: u64 = 11 * LOG_SEGMENT.bytes();
+/// With less free space, the next write can stop the server.
+const SERVER_HEADROOM: u64 = LOG_SEGMENT.bytes() + DATABASE_STEP.bytes();
+/// The log of a drill's test member.
+const DRILL_LOG: ByteSize = ByteSize::from_mib(256);
+
+/// A file system, and what the appliance keeps there. A part that is on another file system is `None`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DiskUsage {
+    pub(crate) file_system: FileSystem,
+    pub(crate) database: Option<ByteSize>,
+    pub(crate) log: Option<ByteSize>,
+    /// With the files of running or interrupted jobs.
+    pub(crate) backups: Option<ByteSize>,
+    pub(crate) archive: Option<ByteSize>,
+    /// The path and the size of each copy that a restore, a repair or a removal has kept.
+    pub(crate) set_aside: Vec<(String, ByteSize)>,
+}
+
+/// How much of the server's need a file system can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fit {
+    Whole,
+    /// The quota fits. The server gets nine tenths, because a small store would otherwise get no backup at all.
+    QuotaOnly,
+    /// The quota never fits, so keeping it free would protect nothing. The server gets two thirds of what it does not use
+    /// yet.
+    BelowQuota,
+}
+
+/// The result of [`DiskUsage::divide`], in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shares {
+    pub(crate) fit: Fit,
+    /// What the server needs in addition to its present files.
+    server_growth: u64,
+    /// The share of the jobs.
+    rest: u64,
+    /// What the jobs have stored.
+    stored: u64,
+    /// The part of that which is the log archive.
+    archive: u64,
+    available: u64,
+}
+
+impl DiskUsage {
+    /// The space that the server and the jobs have together.
+    pub(crate) fn capacity(&self) -> ByteSize {
+        let used = sum([self.database, self.log, self.backups, self.archive]);
+        self.file_system.available.plus(ByteSize::from_bytes(used))
+    }
+
+    pub(crate) fn divide(&self, spec: &Spec) -> Shares {
+        let (capacity, used) = (self.capacity().bytes(), sum([self.database, self.log]));
+        let need = self.server_need(spec, self.database.unwrap_or(ByteSize::from_bytes(0)));
+        let at_quota = self.database.map_or(0, |_| spec.quota.bytes()) + self.log.map_or(0, |_| LOG_USUAL);
+
+        let (fit, server) = if capacity < at_quota {
+            (Fit::BelowQuota, used + (capacity - used) / 3 * 2)
+        } else if capacity / 10 * 9 < need {
+            (Fit::QuotaOnly, capacity / 10 * 9)
+        } else {
+            (Fit::Whole, need)
+        };
+        let server = server.max(need.min(used + SERVER_HEADROOM));
+
+        Shares {
+            fit,
+            server_growth: need - used,
+            rest: capacity.saturating_sub(server),
+            stored: sum([self.backups, self.archive]),
+            archive: sum([self.archive]),
+            available: self.file_system.available.bytes(),
+        }
+    }
+
+    /// The capacity with which a store at its quota still gets its backups and drills, and can be restored.
+    pub(crate) fn recommended_capacity(&self, spec: &Spec) -> ByteSize {
+        let copies = if self.backups.is_some() && spec.backup.enabled {
+            spec.quota.plus(drill_space(spec, spec.quota))
+        } else {
+            spec.quota
+        };
+        ByteSize::from_bytes(self.server_need(spec, spec.quota)).plus(copies)
+    }
+
+    /// The number of backups that stay once the database has reached its quota. 0 if none can be replaced by a new one.
+    pub(crate) fn backups_at_quota(&self, spec: &Spec) -> u64 {
+        let taken = self.server_need(spec, spec.quota) + sum([self.archive]);
+        let (rest, size) = (self.capacity().bytes().saturating_sub(taken), spec.quota.bytes());
+        if rest / 2 < size {
+            return 0;
+        }
+        (rest.saturating_sub(drill_space(spec, spec.quota).bytes()) / size).max(1)
+    }
+
+    /// The quota with its reserve, and the log. A member of a cluster also keeps its `database` while it receives a
+    /// snapshot.
+    fn server_need(&self, spec: &Spec, database: ByteSize) -> u64 {
+        let mut data = spec.database_limit().max(database);
+        if spec.cluster != Cluster::Single {
+            data = data.plus(database);
+        }
+        let log = self.log.map_or(0, |log| log.bytes().max(LOG_MAX));
+        self.database.map_or(0, |_| data.bytes()).saturating_add(log)
+    }
+}
+
+/// Each method named `missing_…` returns the bytes that must be freed first; 0 if there is enough space.
+impl Shares {
+    pub(crate) fn server_growth(&self) -> ByteSize {
+        ByteSize::from_bytes(self.server_growth)
+    }
+
+    /// For the server's next writes.
+    pub(crate) fn missing_for_server(&self) -> u64 {
+        SERVER_HEADROOM.saturating_sub(self.available)
+    }
+
+    /// For `bytes` more that stay. With 0, this is how much of the server's share the jobs have taken.
+    pub(crate) fn missing_to_keep(&self, bytes: u64) -> u64 {
+        self.stored.saturating_add(bytes).saturating_sub(self.rest)
+    }
+
+    /// For a job that needs `bytes` while it runs. If the disk is too small anyway, the server keeps only its headroom.
+    pub(crate) fn missing_to_run(&self, bytes: u64) -> u64 {
+        let kept_free = match self.fit {
+            Fit::Whole => self.server_growth.max(DATABASE_STEP.bytes()),
+            Fit::QuotaOnly | Fit::BelowQuota => SERVER_HEADROOM,
+        };
+        bytes.saturating_add(kept_free).saturating_sub(self.available)
+    }
+
+    /// For `bytes` more of the archive, which must leave space for the `next_backup`. On a small disk, backups may have
+    /// the whole share, and the next one displaces them.
+    pub(crate) fn missing_for_archive(&self, bytes: u64, next_backup: u64) -> u64 {
+        let to_keep = (self.archive + bytes + next_backup).saturating_sub(self.rest);
+        self.missing_to_run(bytes + next_backup).max(to_keep)
+    }
+
+    /// For a backup of `bytes`, which may displace `replaceable` bytes of older ones once it is verified.
+    pub(crate) fn missing_for_backup(&self, bytes: u64, replaceable: u64) -> u64 {
+        let to_keep = match self.fit {
+            Fit::Whole | Fit::QuotaOnly => self.missing_to_keep(bytes).saturating_sub(replaceable),
+            Fit::BelowQuota => 0,
+        };
+        self.missing_to_run(bytes).max(to_keep)
+    }
+}
+
+/// The most that a drill needs for a backup of this size.
+pub(crate) fn drill_space(spec: &Spec, backup: ByteSize) -> ByteSize {
+    // Besides the restored data: the result of a replay, and a download before and after its decryption.
+    let copies = 1 + u64::from(spec.backup.archive.enabled) + 2 * u64::from(spec.backup.remote.is_some());
+    with_drill_log(backup.times(copies))
+}
+
+pub(crate) fn with_drill_log(size: ByteSize) -> ByteSize {
+    size.plus(DRILL_LOG)
+}
+
+fn sum<const N: usize>(parts: [Option<ByteSize>; N]) -> u64 {
+    parts.into_iter().flatten().map(ByteSize::bytes).sum()
+}
