@@ -56,10 +56,11 @@ async fn compact(client: &Client) {
     client.compact(revision).await.expect("compacted");
 }
 
-/// Waits until the database file is at most `percent` percent larger than its content.
-async fn wait_until_small(client: &Client, percent: i64) -> StatusResponse {
+/// Waits until the database file has fewer free bytes than the server would reclaim.
+async fn wait_until_small(client: &Client) -> StatusResponse {
+    const RECLAIMED_BYTES_MIN: i64 = 4 << 20;
     retry(async || match client.status().await {
-        status if status.db_size <= status.db_size_in_use * (100 + percent) / 100 => Ok(status),
+        status if status.db_size - status.db_size_in_use < RECLAIMED_BYTES_MIN => Ok(status),
         status => Err(Status::unknown(format!("the file is large: {status:?}"))),
     })
     .await
@@ -108,7 +109,7 @@ async fn file_shrinks_automatically_after_compaction() {
     let mut watching = WatchSession::open(&client, watch("k/", "k0", 0)).await;
     watching.created().await;
     compact(&client).await;
-    let status = wait_until_small(&client, 15).await;
+    let status = wait_until_small(&client).await;
     assert!(status.db_size < large / 3, "{large} became {}", status.db_size);
     wait_until_truncated(&member, large as u64).await;
     assert!(metric(&member, "holdfast_space_return_moved_pages_total") > 0.0);
@@ -250,7 +251,7 @@ async fn nospace_alarm_auto_disarms_only_if_enabled() {
         };
         assert_eq!(full.message(), "etcdserver: mvcc: database space exceeded");
         compact(&client).await;
-        wait_until_small(&client, 60).await;
+        wait_until_small(&client).await;
         let alarms = async || {
             let response = client.maintenance.clone().alarm(AlarmRequest::default()).await;
             response.expect("alarms").into_inner().alarms
