@@ -101,9 +101,11 @@ impl Failure for BackupError {
             BackupError::InsufficientSpace {
                 is_beside_server: true, ..
             } => vec![Hint::text(
-                "free some space, move backup.dir to another disk, or lower storage.quota",
+                "free some space, such as that of data that was set aside, move backup.dir to another disk, or lower storage.quota",
             )],
-            BackupError::InsufficientSpace { .. } => vec![Hint::text("free some space or choose another backup.dir")],
+            BackupError::InsufficientSpace { .. } => vec![Hint::text(
+                "free some space on that disk, for example that of old backups or of data that was set aside, and try again",
+            )],
             BackupError::SuspectSource { .. } => vec![
                 Hint::run("see", shell_command!["provision", "status"]),
                 Hint::run(

@@ -1,14 +1,15 @@
 //! Keeps the jobs within their share of the disk. Only the oldest local backups are ever displaced for that.
 
 use std::path::Path;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::pruning::{expired_in_dir, prune_dir};
 use super::retention::Expired;
-use super::{BackupError, snapshot};
-use crate::config::{ByteSize, Retention, Spec};
+use super::{BackupError, BackupInfo, UnixTime, snapshot};
+use crate::config::{ByteSize, Retention, Spec, StoragePrefix};
 use crate::host::maintenance::runs::write_history;
 use crate::host::space::{DATABASE_STEP, DiskUsage, FileSystem, Shares, drill_space};
 use crate::host::{remove_if_present, state_file};
@@ -17,6 +18,9 @@ use crate::output::{Output, StepStatus};
 const PHASE: &str = "backup";
 /// The file in the backup directory that has the [`Displacement`].
 const RECORD: &str = "displaced.json";
+/// A restore ends with a backup, and the archiver makes another one. Both happen within this time.
+const BACKUPS_OF_RESTORE: usize = 2;
+const RESTORE_TIME: Duration = Duration::from_secs(3600);
 /// Even this retention keeps the newest verified backup, and those that the archive or a rollback needs.
 const NO_RETENTION: Retention = Retention {
     hourly: 0,
@@ -67,6 +71,24 @@ impl JobSpace<'_> {
     pub(super) fn check_temporary(&self, size: ByteSize) -> Result<(), BackupError> {
         let shares = self.shares()?;
         self.require(&shares, shares.missing_to_run(size.bytes()))
+    }
+
+    /// Whether the backups of the incarnation `id`, with `planned` more, are only those with which its restore ends. They
+    /// displace nothing, because the operator may still find that the restore has to go further back.
+    pub(super) fn follows_restore(&self, id: StoragePrefix, planned: usize) -> Result<bool, BackupError> {
+        let backups = snapshot::list(self.dir)?;
+        let verified = backups.iter().filter_map(BackupInfo::verified_meta);
+        let (own, earlier): (Vec<_>, Vec<_>) = verified.partition(|meta| meta.storage_prefix() == id);
+        let are_recent = own
+            .iter()
+            .all(|meta| UnixTime::now().since(meta.started()) < RESTORE_TIME);
+        Ok(!earlier.is_empty() && own.len() + planned <= BACKUPS_OF_RESTORE && are_recent)
+    }
+
+    /// Refuses a backup of `size` that would not even leave the server space for its next writes.
+    pub(super) fn check_headroom(&self, size: ByteSize) -> Result<(), BackupError> {
+        snapshot::remove_leftovers(self.dir)?;
+        refuse_if_missing(self.dir, self.shares()?.missing_for_server(size.bytes()), 0)
     }
 
     /// Makes space for a backup of `size`, or refuses it. Returns the names of the displaced backups.
@@ -131,8 +153,15 @@ impl JobSpace<'_> {
         if shares.missing_to_keep(0) == 0 {
             return Ok(Expired::default());
         }
+        if shares.missing_for_server(0) == 0
+            && let Some(id) = snapshot::cluster_of_newest(self.dir)?
+            && self.follows_restore(id, 0)?
+        {
+            return Ok(Expired::default());
+        }
+
         let candidates = self.candidates()?;
-        let would_stay_full = shares.missing_for_server() > candidates.bytes();
+        let would_stay_full = shares.missing_for_server(0) > candidates.bytes();
         Ok(candidates.oldest(if would_stay_full { 0 } else { shares.missing_to_keep(0) }))
     }
 
@@ -154,6 +183,16 @@ impl JobSpace<'_> {
         };
         if record.names.is_empty() {
             return Ok(Vec::new());
+        }
+
+        // The newest backup may be the only one left, and its disk may have damaged it since it was made.
+        let all = snapshot::list(self.dir)?;
+        if let Some((name, meta)) = all
+            .iter()
+            .rev()
+            .find_map(|backup| Some((&backup.name, backup.verified_meta()?)))
+        {
+            snapshot::verify_checksum(&self.dir.join(name), meta)?;
         }
 
         snapshot::remove_expired(self.dir, backups)?;
@@ -178,7 +217,11 @@ impl JobSpace<'_> {
         let names = removable.names();
         let mut backups = snapshot::list(self.dir)?;
         backups.retain(|backup| names.contains(&backup.name));
-        Ok(Candidates { removable, backups })
+        Ok(Candidates {
+            removable,
+            backups,
+            absorbed: FileSystem::of(self.dir)?.taken_from_reserved,
+        })
     }
 }
 
@@ -187,19 +230,22 @@ impl JobSpace<'_> {
 struct Candidates {
     removable: Expired,
     /// The oldest first.
-    backups: Vec<snapshot::BackupInfo>,
+    backups: Vec<BackupInfo>,
+    /// The bytes that must be freed before any become available.
+    absorbed: u64,
 }
 
 impl Candidates {
     fn bytes(&self) -> u64 {
-        self.backups.iter().map(|backup| backup.size).sum()
+        let all: u64 = self.backups.iter().map(|backup| backup.size).sum();
+        all.saturating_sub(self.absorbed)
     }
 
     /// As few as free `bytes`, or all.
     fn oldest(self, bytes: u64) -> Expired {
-        let mut freed = 0;
+        let mut freed = 0_u64;
         let kept = self.backups.into_iter().skip_while(|backup| {
-            let is_needed = freed < bytes;
+            let is_needed = freed.saturating_sub(self.absorbed) < bytes;
             freed += backup.size;
             is_needed
         });

@@ -274,6 +274,9 @@ pub(crate) struct Backups {
     /// When and why the last drill has failed.
     pub(crate) failed_drill: Option<(u64, String)>,
     pub(crate) displacement: Option<Displacement>,
+    /// The paths of the data that was set aside on the same disk.
+    #[serde(default)]
+    pub(crate) set_aside: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -60,6 +60,12 @@ pub(crate) struct SavedBackup {
     rival: Option<String>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    Regular,
+    BeforeChange,
+}
+
 pub(super) fn run(
     configuration: &Configuration,
     arguments: &CreateArguments,
@@ -76,7 +82,7 @@ fn create(configuration: &Configuration, arguments: &CreateArguments, output: &O
         return Ok(deferred(PHASE, output));
     };
     let endpoint = MemberAddress::local(&configuration.spec);
-    let result = save(configuration, arguments, &endpoint, output)?;
+    let result = save(configuration, arguments, &endpoint, Occasion::Regular, output)?;
     if let Some(rival) = result.rival {
         return Err(BackupError::OtherHistory(rival).into());
     }
@@ -114,7 +120,7 @@ pub(crate) fn before_change(
     };
     let timeout = configuration.spec.backup.timeout.as_duration();
     let _lock = wait_for_maintenance_lock(&arguments.test_paths.state_dir, timeout, output)?;
-    save(&configuration, &arguments, endpoint, output)?;
+    save(&configuration, &arguments, endpoint, Occasion::BeforeChange, output)?;
     Ok(())
 }
 
@@ -138,7 +144,7 @@ pub(super) fn base_for_archive(
     let timeout = spec.backup.timeout.as_duration();
     let _lock = wait_for_maintenance_lock(&test_paths.state_dir, timeout, output)?;
     let endpoint = MemberAddress::local(spec);
-    save(configuration, &arguments, &endpoint, output)?;
+    save(configuration, &arguments, &endpoint, Occasion::Regular, output)?;
     Ok(())
 }
 
@@ -164,6 +170,7 @@ fn save(
     configuration: &Configuration,
     arguments: &CreateArguments,
     endpoint: &MemberAddress,
+    occasion: Occasion,
     output: &Output,
 ) -> Result<SavedBackup, CommandError> {
     let spec = &configuration.spec;
@@ -209,8 +216,16 @@ fn save(
             error.with_advice()
         ));
     }
-    let space = JobSpace { spec, dir };
-    let displaced = space.prepare_backup(client.status().map_err(BackupError::from)?.size, output)?;
+
+    // An upgrade or a restore must not cost older backups. The next regular one gives the server its share back.
+    let (space, size) = (JobSpace { spec, dir }, client.status().map_err(BackupError::from)?.size);
+    let id = client.position().map_err(BackupError::from)?.storage_prefix();
+    let displaced = if occasion == Occasion::BeforeChange || space.follows_restore(id, 1)? {
+        space.check_headroom(size)?;
+        None
+    } else {
+        Some(space.prepare_backup(size, output)?)
+    };
 
     let created = match backup::create_confirmed(spec, &mut client, &backup_job) {
         Err(BackupError::SuspectSource { name, why: damage })
@@ -243,7 +258,9 @@ fn save(
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
     // The backup itself is good, and must still leave the host.
-    if let Err(error) = space.finish_backup(ByteSize::from_bytes(meta.size), displaced, output) {
+    if let Some(displaced) = displaced
+        && let Err(error) = space.finish_backup(ByteSize::from_bytes(meta.size), displaced, output)
+    {
         output.log(
             StepStatus::Warning,
             PHASE,

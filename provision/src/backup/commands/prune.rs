@@ -72,10 +72,16 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     let count = backup::list(dir)?.len();
     let removed = if arguments.plan {
         let mut expired = expired_in_dir(spec, dir, spec.backup.retention)?.names();
-        expired.extend(space.in_servers_share()?.names());
-        expired.sort();
-        expired.dedup();
         show(&expired, "");
+        let displaced = space
+            .in_servers_share()?
+            .except(&expired.iter().cloned().collect())
+            .names();
+        show(
+            &displaced,
+            " for lack of space, although backup.retention would keep it",
+        );
+        expired.extend(displaced);
         expired
     } else {
         if lacks_space {

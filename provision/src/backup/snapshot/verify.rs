@@ -55,6 +55,26 @@ pub(crate) fn verify(dir: &Path, name: &str, tool: &ServerTool, deadline: Deadli
     })
 }
 
+/// Compares only the checksum of the snapshot, which needs no disk space. Marks a damaged backup as [`verify`] does.
+pub(crate) fn verify_checksum(path: &Path, meta: &BackupMeta) -> Result<(), BackupError> {
+    let found = hash_file(&path.join(SNAPSHOT)).map_err(file_error("read", path.display()))?;
+    if found == meta.sha256 {
+        return Ok(());
+    }
+
+    // On a full disk the marker stays empty, which is enough.
+    let damage = Damage::Checksum {
+        name: SNAPSHOT,
+        found: found.as_str().to_owned(),
+    }
+    .to_string();
+    let _ = std::fs::write(path.join(DAMAGED), format!("{damage}\n"));
+    Err(BackupError::Damaged {
+        backup: path.display().to_string(),
+        damage,
+    })
+}
+
 /// Verifies the files of a backup. The inner result holds the backup's metadata if the backup is intact, or else a
 /// description of the damage.
 fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Result<BackupMeta, Damage>, BackupError> {

@@ -290,7 +290,9 @@ fn backups(spec: &Spec, now: u64) -> (Backups, Option<BackupAge>) {
     let runs = maintenance::last_runs(Path::new(paths::BACKUP_RUNS)).ok().flatten();
     let drill = backup::last_drill(Path::new(paths::DRILL_VERDICT)).ok().flatten();
     let failed_drill = drill.filter(|drill| spec.drill.enabled && !drill.passed);
+    let set_aside = DiskUsage::measure(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside);
     let backups = Backups {
+        set_aside: set_aside.into_iter().flatten().map(|(path, _)| path).collect(),
         count: listed.as_ref().map_or(0, Vec::len),
         newest: listed.map_err(|error| error.with_advice()).map(|listed| {
             listed.last().map(|newest| Backup {

@@ -60,6 +60,9 @@ impl Situation {
             "to find the large files on that host",
             shell_command!["du", "-axh", threshold, &disk.mount_point],
         ));
+        if !is_full {
+            remedy = remedy.or(Hint::text("if the store will stay small, lower storage.quota"));
+        }
         if disk.prunable > 0 {
             remedy = remedy.or(Hint::run(
                 "to give up the oldest backups there",

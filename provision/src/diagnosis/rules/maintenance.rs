@@ -264,10 +264,14 @@ impl HostRules<'_> {
         }
 
         if let Some(displacement) = &backups.displacement {
+            let mut detail = format!("{} keeps {}", displacement.dir, pluralize(backups.count, "backup"));
+            if !backups.set_aside.is_empty() {
+                detail += &format!("; set aside on that disk: {}", backups.set_aside.join(", "));
+            }
             self.add(
                 State::RetentionNotMet,
                 "old backups were removed for lack of space",
-                &format!("{} keeps {}", displacement.dir, pluralize(backups.count, "backup")),
+                &detail,
                 "backup.retention is not met",
                 back_up().after("free space there, move backup.dir, or shorten backup.retention"),
             );

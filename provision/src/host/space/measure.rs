@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, statfs};
 use nix::sys::statvfs::statvfs;
 
 use super::DiskUsage;
@@ -21,6 +21,8 @@ pub(crate) struct FileSystem {
     /// Without the blocks that are reserved for root.
     pub(crate) available: ByteSize,
     pub(crate) has_free_inodes: bool,
+    /// An estimate of the reserved blocks that root has used. Freed space goes there first, and helps no service.
+    pub(crate) taken_from_reserved: u64,
 }
 
 impl FileSystem {
@@ -32,7 +34,17 @@ impl FileSystem {
             0 => UNLIMITED,
             _ => ByteSize::from_bytes(blocks.saturating_mul(found.fragment_size())),
         };
+
+        // statvfs does not report the number of reserved blocks. ext4's default is 5 % of the whole device.
+        let is_ext4 = statfs(&existing_ancestor(dir)).is_ok_and(|found| found.filesystem_type() == EXT4_SUPER_MAGIC);
+        let reserved = if is_ext4 && found.blocks_available() == 0 {
+            found.blocks() / 18
+        } else {
+            0
+        };
+
         Ok(FileSystem {
+            taken_from_reserved: reserved.saturating_sub(found.blocks_free()) * found.fragment_size(),
             size: size_of(found.blocks()),
             used: size_of(found.blocks().saturating_sub(found.blocks_free())),
             available: size_of(found.blocks_available()),

@@ -132,9 +132,9 @@ impl Shares {
         ByteSize::from_bytes(self.server_growth)
     }
 
-    /// For the server's next writes.
-    pub(crate) fn missing_for_server(&self) -> u64 {
-        SERVER_HEADROOM.saturating_sub(self.available)
+    /// For the server's next writes, after a job has written `bytes`.
+    pub(crate) fn missing_for_server(&self, bytes: u64) -> u64 {
+        (bytes + SERVER_HEADROOM.min(self.server_growth).max(DATABASE_STEP.bytes())).saturating_sub(self.available)
     }
 
     /// For `bytes` more that stay. With 0, this is how much of the server's share the jobs have taken.

@@ -12,6 +12,7 @@ impl DiskUsage {
                 used: database,
                 available: ByteSize::from_bytes(capacity.bytes() - database.bytes()),
                 has_free_inodes: true,
+                taken_from_reserved: 0,
             },
             database: Some(database),
             log: empty,

@@ -81,7 +81,7 @@ fn disk(available_mib: u64) -> Disk {
 fn healthy_host_has_no_warning_in_any_form() {
     let status = status_of(Observation {
         certificates: vec![certificate(90_000)],
-        disks: vec![disk(900)],
+        disks: vec![disk(3000)],
         ..healthy_host()
     });
     assert!(status.rows().iter().all(|row| row.status == StepStatus::Ok));
@@ -178,6 +178,7 @@ fn every_form_names_a_warning() {
             newest: Ok(None),
             has_last_run_failed: false,
             displacement: None,
+            set_aside: Vec::new(),
             failed_drill: Some((NOW, "hash".to_owned())),
         });
     });
