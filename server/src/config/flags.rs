@@ -122,7 +122,7 @@ flags! {
         NOSPACE_AUTO_DISARM: Boolean = "nospace-auto-disarm" "BOOL" "false",
             "disarm the NOSPACE alarm once the database is below its quota again", on_reload: Apply;
         QUOTA_GUARD: Boolean = "quota-guard" "BOOL" "false",
-            "compact early, and above the quota open a reserve of a quarter, where the fastest growth is refused first", on_reload: Apply;
+            "compact early; above the quota, open a reserve that refuses the fastest growth first", on_reload: Apply;
         QUOTA_MIN_HISTORY: Interval = "quota-min-history" "TIME" "5m",
             "history that an early compaction keeps", on_reload: Apply;
         PREFIX_BUDGETS: List = "prefix-budgets" "PREFIX=BYTES,…" "",

@@ -397,7 +397,7 @@ fn known_metrics() -> BTreeSet<String> {
     assert!(known.len() > METRICS.len() + 50, "the server's list was not found");
     // Some metrics have no sample until there are other members or keys, so no list contains them. Their names are
     // taken from the server's source files.
-    let others = read("peer.rs") + &read("prefixes.rs") + &read("client_certificates.rs");
+    let others = read("peer.rs") + &read("prefixes.rs") + &read("client_certificates.rs") + &read("config.rs");
     let is_metric = |text: &&str| {
         ["etcd_network_", "holdfast_prefix_", "holdfast_client_certificate_"]
             .iter()

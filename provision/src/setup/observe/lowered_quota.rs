@@ -27,11 +27,14 @@ pub(crate) fn conflict(spec: &Spec, facts: &Facts) -> Option<Conflict> {
     let is_too_low = quota.bytes() < present && size > quota.bytes() / 100 * USED_PERCENT_MAX;
     let had_guard = environment.lines().any(|line| line == "ETCD_QUOTA_GUARD=\"true\"");
     let loses_used_reserve = had_guard && !spec.space.quota_guard && size >= quota.bytes();
-    (is_too_low || loses_used_reserve).then_some(Conflict {
-        path,
-        kind: ConflictKind::AboveQuota {
-            size: ByteSize::from_bytes(size),
-            quota,
-        },
-    })
+
+    let size = ByteSize::from_bytes(size);
+    let kind = if is_too_low {
+        ConflictKind::AboveQuota { size, quota }
+    } else if loses_used_reserve {
+        ConflictKind::InReserve { size, quota }
+    } else {
+        return None;
+    };
+    Some(Conflict { path, kind })
 }

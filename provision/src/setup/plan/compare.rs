@@ -48,6 +48,8 @@ pub(crate) enum ConflictKind {
     WithoutLog(String),
     /// A setting names a path that its unit cannot use; the text says why.
     OutsideSandbox(String),
+    /// The quota guard would be turned off while the database uses its reserve.
+    InReserve { size: ByteSize, quota: ByteSize },
     /// The quota would be lowered so far that the database fills it.
     AboveQuota { size: ByteSize, quota: ByteSize },
     /// The setting has a listener on an address that the host lacks.
@@ -99,6 +101,13 @@ impl fmt::Display for Conflict {
                 move_commands(old, "*.wal", &self.path)
             ),
             ConflictKind::OutsideSandbox(why) => formatter.write_str(why),
+            ConflictKind::InReserve { size, quota } => write!(
+                formatter,
+                "without storage.quota_guard and its reserve, storage.quota = \"{quota}\" is too low for the database of {}, \
+                 so the cluster would reject writes. \
+                 Choose a higher quota, or first delete keys and compact",
+                size.rounded()
+            ),
             ConflictKind::AboveQuota { size, quota } => write!(
                 formatter,
                 "storage.quota = \"{quota}\" is too low for the database of {}, so the cluster would reject writes. \

@@ -270,7 +270,7 @@ groups:
       - alert: EtcdQuotaReserveInUse
         expr: |-
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~"<$ job $>"} >= (etcd_server_quota_backend_bytes{job=~"<$ job $>"} > 0)
-          and on (job, instance) holdfast_config_info{quota_guard="true"}
+          and on (job, instance) holdfast_config_info{job=~"<$ job $>", quota_guard="true"}
           <$ unless_foreign_member|safe $>
         labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
         annotations:

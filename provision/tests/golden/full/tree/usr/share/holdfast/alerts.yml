@@ -163,7 +163,7 @@ groups:
         labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
         annotations:
           summary: '{{ $labels.instance }}: the database has used {{ $value | humanize }} % of its quota'
-          description: 'At 100 % the alarm NOSPACE is raised and all writes fail.'
+          description: 'At 100 % the quota guard opens its reserve. Without the guard, all writes fail there.'
           runbook: 'Find the client that fills the database and delete its unneeded keys; provision defrag --plan shows how much space defragmentation reclaims. To raise the limit (at most 16GiB), set storage.quota in provision.toml, then: provision apply.'
       - alert: etcdExcessiveDatabaseGrowth
         expr: |-
@@ -257,6 +257,16 @@ groups:
           summary: '{{ $labels.instance }}: the database has grown to {{ $value | humanize1024 }}B'
           description: 'The limit is alerts.database_critical in provision.toml, or a share of the quota.'
           runbook: 'Find the client that writes so much. provision status shows size, use and quota; provision defrag --plan shows how much space defragmentation reclaims.'
+      - alert: EtcdQuotaReserveInUse
+        expr: |-
+          etcd_mvcc_db_total_size_in_use_in_bytes{job=~"kv-.+"} >= (etcd_server_quota_backend_bytes{job=~"kv-.+"} > 0)
+          and on (job, instance) holdfast_config_info{quota_guard="true"}
+          unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
+        labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
+        annotations:
+          summary: '{{ $labels.instance }}: the database is in the reserve above its quota'
+          description: 'The client that grows most will be refused. At 125 % of the quota, all writes fail.'
+          runbook: 'provision status names that client. Stop it and delete its keys, or raise storage.quota.'
       - alert: EtcdDataDiffers
         expr: |-
           holdfast_scrub_damage{job=~"kv-.+"} > 0
@@ -441,7 +451,7 @@ groups:
       - alert: EtcdNeedsAttention
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
-            label_replace(holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}, "env", "prod-eu", "env", "")
+            label_replace(holdfast_finding{severity="critical", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|reserve-in-use|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}, "env", "prod-eu", "env", "")
           )
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
         for: 7m
@@ -453,7 +463,7 @@ groups:
       - alert: EtcdNeedsAttention
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, state, host) (
-            label_replace(holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}, "env", "prod-eu", "env", "")
+            label_replace(holdfast_finding{severity="warning", state!~"stopped|server-failed|member-down|host-unobserved|no-leader|quorum-lost|diverged|corrupt|writes-refused|reserve-in-use|store-filling|slow-disk|backup-failed|no-recent-backup|drill-failed|certificate-expiring|certificate-expired|changes-pending|notice"}, "env", "prod-eu", "env", "")
           )
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="blue"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!="", env!="prod-eu"}
         for: 30m
