@@ -103,9 +103,15 @@ impl Failure for BackupError {
             } => vec![Hint::text(
                 "free some space, such as that of data that was set aside, move backup.dir to another disk, or lower storage.quota",
             )],
-            BackupError::InsufficientSpace { .. } => vec![Hint::text(
-                "free some space on that disk, for example that of old backups or of data that was set aside, and try again",
-            )],
+            BackupError::InsufficientSpace { .. } => vec![
+                Hint::text(
+                    "free some space on that disk, for example that of old backups or of data that was set aside, and try again",
+                ),
+                Hint::run(
+                    "to see which backups can go",
+                    shell_command!["provision", "backup", "prune", "--plan"],
+                ),
+            ],
             BackupError::SuspectSource { .. } => vec![
                 Hint::run("see", shell_command!["provision", "status"]),
                 Hint::run(

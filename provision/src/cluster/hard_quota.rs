@@ -16,19 +16,16 @@ pub(crate) fn loses_reserve(from_version: &str, to_version: &str) -> bool {
 }
 
 /// What the operator must know before `product` takes over.
-pub(crate) fn notice(product: &str, spec: &Spec) -> String {
-    format!(
-        "{product} has no reserve above the quota, and stops all writes at {}",
-        spec.quota
-    )
+pub(crate) fn notice(product: &str, quota: ByteSize) -> String {
+    format!("{product} has no reserve above the quota, and stops writes at the latest at {quota}")
 }
 
 /// Why `product` must not take over a database of `size`.
-pub(crate) fn refusal(product: &str, spec: &Spec, size: ByteSize) -> Option<String> {
-    (size >= spec.quota).then(|| {
+pub(crate) fn refusal(product: &str, quota: ByteSize, size: ByteSize) -> Option<String> {
+    (size >= quota).then(|| {
         format!(
-            "{}, but the database has {}. First raise storage.quota, or delete keys and compact",
-            notice(product, spec),
+            "{}, but the database has {}. First apply a higher storage.quota, or delete keys and compact",
+            notice(product, quota),
             size.rounded()
         )
     })
@@ -40,10 +37,10 @@ pub(crate) fn check_return_to(product: &str, spec: &Spec, output: &Output) -> Re
         return Ok(());
     }
     let size = database_size(&spec.data_dir.as_path().join("member/snap/db")).unwrap_or(0);
-    if let Some(why) = refusal(product, spec, ByteSize::from_bytes(size)) {
+    if let Some(why) = refusal(product, spec.quota, ByteSize::from_bytes(size)) {
         return Err(CommandError::refused(why));
     }
-    output.log(StepStatus::Warning, "quota", &notice(product, spec), json!({}));
+    output.log(StepStatus::Warning, "quota", &notice(product, spec.quota), json!({}));
     Ok(())
 }
 

@@ -47,7 +47,8 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     let dir = arguments.backup_dir.dir(spec);
     let space = JobSpace { spec, dir };
     let shares = space.shares()?;
-    let lacks_space = shares.missing_to_run(0) > 0 || shares.missing_to_keep(0) > 0;
+    let next_backup = backup::list(dir)?.last().map_or(0, |newest| newest.size);
+    let lacks_space = shares.missing_to_run(next_backup) > 0 || shares.missing_to_keep(0) > 0;
 
     // A bucket that responds may refuse backups because it is full.
     let responds = |remote| RemoteBackups::open(remote, output.bar(PHASE)).is_ok_and(|it| it.clusters().is_ok());

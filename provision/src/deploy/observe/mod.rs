@@ -159,15 +159,14 @@ fn check_return_to_hard_quota(context: &Context<'_>, hosts: &[Host]) -> Result<(
         };
         if hard_quota::loses_reserve(present, &package.version) {
             let product = format!("version {}", package.version);
-            let size = host
-                .state
-                .observation()
-                .member
-                .map_or(0, |member| member.database_bytes);
-            if let Some(why) = hard_quota::refusal(&product, host.spec(), ByteSize::from_bytes(size)) {
+            let size = host.state.member.as_ref().map_or(0, |member| member.database_bytes);
+            // The older server starts before the file's settings are applied.
+            let present_quota = host.present.iter().map(|spec| spec.quota);
+            let quota = present_quota.fold(host.spec().quota, ByteSize::min);
+            if let Some(why) = hard_quota::refusal(&product, quota, ByteSize::from_bytes(size)) {
                 return Err(host.remote.error(Exit::RefusedForSafety, &why));
             }
-            notice = Some(hard_quota::notice(&product, host.spec()));
+            notice = Some(hard_quota::notice(&product, quota));
         }
     }
     if let Some(notice) = notice {

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, statfs};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, OVERLAYFS_SUPER_MAGIC, statfs};
 use nix::sys::statvfs::statvfs;
 
 use super::DiskUsage;
@@ -36,8 +36,9 @@ impl FileSystem {
         };
 
         // statvfs does not report the number of reserved blocks. ext4's default is 5 % of the whole device.
-        let is_ext4 = statfs(&existing_ancestor(dir)).is_ok_and(|found| found.filesystem_type() == EXT4_SUPER_MAGIC);
-        let reserved = if is_ext4 && found.blocks_available() == 0 {
+        let may_be_ext4 = statfs(&existing_ancestor(dir))
+            .is_ok_and(|found| [EXT4_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC].contains(&found.filesystem_type()));
+        let reserved = if may_be_ext4 && found.blocks_available() == 0 {
             found.blocks() / 18
         } else {
             0

@@ -114,6 +114,24 @@ impl DiskUsage {
         (rest.saturating_sub(drill_space(spec, spec.quota).bytes()) / size).max(1)
     }
 
+    /// The size up to which a growing database gets backups, in steps of a hundredth of its quota.
+    pub(crate) fn largest_backup(&self, spec: &Spec) -> ByteSize {
+        let can_be_replaced = |size: &ByteSize| {
+            let mut then = self.clone();
+            then.database = self.database.and(Some(*size));
+            then.log = self.log.map(|log| log.plus(*size).min(ByteSize::from_bytes(LOG_USUAL)));
+            then.backups = Some(*size);
+            let used = sum([then.database, then.log, then.backups, then.archive]);
+            then.file_system.available = ByteSize::from_bytes(self.capacity().bytes().saturating_sub(used));
+            then.divide(spec).missing_for_backup(size.bytes(), size.bytes()) == 0
+        };
+        let sizes = (1..=100).map(|percent| ByteSize::from_bytes(spec.quota.bytes() / 100 * percent));
+        sizes
+            .take_while(can_be_replaced)
+            .last()
+            .unwrap_or(ByteSize::from_bytes(0))
+    }
+
     /// The quota with its reserve, and the log. A member of a cluster also keeps its `database` while it receives a
     /// snapshot.
     fn server_need(&self, spec: &Spec, database: ByteSize) -> u64 {

@@ -72,6 +72,7 @@ fn recommended_capacity_holds_a_backup_of_a_full_store_and_its_drill() {
     let recommended = disk(0, 0).recommended_capacity(&spec).bytes() / MIB;
     let counts = [4096, recommended, recommended + 23 * 2048].map(|capacity| disk(capacity, 0).backups_at_quota(&spec));
     assert_eq!(counts, [0, 1, 24]);
+    assert_eq!(disk(4096, 0).largest_backup(&spec).bytes() / MIB, 409);
 }
 
 #[test]

@@ -119,7 +119,10 @@ fn show_result(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, 
     {
         let (dir, quota) = (&spec.backup.dir, spec.quota);
         output.line(&match usage.backups_at_quota(spec) {
-            0 => format!("  backups in {dir}: they stop before the store has {quota}, for lack of space"),
+            0 => format!(
+                "  backups in {dir}: space only for a store of up to {}",
+                usage.largest_backup(spec).rounded()
+            ),
             count => format!("  backups in {dir}: space for {count} of a full store ({quota})"),
         });
     }

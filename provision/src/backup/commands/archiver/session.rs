@@ -330,7 +330,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 dir: self.archiver.arguments.backup_dir.dir(spec),
             };
             let (shares, wanted) = (space.shares()?, bytes.max(SPACE_CHECK_BYTES));
-            let next_backup = backup::list(space.dir)?.last().map_or(0, |newest| newest.size);
+            let next_backup = self.member.status()?.size.bytes();
             space.require(&shares, shares.missing_for_archive(wanted as u64, next_backup))?;
             (self.allowed_bytes, self.space_check_due) = (wanted, clock::now() + SPACE_CHECK_INTERVAL);
         }
