@@ -13,11 +13,6 @@ on_all() {
     done
 }
 
-# write_lines NODE PATH LINE...
-write_lines() {
-    install -D -m 0644 <(printf '%s\n' "${@:3}") "$WORK/$1$2"
-}
-
 # ---- The server
 
 # stop_server NODE...
@@ -263,10 +258,6 @@ set_address() {
 
 # ---- Certificates and clocks
 
-faketime_library() {
-    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' || fail "install the Debian package libfaketime"
-}
-
 # expire_certificates SECONDS NODE...: signs them again in the past, so that their 90 days end that long from now.
 # The signer has no record of the new certificates, so it refuses to renew them.
 expire_certificates() {
@@ -283,21 +274,6 @@ expire_certificates() {
     done
 }
 
-# shift_clock NODE OFFSET: containers share the kernel's clock, so the units and the commands under sudo get a fake one.
-shift_clock() {
-    local variables=(LD_PRELOAD=/usr/lib/libfaketimeMT.so.1 FAKETIME_{NO_CACHE,DONT_FAKE_MONOTONIC,DISABLE_SHM}'=1')
-    install "$(faketime_library)" "$WORK/$1/usr/lib"
-    set_clock "$1" "$2"
-    write_lines "$1" /etc/sudo.env "${variables[@]}"
-    write_lines "$1" /etc/sudoers.d/clock 'Defaults env_file=/etc/sudo.env'
-    on "$1" systemctl set-environment "${variables[@]}"
-    on "$1" systemctl restart holdfast holdfast-archive
-}
-
-set_clock() {
-    echo "$2" >"$WORK/$1/etc/faketimerc"
-}
-
 # ---- Backups
 
 # fail_unit NODE UNIT: starts it as its timer would.
@@ -312,6 +288,8 @@ damage_new_backup() {
     name=$(find "$WORK/$1/var/backups/holdfast" -maxdepth 1 -name 'holdfast-*' -printf '%f\n' | sort | tail -n 1)
     "${@:2}" "$WORK/$1/var/backups/holdfast/$name/snapshot.db" "$WORK"/operator/srv/s3/backups/*/"$name/snapshot.db"
     on "$1" systemctl start holdfast-backup-drill || true
+    # `status` compares the times of the drill and of the next backup in whole seconds.
+    sleep 1
 }
 
 disable_archive() {

@@ -404,6 +404,30 @@ put_file() {
     inside sh -c 'mkdir -p "${0%/*}" && printf "%s\n" "$@" >"$0"' "$@"
 }
 
+# write_lines NODE PATH LINE...
+write_lines() {
+    install -D -m 0644 <(printf '%s\n' "${@:3}") "$WORK/$1$2"
+}
+
+faketime_library() {
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' || fail "install the Debian package libfaketime"
+}
+
+# shift_clock NODE OFFSET: containers share the kernel's clock, so the units and the commands under sudo get a fake one.
+shift_clock() {
+    local variables=(LD_PRELOAD=/usr/lib/libfaketimeMT.so.1 FAKETIME_{NO_CACHE,DONT_FAKE_MONOTONIC,DISABLE_SHM}'=1')
+    install "$(faketime_library)" "$WORK/$1/usr/lib"
+    set_clock "$1" "$2"
+    write_lines "$1" /etc/sudo.env "${variables[@]}"
+    write_lines "$1" /etc/sudoers.d/clock 'Defaults env_file=/etc/sudo.env'
+    on "$1" systemctl set-environment "${variables[@]}"
+    on "$1" systemctl restart holdfast 'holdfast-archive*'
+}
+
+set_clock() {
+    echo "$2" >"$WORK/$1/etc/faketimerc"
+}
+
 # Shuts a container down with a signal to systemd, like a power button.
 power_off() {
     kill -s SIGRTMIN+4 "$(current_leader "$1")" 2>/dev/null || true
