@@ -1,4 +1,4 @@
-# Runs a slice of the release tier each day. A cache passes the table of results to the next slice, so the workflow needs no
+# Runs a slice of the release tier each day. A cache passes the results to the next slice, so the workflow needs no
 # right to push.
 name: Release tier
 
@@ -46,35 +46,28 @@ jobs:
             free=$(df --block-size=1G --output=avail "$directory" | tail -n 1)
             [ "$free" -ge "$FREE_GIB_MIN" ] || { echo "$directory has $free GiB free; a slice needs $FREE_GIB_MIN"; exit 1; }
           done
-      # The key includes the committed table, so the slices continue from that one after each change of it.
-      - name: Restore the table of the last slice
-        id: table
+      - name: Restore the results of the last slice
+        id: results
         uses: actions/cache/restore@v4
         with:
-          path: tests/results.tsv
-          key: results-${{ hashFiles('tests/results.tsv') }}-${{ github.run_id }}-${{ github.run_attempt }}
-          restore-keys: results-${{ hashFiles('tests/results.tsv') }}-
+          path: target/test-results/test-release.jsonl
+          key: results-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: results-
       # Each run starts without a build directory, and needs up to 45 of the minutes for the published build.
       - name: Run a slice
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           make test-release MINUTES=120
-      - name: Save the table for the next slice
-        if: always() && steps.table.outcome == 'success'
+      - name: Save the results for the next slice
+        if: always() && steps.results.outcome == 'success'
         uses: actions/cache/save@v4
         with:
-          path: tests/results.tsv
-          key: ${{ steps.table.outputs.cache-primary-key }}
+          path: target/test-results/test-release.jsonl
+          key: ${{ steps.results.outputs.cache-primary-key }}
       - name: Show the disk space that is left
         if: always()
         run: df --human-readable . /var/tmp
-      - name: Keep the table
-        if: always()
-        uses: actions/upload-artifact@v4
-        with:
-          name: table
-          path: tests/results.tsv
-      - name: Keep the logs
+      - name: Keep the results and the logs
         if: always()
         uses: actions/upload-artifact@v4
         with:

@@ -10,9 +10,9 @@ use serde::Deserialize;
 
 use crate::Result;
 use crate::commands::CommandEntry;
+use crate::estimates::Estimates;
 use crate::results::Cost;
 use crate::rust_tests::{self, RustTest};
-use crate::table::Table;
 
 const JOBS_FILE: &str = "tests/jobs.toml";
 /// Every job fits into a slice of 45 minutes.
@@ -106,13 +106,13 @@ struct RustGroup {
 }
 
 /// Returns the jobs, each after the setups that it needs. `tier` is that of the run.
-pub(crate) fn load(artifacts: &Path, table: &Table, tier: Tier) -> Result<Vec<Job>> {
+pub(crate) fn load(artifacts: &Path, estimates: &Estimates, tier: Tier) -> Result<Vec<Job>> {
     let tests = rust_tests::list(artifacts)?;
     let mut jobs = parse_file(|text| parse(text, tests))?;
     for job in &mut jobs {
         // The runner cannot see whether a run found its work in the caches of apt, Go or Cargo. So a measurement never
         // lowers the estimate below the declared time.
-        if let Some(measured) = table.cost(&job.name) {
+        if let Some(measured) = estimates.cost(&job.name) {
             let was_warm = measured.wall < job.cold_time.as_secs_f64();
             job.estimate = if was_warm {
                 Cost::busy_for(job.cold_time)

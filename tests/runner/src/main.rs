@@ -10,6 +10,7 @@ mod alias;
 mod catalog;
 mod commands;
 mod concurrency;
+mod estimates;
 mod process;
 mod queue;
 mod report;
@@ -18,7 +19,6 @@ mod run;
 mod rust_tests;
 mod selection;
 mod sources;
-mod table;
 
 use std::num::{NonZeroU16, NonZeroUsize};
 use std::path::PathBuf;
@@ -29,11 +29,10 @@ use clap::Parser;
 use jiff::Timestamp;
 
 use crate::catalog::{Job, Kind, Tier};
-use crate::results::{Cost, Outcome, Results};
+use crate::estimates::Estimates;
+use crate::results::{Cost, History, Results};
 use crate::run::Run;
 use crate::selection::Selection;
-use crate::sources::Sources;
-use crate::table::Table;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -59,7 +58,7 @@ struct Options {
     /// Print the names of the jobs in their order, instead of running them
     #[arg(long)]
     list: bool,
-    /// Copy the results of the last `make test` and `make test-all` to the table, instead of running anything
+    /// Copy the times of the last runs to tests/estimates.tsv, instead of running anything
     #[arg(long)]
     update_table: bool,
     /// Run the job with this alias in the terminal, instead of a tier
@@ -84,20 +83,20 @@ async fn run(options: &Options) -> Result<ExitCode> {
     }
 
     let tier = options.selection.tier;
-    let (table, sources) = (Table::load()?, Sources::read()?);
-    let mut catalog = catalog::load(&options.artifacts, &table, tier)?;
+    let (estimates, history, sources) = (Estimates::load()?, History::read(tier)?, sources::hash(tier)?);
+    let mut catalog = catalog::load(&options.artifacts, &estimates, tier)?;
     if options.update_table {
-        Table::update(&catalog, &results::of_ci_tiers()?)?;
+        estimates.update(&catalog)?;
         return Ok(ExitCode::SUCCESS);
     }
-    shorten_repeated_setups(&mut catalog, tier, &sources)?;
+    shorten_repeated_setups(&mut catalog, &history, &sources);
 
     let mut jobs = options.selection.jobs(&catalog)?;
     if options.setups_only {
         jobs = selection::setups_of(&catalog, &jobs);
     }
     if tier == Tier::Release {
-        selection::sort_by_latest_result(&mut jobs, &table);
+        selection::sort_by_latest_result(&mut jobs, &history);
     } else if !options.list {
         selection::sort_longest_first(&mut jobs, &catalog);
     }
@@ -106,16 +105,16 @@ async fn run(options: &Options) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let results = Results::open(tier, &sources)?;
+    let results = Results::open(tier)?;
     let requested = jobs.len();
     if !options.selection.repeats_passed_jobs() && !options.setups_only {
-        remove_passed(&mut jobs, tier, &table, &sources)?;
+        remove_passed(&mut jobs, tier, &sources)?;
     }
     let passed_earlier = requested - jobs.len();
     let run = Run {
         catalog: &catalog,
         tier,
-        commit: &sources.commit,
+        sources: &sources,
         cpus: options.cpus.map_or_else(std::thread::available_parallelism, Ok)?,
         time_limit: options.time_limit(),
     };
@@ -137,30 +136,24 @@ impl Options {
 }
 
 /// A setup that has passed on these sources still runs, because someone may have removed its files, but it is quick.
-fn shorten_repeated_setups(catalog: &mut [Job], tier: Tier, sources: &Sources) -> Result<()> {
-    let passed = results::passed(tier, sources)?;
+fn shorten_repeated_setups(catalog: &mut [Job], history: &History, sources: &str) {
     for job in catalog {
-        if job.kind == Kind::Setup && passed.contains(&job.name) && job.estimate.wall > Cost::REPEATED_SETUP.wall {
+        if job.kind == Kind::Setup
+            && history.has_passed(&job.name, sources)
+            && job.estimate.wall > Cost::REPEATED_SETUP.wall
+        {
             job.estimate = Cost::REPEATED_SETUP;
         }
     }
-    Ok(())
 }
 
-/// `make test-all` continues `make test` on the same files, and `make test-release` continues itself on the same commit.
-fn remove_passed(jobs: &mut Vec<&Job>, tier: Tier, table: &Table, sources: &Sources) -> Result<()> {
-    match tier {
-        Tier::Quick => {}
-        Tier::All => {
-            let passed = results::passed(Tier::Quick, sources)?;
-            jobs.retain(|job| !passed.contains(&job.name));
-        }
-        Tier::Release => {
-            let is_current = |run: &table::LatestRun| {
-                run.outcome == Outcome::Passed && sources.is_committed && run.commit == sources.commit
-            };
-            jobs.retain(|job| !table.latest(&job.name).is_some_and(is_current));
-        }
-    }
+/// On the same sources, `make test-all` continues `make test`, and `make test-release` continues itself.
+fn remove_passed(jobs: &mut Vec<&Job>, tier: Tier, sources: &str) -> Result<()> {
+    let history = match tier {
+        Tier::Quick => return Ok(()),
+        Tier::All => History::read(Tier::Quick)?,
+        Tier::Release => History::read(Tier::Release)?,
+    };
+    jobs.retain(|job| !history.has_passed(&job.name, sources));
     Ok(())
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use crate::catalog::{Job, Tier};
 use crate::results::{DIRECTORY, Outcome, Record, log_path};
 use crate::run::Summary;
-use crate::table;
 
 /// A job that passes in less time gets no progress line.
 const REPORTED_SECONDS_MIN: f64 = 1.0;
@@ -84,9 +83,6 @@ pub(crate) fn summary(tier: Tier, summary: &Summary, passed_earlier: usize) {
         println!("{} are left for the next slice", summary.postponed.len());
     }
     println!("Times and logs are in {DIRECTORY}");
-    if tier == Tier::Release && summary.records().next().is_some() {
-        println!("Commit {}, so that the next run continues from it", table::FILE);
-    }
 }
 
 fn minutes(time: Duration) -> String {

@@ -1,7 +1,6 @@
-//! The results of the runs in this build directory. Each tier has a file with the fingerprint of the sources, followed
-//! by a line of JSON for each finished job.
+//! The results of the runs in this build directory. Each tier has a file with a line of JSON for each finished job.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -11,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::catalog::Tier;
-use crate::sources::Sources;
 
 pub(crate) const DIRECTORY: &str = "target/test-results";
 
@@ -41,11 +39,6 @@ impl Outcome {
             Outcome::NotRun => "NOT RUN",
         }
     }
-
-    pub(crate) fn from_name(name: &str) -> Option<Outcome> {
-        let all = [Outcome::Passed, Outcome::Skipped, Outcome::Failed, Outcome::TimedOut];
-        all.into_iter().find(|outcome| outcome.name() == name)
-    }
 }
 
 /// Seconds. The CPU time includes all descendants that their parents have waited for.
@@ -56,7 +49,7 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// The estimate for a Rust test of CI that is not in the table.
+    /// The estimate for a Rust test of CI that has no estimate of its own.
     pub(crate) const SHORT_TEST: Cost = Cost { wall: 1.0, cpu: 0.5 };
     /// The estimate for a setup that only has to find its work done.
     pub(crate) const REPEATED_SETUP: Cost = Cost { wall: 10.0, cpu: 10.0 };
@@ -74,7 +67,8 @@ impl Cost {
 pub(crate) struct Record {
     pub(crate) name: String,
     pub(crate) outcome: Outcome,
-    pub(crate) commit: String,
+    /// The hash of what was tested.
+    pub(crate) sources: String,
     /// Unix seconds.
     pub(crate) finished: i64,
     #[serde(flatten)]
@@ -88,17 +82,20 @@ pub(crate) struct Results {
 }
 
 impl Results {
-    /// Continues the tier's file if the sources are unchanged, and otherwise empties it.
-    pub(crate) fn open(tier: Tier, sources: &Sources) -> Result<Results> {
+    /// Continues the tier's file, of which it keeps the latest record of each job.
+    pub(crate) fn open(tier: Tier) -> Result<Results> {
         fs::create_dir_all(Path::new(DIRECTORY).join("logs"))?;
-        let mut file = File::options().create(true).append(true).open(path(tier))?;
+        let file = File::options().create(true).append(true).open(path(tier))?;
         file.try_lock()
             .map_err(|_| format!("`make {}` is already running here", tier.make_target()))?;
-        if !read(tier)?.starts_with(&first_line(sources)) {
-            file.set_len(0)?;
-            writeln!(file, "{}", first_line(sources))?;
+
+        let history = History::read(tier)?;
+        file.set_len(0)?;
+        let mut results = Results { file };
+        for record in history.0.values() {
+            results.append(record)?;
         }
-        Ok(Results { file })
+        Ok(results)
     }
 
     pub(crate) fn append(&mut self, record: &Record) -> Result<()> {
@@ -107,29 +104,31 @@ impl Results {
     }
 }
 
-/// The jobs whose last run in this tier has passed on the same sources.
-pub(crate) fn passed(tier: Tier, sources: &Sources) -> Result<BTreeSet<String>> {
-    let text = read(tier)?;
-    let mut names = BTreeSet::new();
-    if text.starts_with(&first_line(sources)) {
-        for record in parse(&text) {
-            if record.outcome == Outcome::Passed {
-                names.insert(record.name);
-            } else {
-                names.remove(&record.name);
-            }
-        }
-    }
-    Ok(names)
-}
+/// The latest record of each job that has run in one tier.
+pub(crate) struct History(BTreeMap<String, Record>);
 
-/// The records of `make test` and `make test-all`, whatever their sources, without the tests that ran only in part.
-pub(crate) fn of_ci_tiers() -> Result<Vec<Record>> {
-    let mut records = Vec::new();
-    for tier in [Tier::Quick, Tier::All] {
-        records.extend(parse(&read(tier)?).filter(|record| record.outcome != Outcome::Skipped));
+impl History {
+    /// Ignores a line that a crash has cut off; its job runs again.
+    pub(crate) fn read(tier: Tier) -> Result<History> {
+        let text = match fs::read_to_string(path(tier)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            text => text?,
+        };
+        let records = text
+            .lines()
+            .filter_map(|line| serde_json::from_str::<Record>(line).ok());
+        let finished = records.filter(|record| record.outcome != Outcome::NotRun);
+        Ok(History(finished.map(|record| (record.name.clone(), record)).collect()))
     }
-    Ok(records)
+
+    pub(crate) fn latest(&self, job: &str) -> Option<&Record> {
+        self.0.get(job)
+    }
+
+    pub(crate) fn has_passed(&self, job: &str, sources: &str) -> bool {
+        self.latest(job)
+            .is_some_and(|record| record.outcome == Outcome::Passed && record.sources == sources)
+    }
 }
 
 pub(crate) fn log_path(job: &str) -> PathBuf {
@@ -139,20 +138,4 @@ pub(crate) fn log_path(job: &str) -> PathBuf {
 
 fn path(tier: Tier) -> PathBuf {
     format!("{DIRECTORY}/{}.jsonl", tier.make_target()).into()
-}
-
-fn first_line(sources: &Sources) -> String {
-    format!(r#"{{"sources":"{:016x}"}}"#, sources.fingerprint)
-}
-
-fn read(tier: Tier) -> io::Result<String> {
-    match fs::read_to_string(path(tier)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        text => text,
-    }
-}
-
-/// Ignores a line that a crash has cut off; its job runs again.
-fn parse(text: &str) -> impl Iterator<Item = Record> {
-    text.lines().skip(1).filter_map(|line| serde_json::from_str(line).ok())
 }

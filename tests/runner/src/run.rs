@@ -10,13 +10,12 @@ use crate::concurrency::{ConcurrencyLimit, SAMPLE_INTERVAL};
 use crate::process::{self, Process};
 use crate::queue::{Queue, Unstarted};
 use crate::results::{Outcome, Record, Results};
-use crate::table::Table;
 use crate::{Result, report};
 
 pub(crate) struct Run<'a> {
     pub(crate) catalog: &'a [Job],
     pub(crate) tier: Tier,
-    pub(crate) commit: &'a str,
+    pub(crate) sources: &'a str,
     pub(crate) cpus: NonZeroUsize,
     /// It only keeps jobs from starting. A job that takes longer than its estimate still finishes.
     pub(crate) time_limit: Option<Duration>,
@@ -84,12 +83,12 @@ impl<'a> Run<'a> {
                 if is_interrupted {
                     process.stop(Outcome::NotRun);
                 }
-                let Some(record) = process.poll(self.commit)? else {
+                let Some(record) = process.poll(self.sources)? else {
                     running.push(process);
                     continue;
                 };
                 queue.finish(&record.name, record.outcome);
-                self.save(process.job, &record, &mut results)?;
+                results.append(&record)?;
                 if process.job.kind == Kind::Setup {
                     report::finished(&record, "setup");
                     summary.setups.push(record);
@@ -107,15 +106,5 @@ impl<'a> Run<'a> {
         }
         summary.elapsed = started.elapsed();
         Ok(summary)
-    }
-
-    /// The release tier writes the table after each job, so that a run that is killed loses nothing. The other tiers
-    /// run too often to change a committed file.
-    fn save(&self, job: &Job, record: &Record, results: &mut Results) -> Result<()> {
-        results.append(record)?;
-        if self.tier == Tier::Release && job.tier().is_none_or(|tier| tier == Tier::Release) {
-            Table::update(self.catalog, std::slice::from_ref(record))?;
-        }
-        Ok(())
     }
 }

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Result;
 use crate::catalog::{Job, Kind, Tier};
-use crate::results::Outcome;
-use crate::table::Table;
+use crate::results::{History, Outcome};
 
 #[derive(clap::Args)]
 pub(crate) struct Selection {
@@ -93,8 +92,8 @@ pub(crate) fn sort_longest_first(jobs: &mut [&Job], catalog: &[Job]) {
 }
 
 /// The order of the release tier: the jobs that did not pass, those that never ran, and those that passed longest ago.
-pub(crate) fn sort_by_latest_result(jobs: &mut [&Job], table: &Table) {
-    jobs.sort_by_key(|job| match table.latest(&job.name) {
+pub(crate) fn sort_by_latest_result(jobs: &mut [&Job], history: &History) {
+    jobs.sort_by_key(|job| match history.latest(&job.name) {
         Some(run) if run.outcome != Outcome::Passed => (0, Some(run.finished)),
         None => (1, None),
         Some(run) => (2, Some(run.finished)),

@@ -6,7 +6,8 @@ use std::process::Command;
 use jiff::{Timestamp, ToSpan};
 use tempfile::TempDir;
 
-const TABLE: &str = "tests/results.tsv";
+const TABLE: &str = "tests/estimates.tsv";
+const RESULTS: &str = "target/test-results/test-release.jsonl";
 
 struct Checkout(TempDir);
 
@@ -23,9 +24,17 @@ fn job(name: &str, tier: &str, command: &str) -> String {
     setup(name, command).replace("[[setup]]", &format!("[[job]]\ntier = '{tier}'"))
 }
 
-/// A row of the table, from a day in January.
-fn row(name: &str, result: &str, day: u8, seconds: u32) -> String {
-    format!("{name}\t{result}\t0123abcd\t2020-01-{day:02}T00:00:00Z\t{seconds}.0\t1.0\n")
+/// A row of the table of estimates.
+fn row(name: &str, seconds: u32) -> String {
+    format!("{name}\t{seconds}.0\t1.0\n")
+}
+
+/// A line of the results, from other sources.
+fn result(name: &str, outcome: &str, finished: u32) -> String {
+    let record = serde_json::json!({
+        "name": name, "outcome": outcome, "sources": "other", "finished": finished, "wall": 1, "cpu": 1, "missing": [],
+    });
+    format!("{record}\n")
 }
 
 impl Checkout {
@@ -46,28 +55,12 @@ impl Checkout {
         fs::read_to_string(self.0.path().join(path)).unwrap()
     }
 
-    /// The job's result, commit, time, wall seconds and CPU seconds.
-    fn row(&self, job: &str) -> Vec<String> {
-        let table = self.read(TABLE);
-        let row = table.lines().find_map(|line| line.strip_prefix(&format!("{job}\t")));
-        row.expect("a row").split('\t').map(str::to_owned).collect()
-    }
-
     /// Without the variables of the run that this test is a part of.
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
         command.current_dir(&self.0);
         command
-    }
-
-    /// Commits the directory `tests`, and returns the commit.
-    fn commit(&self) -> String {
-        let script = "git init -q && git add tests && git -c user.name=test -c user.email=test@example.org commit -qm test \
-                      && git rev-parse HEAD";
-        let output = self.command("sh").args(["-c", script]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stdout[..8]).into_owned()
     }
 
     /// Checks the exit code and the jobs that ran, and returns the output.
@@ -88,21 +81,21 @@ impl Checkout {
 fn slice_runs_failed_then_new_then_oldest_jobs_if_they_fit() {
     let names = ["recent", "old", "too-long", "new", "failed"];
     let checkout = Checkout::new(&names.map(|name| job(name, "release", "true")));
-    let rows = [
-        row("recent", "passed", 9, 60),
-        row("old", "passed", 2, 60),
-        row("too-long", "passed", 1, 601),
-        row("failed", "FAILED", 20, 60),
+    let results = [
+        result("recent", "passed", 9),
+        result("old", "passed", 2),
+        result("too-long", "passed", 1),
+        result("failed", "failed", 20),
     ];
-    checkout.write(TABLE, &rows.concat());
+    checkout.write(RESULTS, &results.concat());
+    checkout.write(TABLE, &row("too-long", 601));
     let output = checkout.check(&["release", "--minutes=10"], 0, &["failed", "new", "old", "recent"]);
     assert!(output.contains("11 min  too-long"), "{output}");
-    assert_eq!(checkout.row("failed")[0], "passed");
-    assert!(checkout.read(TABLE).contains(&rows[2]));
+    checkout.check(&["release"], 0, &["too-long"]);
 }
 
 #[test]
-fn interrupted_slice_is_continued_after_an_edit_and_without_the_build_directory() {
+fn interrupted_slice_is_continued_after_an_edit() {
     let checkout = Checkout::new(&[
         setup("build", "touch target/built"),
         job("first", "release", "rm target/built") + "needs = ['build']\n",
@@ -111,30 +104,24 @@ fn interrupted_slice_is_continued_after_an_edit_and_without_the_build_directory(
     ]);
     checkout.check(&["release"], 1, &["build", "first", "second"]);
     checkout.write("edited", "");
-    fs::remove_dir_all(checkout.0.path().join("target")).unwrap();
     let output = checkout.check(&["release", "--list"], 0, &[]);
     assert_eq!(output, "second\nthird\nfirst\n");
     checkout.check(&["release", "second", "third"], 0, &["second", "build", "third"]);
 }
 
 #[test]
-fn release_job_passes_once_for_each_commit() {
-    prerequisites::require!("git");
+fn release_result_lasts_until_the_product_or_the_tests_change() {
     let checkout = Checkout::new(&[job("fuzz", "release", "true")]);
-    checkout.write("tests/code", "");
-    let commit = checkout.commit();
     checkout.check(&["release"], 0, &["fuzz"]);
-    assert_eq!(checkout.row("fuzz")[..2], ["passed", &commit]);
-    checkout.check(&["release"], 0, &[]);
-    // A commit of the table alone changes nothing that is tested.
-    checkout.commit();
-    checkout.check(&["release"], 0, &[]);
-    checkout.check(&["release", "fuzz"], 0, &["fuzz"]);
-    checkout.write("tests/code", "edited");
-    for _ in 0..2 {
+    for document in ["README.md", "docs/chart.svg", TABLE] {
+        checkout.write(document, "# edited");
+        checkout.check(&["release"], 0, &[]);
+    }
+    for tested in ["server/main.rs", "tests/script", "docs/runbook.md"] {
+        checkout.write(tested, "edited");
         checkout.check(&["release"], 0, &["fuzz"]);
     }
-    assert_eq!(checkout.row("fuzz")[1], format!("{commit}-dirty"));
+    checkout.check(&["release", "fuzz"], 0, &["fuzz"]);
 }
 
 #[test]
@@ -152,29 +139,27 @@ fn setup_counts_with_its_longest_time_until_it_has_run_on_these_sources() {
         setup("build", "true"),
         job("host", "release", "true") + "needs = ['build']\n",
     ]);
-    checkout.write(TABLE, &(row("build", "passed", 1, 900) + &row("host", "passed", 1, 60)));
+    checkout.write(TABLE, &(row("build", 900) + &row("host", 60)));
     checkout.check(&["release", "--minutes=10"], 2, &[]);
     checkout.check(&["release", "build"], 0, &["build"]);
     checkout.check(&["release", "--minutes=10"], 0, &["build", "host"]);
-    assert_eq!(checkout.row("build")[3], "900.0");
+    checkout.check(&["--update-table"], 0, &[]);
+    assert!(checkout.read(TABLE).contains(&row("build", 900)));
     checkout.write("src/main.rs", "");
     checkout.check(&["release", "--minutes=10"], 2, &[]);
 }
 
 #[test]
-fn failure_keeps_the_estimate_and_blocks_only_dependent_jobs() {
+fn failure_blocks_only_dependent_jobs() {
     let checkout = Checkout::new(&[
         setup("bake", "cat target/base"),
         setup("unused", "true"),
         job("boot", "release", "true") + "needs = ['bake']\n",
         job("fuzz", "release", "false"),
     ]);
-    checkout.write(TABLE, &row("fuzz", "passed", 1, 600));
     let output = checkout.check(&["release"], 1, &["bake", "fuzz"]);
     assert!(output.contains("cat: target/base"), "{output}");
     assert!(output.contains("2 failed, 1 not run"), "{output}");
-    let fuzz = checkout.row("fuzz");
-    assert_eq!([&fuzz[0], &fuzz[3]], ["FAILED", "600.0"]);
     checkout.write("target/base", "");
     checkout.check(&["release"], 1, &["fuzz", "bake", "boot"]);
 }
@@ -229,21 +214,21 @@ fn unknown_names_and_long_timeouts_are_errors() {
 }
 
 #[test]
-fn ci_tiers_change_the_table_only_on_request() {
+fn estimates_change_only_on_request_and_only_for_a_pass() {
     let checkout = Checkout::new(&[job("good", "quick", "true"), job("bad", "quick", "false")]);
-    let table = [("good", 900), ("bad", 800), ("removed", 700)].map(|(name, seconds)| row(name, "passed", 1, seconds));
+    let table = [("good", 900), ("bad", 800), ("removed", 700)].map(|(name, seconds)| row(name, seconds));
     checkout.write(TABLE, &table.concat());
     checkout.check(&["quick"], 1, &["good", "bad"]);
     assert_eq!(checkout.read(TABLE), table.concat());
     checkout.check(&["quick", "--update-table"], 0, &[]);
-    assert_ne!(checkout.row("good")[3], "900.0");
-    assert_eq!(checkout.row("bad")[0], "FAILED");
+    assert!(!checkout.read(TABLE).contains(&table[0]));
+    assert!(checkout.read(TABLE).contains(&table[1]));
     assert!(!checkout.read(TABLE).contains("removed"));
 }
 
 #[test]
 fn time_of_a_warm_run_is_not_taken_for_a_cold_one() {
-    let table = row("build", "passed", 1, 0) + &row("host", "passed", 1, 60);
+    let table = row("build", 0) + &row("host", 60);
     for (of_setup, of_job, expected) in [
         ("", "", " 6 min  host"),
         ("cold_minutes = 3\n", "", " 4 min  host"),
@@ -290,7 +275,7 @@ fn alias_shows_the_output_and_records_no_result() {
     let checkout = checkout_with_deploy();
     let output = checkout.check(&["--alias=test-deploy"], 0, &["etcd", "own all"]);
     assert_eq!(output, "own all\n");
-    assert_eq!(checkout.read(TABLE), "");
+    assert!(!checkout.0.path().join(RESULTS).exists());
     checkout.check(&["--alias=test-deploy", "--no-setups"], 0, &["own all"]);
 }
 
