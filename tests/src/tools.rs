@@ -2,6 +2,8 @@
 
 use std::env;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 use prerequisites::{Need, Prerequisite, available, etcd_dir};
 
@@ -129,7 +131,8 @@ pub fn grpc_client(name: &str) -> PathBuf {
 /// # Panics
 /// If the binary is missing. The panic message names the command that builds it.
 pub fn holdfast() -> PathBuf {
-    built_binary("holdfast", "HOLDFAST_BIN")
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| built_binary("holdfast", "HOLDFAST_BIN"));
+    PATH.clone()
 }
 
 /// The provisioner: `PROVISION_BIN`, or the binary built next to this test.
@@ -137,7 +140,8 @@ pub fn holdfast() -> PathBuf {
 /// # Panics
 /// If the binary is missing. The panic message names the command that builds it.
 pub fn provision() -> PathBuf {
-    built_binary("provision", "PROVISION_BIN")
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| built_binary("provision", "PROVISION_BIN"));
+    PATH.clone()
 }
 
 fn built_binary(name: &str, variable: &str) -> PathBuf {
@@ -150,7 +154,14 @@ fn built_binary(name: &str, variable: &str) -> PathBuf {
         );
         return program;
     }
+
     let own = env::current_exe().expect("this program has a path");
+    if let Some(cargo) = env::var_os("CARGO")
+        && env::var_os("CARGO_MANIFEST_DIR").is_some()
+    {
+        build(Command::new(cargo), name, &own);
+    }
+
     // <target>/<profile>/deps/it-<hash>, or <target>/<profile>/bench.
     let beside = own.ancestors().skip(1).take(2).map(|dir| dir.join(name));
     let found = beside.clone().find(|program| program.is_file());
@@ -166,6 +177,35 @@ fn built_binary(name: &str, variable: &str) -> PathBuf {
             wanted.display()
         )
     })
+}
+
+/// Brings a binary up to date. `cargo test` builds only the binaries of the packages whose tests it runs, so with `-p` or
+/// `--test`, it would leave an old one. The make targets build everything beforehand.
+fn build(mut cargo: Command, name: &str, own_executable: &Path) {
+    let mut above = own_executable.ancestors().skip(1);
+    let profile_dir = above.find(|dir| !dir.ends_with("deps")).expect("a directory");
+
+    // The example selects the same features as the tests, so that nothing is compiled twice.
+    cargo.args(["build", "--quiet", "--example=test_features", "--bin", name]);
+    cargo
+        .arg("--target-dir")
+        .arg(profile_dir.parent().expect("the target directory"));
+    if !profile_dir.ends_with("debug") {
+        cargo.arg("--profile").args(profile_dir.file_name());
+    }
+
+    // Build scripts would run again if they saw the variables that Cargo has set for this test.
+    for (variable, _) in env::vars_os() {
+        let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+        if prefixes
+            .iter()
+            .any(|prefix| variable.to_string_lossy().starts_with(prefix))
+        {
+            cargo.env_remove(variable);
+        }
+    }
+    let status = cargo.current_dir(checkout()).stdin(Stdio::null()).status();
+    assert!(status.expect("Cargo runs").success(), "{name} cannot be built");
 }
 
 /// The root of the checkout that contains the current directory.

@@ -535,19 +535,7 @@ pub(crate) mod tests {
 
     /// The server binary that was built with these tests, or the one that `HOLDFAST_BIN` names.
     pub(crate) fn built() -> ServerTool {
-        let beside = || {
-            let own = std::env::current_exe().expect("this program has a path");
-            // <target>/<profile>/deps/provision-<hash>
-            let dir = own.ancestors().nth(2).expect("a directory");
-            dir.join("holdfast")
-        };
-        let program = std::env::var_os("HOLDFAST_BIN").map_or_else(beside, PathBuf::from);
-        assert!(
-            program.is_file(),
-            "{} is missing: run `cargo build -p holdfast` first, or set HOLDFAST_BIN",
-            program.display()
-        );
-        ServerTool::new(&program)
+        ServerTool::new(&holdfast_tests::tools::holdfast())
     }
 
     #[test]
