@@ -23,16 +23,17 @@ pub(super) fn read(path: &Path, content: &[u8]) -> Result<Package, PackageError>
     let (suffix, compressed) = find("control.tar")?;
     find("data.tar")?;
 
-    let mut control = io::Cursor::new(decompress_control(path, suffix, compressed)?);
+    let control = decompress_control(path, suffix, compressed)?;
     let (mut fields, mut sums) = (String::new(), String::new());
-    while let Some(entry) = tar::next_entry(&mut control)? {
+    tar::for_each_entry(control.as_slice(), |entry| {
         let text = String::from_utf8_lossy(&entry.content).into_owned();
         match entry.path.trim_start_matches("./") {
             "control" => fields = text,
             "md5sums" => sums = text,
             _ => {}
         }
-    }
+        Ok(())
+    })?;
 
     let field = |name: &str| {
         let value = fields.lines().find_map(|line| line.strip_prefix(name));

@@ -1,18 +1,15 @@
-//! Reads the tar archives that GNU tar and dpkg write. Headers and contents are padded to blocks of 512 bytes.
-//!
-//! ```text
-//! name 100 | … | octal size 12 at 124 | … | type 1 at 156 | … | magic 8 at 257 | …
-//! ```
+//! Reads the tar archives that GNU tar and dpkg write, with stricter rules than those of the `tar` crate.
 
 use std::io::{self, Read};
 
+use super::PackageError;
+
 const BLOCK_BYTES: usize = 512;
 /// Each entry is held in memory. The largest one, a binary of a debug build, has less than a tenth of this size.
-const ENTRY_BYTES_MAX: usize = 1 << 30;
+const ENTRY_BYTES_MAX: u64 = 1 << 30;
 const MAGIC_OFFSET: usize = 257;
 /// The part of the magic that the formats of GNU and POSIX share.
 const COMMON_MAGIC: &[u8] = b"ustar";
-const GNU_MAGIC: &[u8] = b"ustar  \0";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EntryKind {
@@ -28,40 +25,56 @@ pub(super) struct Entry {
     pub(super) content: Vec<u8>,
 }
 
-/// Returns `None` at the end of the archive.
-pub(super) fn next_entry(archive: &mut impl Read) -> io::Result<Option<Entry>> {
+/// Makes the end of the stream an error. The `tar` crate would accept an archive that is cut off between two entries.
+struct ExactReader<R>(R);
+
+impl<R: Read> Read for ExactReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read_exact(buffer)?;
+        Ok(buffer.len())
+    }
+}
+
+pub(super) fn for_each_entry(
+    mut stream: impl Read,
+    mut visit: impl FnMut(Entry) -> Result<(), PackageError>,
+) -> Result<(), PackageError> {
+    let mut archive = tar::Archive::new(ExactReader(&mut stream));
     let mut long_name = None;
-    loop {
-        let mut header = [0; BLOCK_BYTES];
-        archive.read_exact(&mut header)?;
-        if header == [0; BLOCK_BYTES] {
-            // A decompressor verifies its checksum only at the end of the stream.
-            io::copy(archive, &mut io::sink())?;
-            return Ok(None);
-        }
 
-        let size = usize::from_str_radix(text(&header[124..136]).trim(), 8)
-            .ok()
-            .filter(|size| *size <= ENTRY_BYTES_MAX)
-            .ok_or_else(|| io::Error::other("invalid tar header"))?;
-        let mut content = vec![0; size.next_multiple_of(BLOCK_BYTES)];
-        archive.read_exact(&mut content)?;
-        content.truncate(size);
+    // Without `raw`, the crate would read extension headers of any size, and hide those of other formats.
+    for entry in archive.entries()?.raw(true) {
+        let mut entry = match entry {
+            Ok(entry) if has_valid_size(entry.header()) => entry,
+            Err(error) if error.kind() != io::ErrorKind::Other => return Err(error.into()),
+            // The crate's own messages quote the bytes of the header.
+            _ => return Err(io::Error::other("invalid tar header").into()),
+        };
+        let mut content = Vec::new();
+        entry.read_to_end(&mut content)?;
 
-        let kind = match header[156] {
-            _ if !header[MAGIC_OFFSET..].starts_with(GNU_MAGIC) => EntryKind::Other,
-            b'0' => EntryKind::File,
-            b'5' => EntryKind::Directory,
+        let kind = match entry.header().as_gnu().map(|header| &header.typeflag) {
+            Some(b"0") => EntryKind::File,
+            Some(b"5") => EntryKind::Directory,
             // The content is the name of the next entry.
-            b'L' => {
+            Some(b"L") => {
                 long_name = Some(text(&content));
                 continue;
             }
             _ => EntryKind::Other,
         };
-        let path = long_name.unwrap_or_else(|| text(&header[..100]));
-        return Ok(Some(Entry { path, kind, content }));
+        let path = long_name.take().unwrap_or_else(|| text(&entry.path_bytes()));
+        visit(Entry { path, kind, content })?;
     }
+
+    // A decompressor verifies its checksum only at the end of the stream.
+    io::copy(&mut stream, &mut io::sink())?;
+    Ok(())
+}
+
+/// The size must be octal. The crate ignores the upper bytes of a size in base 256, which GNU tar does not.
+fn has_valid_size(header: &tar::Header) -> bool {
+    header.as_old().size.is_ascii() && header.entry_size().is_ok_and(|size| size <= ENTRY_BYTES_MAX)
 }
 
 /// Whether `stream` begins like a tar archive. Reads it to its end, so that a decompressor reports any damage.

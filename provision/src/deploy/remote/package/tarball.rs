@@ -14,22 +14,12 @@ use super::{BINARIES, Format, Package, PackageError};
 use crate::host::state::Sha256Hex;
 
 pub(super) fn read(path: &Path, content: &[u8]) -> Result<Package, PackageError> {
-    let mut archive = GzDecoder::new(content);
-    let first = tar::next_entry(&mut archive);
-
-    // If the compressed stream is intact, another download would not help.
-    if first.is_err() && !tar::is_archive(GzDecoder::new(content))? {
-        return Err(Unsuitable("this gzip file does not contain a tar archive".to_owned()));
-    }
-
-    let mut next = first?;
-    let top_dir = next.as_ref().and_then(|entry| entry.path.split('/').next());
-    let top_dir = top_dir.unwrap_or_default().to_owned();
-    let (version, architecture) = parse_top_dir(&top_dir)?;
-
+    let mut top_dir = None;
     let mut sums = BTreeMap::new();
-    while let Some(entry) = next {
-        let Some(target) = path_below_usr(&entry, &top_dir) else {
+    let result = tar::for_each_entry(GzDecoder::new(content), |entry| {
+        let top_dir = top_dir.get_or_insert_with(|| entry.path.split('/').next().unwrap_or_default().to_owned());
+        let (_, architecture) = parse_top_dir(top_dir)?;
+        let Some(target) = path_below_usr(&entry, top_dir) else {
             return Err(Unsuitable(format!(
                 "{:?} does not belong in Holdfast's tarball",
                 entry.path
@@ -41,9 +31,17 @@ pub(super) fn read(path: &Path, content: &[u8]) -> Result<Package, PackageError>
             }
             sums.insert(target.to_owned(), hex(&Md5::digest(&entry.content)));
         }
-        next = tar::next_entry(&mut archive)?;
-    }
+        Ok(())
+    });
 
+    // If the compressed stream is intact, another download would not help.
+    let is_first_entry_unreadable = result.is_err() && top_dir.is_none();
+    if is_first_entry_unreadable && !tar::is_archive(GzDecoder::new(content))? {
+        return Err(Unsuitable("this gzip file does not contain a tar archive".to_owned()));
+    }
+    result?;
+
+    let (version, architecture) = parse_top_dir(top_dir.as_deref().unwrap_or_default())?;
     let sum = |binary: &str| {
         sums.remove(binary)
             .ok_or_else(|| Unsuitable(format!("it has no {binary}")))
