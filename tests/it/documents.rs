@@ -684,13 +684,7 @@ fn doc_pages_referenced_in_code_exist() {
 fn generated_reference_pages_are_current() {
     for (name, tables) in [("flags.md", flag_tables()), ("provision-toml.md", setting_tables())] {
         let path = checkout().join("docs/reference").join(name);
-        let page = fs::read_to_string(&path).expect("a page");
-        let (introduction, old) = page.split_once("-->\n").expect("a marker");
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            fs::write(&path, format!("{introduction}-->\n{tables}")).expect("written");
-        } else {
-            assert!(old == tables, "{name} is stale; run `make manual`");
-        }
+        golden::check_page(&path, &tables);
     }
 }
 

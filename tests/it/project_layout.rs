@@ -16,6 +16,7 @@ fn crate_dependencies_follow_the_layering() {
         ("etcd_types", &[]),
         ("build_version", &[]),
         ("consensus", &["raft_types"]),
+        ("golden", &[]),
         ("prerequisites", &[]),
         ("proto", &[]),
         ("certificates", &[]),

@@ -23,13 +23,7 @@ fn generated_reference_pages_are_current() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../docs/reference")
             .join(name);
-        let page = fs::read_to_string(&path).expect("a page");
-        let (introduction, old) = page.split_once("-->\n").expect("a marker");
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            fs::write(&path, format!("{introduction}-->\n{generated}")).expect("written");
-        } else {
-            assert!(old == generated, "{name} is stale; run `make manual`");
-        }
+        golden::check_page(&path, &generated);
     }
 }
 

@@ -89,12 +89,7 @@ fn etcd_settings_convert_to_golden_configurations() {
             .configuration(MemberId(1), &members(&case), SIZE)
             .expect(name)
             .text;
-        let golden = case.join("provision.toml");
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            std::fs::write(&golden, &config).expect("file");
-        }
-        let expected = std::fs::read_to_string(&golden).unwrap_or_default();
-        assert_eq!(config, expected, "{name}: UPDATE_GOLDEN=1 updates");
+        golden::check_file(&case.join("provision.toml"), &config);
         let spec = config::parse(&config, None).unwrap_or_else(|errors| panic!("{name}: {errors:?}"));
         assert_eq!(spec.data_dir.as_path(), settings.data_dir(), "{name}");
     }

@@ -33,14 +33,7 @@ pub(crate) fn record(line: &str, command: &mut Command, mask: impl Fn(&str) -> S
 #[track_caller]
 pub(crate) fn check(name: &str, text: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/transcripts/{name}.txt"));
-    let actual = format!("{}\n", text.trim_end());
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&path, &actual).expect("written");
-    }
-
-    let expected = std::fs::read_to_string(&path).expect("a transcript");
-    let diff = similar::TextDiff::from_lines(&expected, &actual);
-    assert!(expected == actual, "UPDATE_GOLDEN=1 accepts:\n{}", diff.unified_diff());
+    golden::check_file(&path, &format!("{}\n", text.trim_end()));
 }
 
 /// A slow step ends with its duration, as in `  (0.3 s)`.

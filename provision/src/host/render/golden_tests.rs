@@ -65,33 +65,6 @@ fn all_cases() -> impl Iterator<Item = &'static str> {
     CASES.into_iter().chain(CLUSTER_CASES)
 }
 
-/// Compares `text` with a golden file.
-fn check_golden(path: &Path, text: &str) {
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, text).expect("file");
-    }
-    let expected = std::fs::read_to_string(path).unwrap_or_default();
-    assert_eq!(text, expected, "{}: UPDATE_GOLDEN=1 updates", path.display());
-}
-
-/// The contents of all files below `dir`, by path.
-fn tree(dir: &Path) -> BTreeMap<String, String> {
-    let mut files = BTreeMap::new();
-    let mut dirs = vec![dir.to_owned()];
-    while let Some(next) = dirs.pop() {
-        for entry in std::fs::read_dir(&next).into_iter().flatten() {
-            let path = entry.expect("entry").path();
-            if path.is_dir() {
-                dirs.push(path);
-            } else {
-                let name = path.strip_prefix(dir).expect("below").display().to_string();
-                files.insert(format!("/{name}"), std::fs::read_to_string(&path).expect("text"));
-            }
-        }
-    }
-    files
-}
-
 /// The rendered files of a case and its plan for a fresh host, by their paths in the case's directory.
 fn outputs(case: &str) -> BTreeMap<String, String> {
     let desired = render(case);
@@ -139,24 +112,9 @@ fn outputs_as_differences() -> (BTreeMap<String, String>, String) {
 #[test]
 fn rendered_trees_and_plans_match_golden() {
     let (rendered, differences) = outputs_as_differences();
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        // A case may have no tree or no plan of its own, so errors are ignored.
-        for case in all_cases() {
-            let _ = std::fs::remove_dir_all(golden().join(case).join("tree"));
-            let _ = std::fs::remove_file(golden().join(case).join("plan"));
-        }
-        for (path, content) in &rendered {
-            let path = golden().join(path.trim_start_matches('/'));
-            std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
-            std::fs::write(path, content).expect("file");
-        }
-    }
-    let mut stored = tree(&golden());
-    stored.retain(|path, _| path.contains("/tree/") || path.ends_with("/plan"));
-    for path in rendered.keys().chain(stored.keys()) {
-        assert_eq!(rendered.get(path), stored.get(path), "{path}: UPDATE_GOLDEN=1 updates");
-    }
-    check_golden(&golden().join("../golden-differences"), &differences);
+    let is_output = |path: &str| path.contains("/tree/") || path.ends_with("/plan");
+    golden::check_tree(&golden(), &rendered, is_output);
+    golden::check_file(&golden().join("../golden-differences"), &differences);
 }
 
 #[test]
@@ -188,7 +146,7 @@ fn operator_notes_match_golden() {
             format!("{case}: {:?}\n", spec.notes)
         })
         .collect();
-    check_golden(&golden().join("../golden-notes"), &notes.concat());
+    golden::check_file(&golden().join("../golden-notes"), &notes.concat());
 }
 
 #[test]
@@ -224,7 +182,7 @@ fn every_template_is_rendered() {
     // A mount unit is named after its directory, so only the unit for the default directory matches the template's
     // name.
     rendered.retain(|path| !path.ends_with(".mount") || path.ends_with("/var-lib-holdfast.mount"));
-    assert_eq!(tree(&templates).into_keys().collect::<Vec<_>>(), rendered);
+    assert_eq!(golden::read_tree(&templates).into_keys().collect::<Vec<_>>(), rendered);
 }
 
 #[test]
@@ -328,7 +286,7 @@ fn units_need_only_mount_namespaces() {
         "PrivatePIDs=",
         "ProtectHostname=",
     ];
-    let templates = tree(&golden().join("../../../templates/etc/systemd"));
+    let templates = golden::read_tree(&golden().join("../../../templates/etc/systemd"));
     assert!(templates.contains_key("/system/holdfast.service"));
     for (path, text) in templates {
         assert_eq!(options.iter().find(|option| text.contains(**option)), None, "{path}");

@@ -1,7 +1,6 @@
 //! Generates the reference page of the metrics from their exposition. `make manual` rewrites it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -34,14 +33,7 @@ struct Description<'a> {
 #[test]
 fn generated_reference_pages_are_current() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
-    let page = fs::read_to_string(&path).expect("a page");
-    let (introduction, old) = page.split_once("-->\n").expect("a marker");
-    let generated = tables(&exposition());
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(&path, format!("{introduction}-->\n{generated}")).expect("written");
-    } else {
-        assert!(old == generated, "metrics.md is stale; run `make manual`");
-    }
+    golden::check_page(&path, &tables(&exposition()));
 }
 
 /// A scrape in which every metric has a sample, because a family without one is left out.

@@ -168,8 +168,6 @@ struct LockedPackage {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::cargo_metadata::resolve_linked;
     use super::*;
     use crate::support::architecture::Architecture;
@@ -203,14 +201,13 @@ mod tests {
     fn built_in_crate_list_matches_cargo_metadata() {
         let resolve = |architecture: Architecture| resolve_linked(&workspace(), architecture.rust_target(), PROGRAMS);
         let resolved = resolve(Architecture::Amd64);
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates.txt");
-            return fs::write(path, crate_list(&resolved)).expect("it can be written");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates.txt");
+        golden::check_file(&path, &crate_list(&resolved));
+        if golden::is_updating() {
+            // This binary still contains the former list.
+            return;
         }
-        assert!(
-            CRATE_LIST == crate_list(&resolved),
-            "crates.txt is outdated: UPDATE_GOLDEN=1 updates it"
-        );
+
         assert_eq!(PROGRAMS.map(built_in), resolved);
         // One list serves both architectures.
         for (arm, amd) in resolve(Architecture::Arm64).iter().zip(&resolved) {
