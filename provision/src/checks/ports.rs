@@ -3,10 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// `st` of a listening socket in `/proc/net/tcp`.
-const LISTENING: &str = "0A";
-/// The `st` value of an established connection in `/proc/net/tcp`.
-const ESTABLISHED: &str = "01";
+use crate::host::tcp_sockets::{self, TcpState};
 
 /// One port that the server will listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,16 +24,12 @@ pub(crate) enum PortUse {
 
 /// The state of each port in `numbers`; `None` if the tables cannot be read.
 pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
-    let tcp = std::fs::read_to_string(proc.join("net/tcp")).ok()?;
-    // A host without IPv6 does not have this table.
-    let tcp6 = std::fs::read_to_string(proc.join("net/tcp6")).unwrap_or_default();
-    let sockets = |table| sockets(table, LISTENING);
-    let listeners: Vec<(u16, u64)> = sockets(&tcp).chain(sockets(&tcp6)).collect();
+    let listeners = tcp_sockets::read(proc, TcpState::Listening)?;
     let port = |number: &u16| {
         let holders: Vec<PortUse> = listeners
             .iter()
-            .filter(|(port, _)| port == number)
-            .map(|(_, inode)| holder(proc, *inode))
+            .filter(|socket| socket.local.port() == *number)
+            .map(|socket| holder(proc, socket.inode))
             .collect();
         // Other processes may listen on the same port at another address, so the port counts as ours if any of the
         // listeners is the server.
@@ -52,21 +45,8 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
 
 /// The number of established connections to the local port `number`.
 pub(crate) fn established(proc: &Path, number: u16) -> usize {
-    let table = |name| std::fs::read_to_string(proc.join(name)).unwrap_or_default();
-    let count = |table: &str| sockets(table, ESTABLISHED).filter(|(port, _)| *port == number).count();
-    count(&table("net/tcp")) + count(&table("net/tcp6"))
-}
-
-/// Local port and inode of each socket in a state.
-fn sockets<'a>(table: &'a str, state: &'a str) -> impl Iterator<Item = (u16, u64)> + 'a {
-    table.lines().skip(1).filter_map(move |line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        if *fields.get(3)? != state {
-            return None;
-        }
-        let (_, port) = fields.get(1)?.rsplit_once(':')?;
-        Some((u16::from_str_radix(port, 16).ok()?, fields.get(9)?.parse().ok()?))
-    })
+    let sockets = tcp_sockets::read(proc, TcpState::Established).unwrap_or_default();
+    sockets.iter().filter(|socket| socket.local.port() == number).count()
 }
 
 fn holder(proc: &Path, inode: u64) -> PortUse {
@@ -127,9 +107,14 @@ mod tests {
    0: 0100007F:094B 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4711 1
    1: 0100007F:094C 0100007F:C350 01 00000000:00000000 00:00000000 00000000     0        0 4712 1
 ";
-        let ports = |state| sockets(table, state).collect::<Vec<_>>();
-        assert_eq!(ports(LISTENING), [(2379, 4711)]);
-        assert_eq!(ports(ESTABLISHED), [(2380, 4712)]);
+        let proc = tempfile::tempdir().expect("temporary directory");
+        std::fs::create_dir(proc.path().join("net")).expect("directory");
+        std::fs::write(proc.path().join("net/tcp"), table).expect("file");
+
+        let found = ports(&BTreeSet::from([2379, 2380]), proc.path()).expect("tables");
+        assert!(matches!(found[0].usage, PortUse::Taken(_)), "{found:?}");
+        assert_eq!(found[1].usage, PortUse::Free);
+        assert_eq!([2379, 2380].map(|port| established(proc.path(), port)), [0, 1]);
     }
 
     #[test]

@@ -6,12 +6,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::config::Spec;
+use crate::host::tcp_sockets::{self, TcpState};
 use crate::host::{HostError, file_error};
 
 /// The database, relative to the data directory.
 pub(super) const DATABASE: &str = "member/snap/db";
-/// The state `TCP_LISTEN` in `/proc/net/tcp`.
-const LISTENING: &str = "0A";
 /// The units in which `provision` runs a server: the member, that of a drill, and that for the last backup of a
 /// teardown.
 const OWN_UNITS: [&str; 3] = [
@@ -29,7 +28,7 @@ pub(crate) struct EtcdServer {
     /// The device and the inode of the database.
     database: (u64, u64),
     /// The inodes of its sockets.
-    sockets: Vec<String>,
+    sockets: Vec<u64>,
 }
 
 impl EtcdServer {
@@ -58,7 +57,7 @@ impl EtcdServer {
                 let data_dir = target.ancestors().nth(3).map(Path::to_owned);
                 database = database.or(data_dir.zip(inode(&entry.path())));
             } else if let Some(socket) = target.to_string_lossy().strip_prefix("socket:[") {
-                sockets.push(socket.trim_end_matches(']').to_owned());
+                sockets.extend(socket.trim_end_matches(']').parse::<u64>().ok());
             }
             has_log |= target.extension() == Some("wal".as_ref());
         }
@@ -91,20 +90,11 @@ impl EtcdServer {
 
     /// The addresses at which it listens in the host's network.
     pub(crate) fn listeners(&self) -> Vec<SocketAddr> {
-        let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
-        let listener = |line: &str| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            match fields[..] {
-                [_, local, _, LISTENING, _, _, _, _, _, socket, ..] if self.sockets.iter().any(|own| own == socket) => {
-                    parse_address(local)
-                }
-                _ => None,
-            }
-        };
-        tables
+        let sockets = tcp_sockets::read(Path::new("/proc"), TcpState::Listening).unwrap_or_default();
+        sockets
             .iter()
-            .flat_map(|table| table.lines())
-            .filter_map(listener)
+            .filter(|socket| self.sockets.contains(&socket.inode))
+            .map(|socket| socket.local)
             .collect()
     }
 
@@ -139,24 +129,6 @@ fn is_own_cgroup(group: &str) -> bool {
 
 fn inode(path: &Path) -> Option<(u64, u64)> {
     std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
-}
-
-/// The kernel prints an address as hexadecimal words of 32 bits, each in the byte order of the CPU.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (words, port) = text.split_once(':')?;
-    let mut bytes = Vec::new();
-    for start in (0..words.len()).step_by(8) {
-        bytes.extend(
-            u32::from_str_radix(words.get(start..start + 8)?, 16)
-                .ok()?
-                .to_ne_bytes(),
-        );
-    }
-    let ip = match <[u8; 4]>::try_from(&bytes[..]) {
-        Ok(octets) => IpAddr::from(octets),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(&bytes[..]).ok()?),
-    };
-    Some(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ pub(crate) mod space;
 pub(crate) mod state;
 pub(crate) mod state_file;
 pub(crate) mod systemd;
+pub(crate) mod tcp_sockets;
 mod tree;
 
 use std::path::PathBuf;

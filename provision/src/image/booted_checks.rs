@@ -8,6 +8,7 @@ use provision_base::checks::{Check, CheckResult, Entry, FileSystemView};
 use provision_base::subprocess::Subprocess;
 
 use crate::host::systemd;
+use crate::host::tcp_sockets::{self, TcpState};
 
 /// How much of a command's output a verdict shows.
 const SHOWN_CHARACTERS_MAX: usize = 300;
@@ -75,23 +76,12 @@ fn check_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result
 }
 
 fn check_port(port: u16) -> Result<String, Mismatch> {
-    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        let text = fs::read_to_string(table).unwrap_or_default();
-        if listens(&text, port) {
-            return Ok("a process listens".to_owned());
-        }
+    let listeners = tcp_sockets::read(Path::new("/proc"), TcpState::Listening).unwrap_or_default();
+    if listeners.iter().any(|socket| socket.local.port() == port) {
+        Ok("a process listens".to_owned())
+    } else {
+        Err(Mismatch::NoListener)
     }
-    Err(Mismatch::NoListener)
-}
-
-/// Whether `table` lists a socket that listens on `port`. The table has the format of `/proc/net/tcp`: the columns are
-/// `sl local_address rem_address st …`, ports are hexadecimal, and state 0A means listening.
-fn listens(table: &str, port: u16) -> bool {
-    table.lines().skip(1).any(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let local = words.get(1).and_then(|address| address.rsplit_once(':'));
-        words.get(3) == Some(&"0A") && local.is_some_and(|(_, text)| u16::from_str_radix(text, 16) == Ok(port))
-    })
 }
 
 fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<String, Mismatch> {
@@ -186,16 +176,6 @@ mod tests {
     fn verdict(check: &str) -> CheckResult {
         let checks = Checks::parse(&format!("[[booted]]\n{check}")).expect("a check");
         image_verdict(&checks.booted[0])
-    }
-
-    #[test]
-    fn listening_socket_is_distinguished_from_connection() {
-        let table = "  sl  local_address rem_address   st tx_queue\n\
-            0: 00000000:094B 00000000:0000 0A 00000000:00000000\n\
-            1: 0100007F:094C 0100007F:1234 01 00000000:00000000\n";
-        assert!(listens(table, 2379));
-        assert!(!listens(table, 2380));
-        assert!(!listens(table, 2381));
     }
 
     #[test]
