@@ -1,6 +1,7 @@
 //! `provision backup undo`: like `holdfast undo`, but also for points in time whose revisions have been compacted.
 
 use clap::Args;
+use provision_base::text::shell_word;
 
 use crate::backup::BackupError;
 use crate::backup::UnixTime;
@@ -102,14 +103,7 @@ fn repeat_command(second: u64) -> String {
         match word.split_once('=').map_or(word.as_str(), |(flag, _)| flag) {
             flag @ ("--to" | "--plan-revision") if flag == word => drop(given.next()),
             "--to" | "--plan-revision" | "--yes" => {}
-            _ if word
-                .chars()
-                .all(|it| it.is_ascii_alphanumeric() || "/-_.=:".contains(it))
-                && !word.is_empty() =>
-            {
-                words.push(word);
-            }
-            _ => words.push(format!("'{}'", word.replace('\'', r"'\''"))),
+            _ => words.push(shell_word(&word)),
         }
     }
     format!("{} --to {}", words.join(" "), timespec::format_utc(second))

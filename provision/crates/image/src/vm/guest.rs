@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use provision_base::hint::Hint;
 use provision_base::subprocess::{CommandOutput, Subprocess};
+use provision_base::text::shell_quote;
 
 use crate::support::error::{ImageError, file_error};
 use crate::support::sudo::chown_to_caller;
@@ -154,7 +155,7 @@ impl Guest {
     }
 
     fn ssh(&self, command: &[&str]) -> Subprocess {
-        let words: Vec<String> = command.iter().map(|word| shell_quoted(word)).collect();
+        let words: Vec<String> = command.iter().map(|word| shell_quote(word)).collect();
         Subprocess::new("ssh")
             .args(["-F", "/dev/null", "-o", "BatchMode=yes", "-o", "ConnectTimeout=20"])
             .args(["-o", "IdentityAgent=none", "-o", "ServerAliveInterval=30"])
@@ -256,11 +257,6 @@ pub(crate) fn find_etcdctl(named: Option<&Path>) -> Result<PathBuf, ImageError> 
         })
 }
 
-/// Quotes a word for the remote shell.
-fn shell_quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -268,7 +264,7 @@ mod tests {
     #[test]
     fn shell_quoting_round_trips() {
         for word in ["plain", "two words", "it's", "$HOME `x` \"y\" \\ ;|&", ""] {
-            let line = format!("printf %s {}", shell_quoted(word));
+            let line = format!("printf %s {}", shell_quote(word));
             let outcome = Subprocess::new("sh").arg("-c").arg(line).run().expect("sh runs");
             assert_eq!(outcome.stdout, word.as_bytes());
         }
