@@ -17,8 +17,8 @@ use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments};
-use crate::host::file_error;
 use crate::host::space::FileSystem;
+use crate::host::{file_error, systemd};
 use crate::output::{Output, sanitize};
 use crate::{clock, paths};
 
@@ -52,7 +52,7 @@ struct ReportSection {
 enum SectionSource {
     /// A subcommand of `provision`.
     Subcommand(&'static [&'static str]),
-    Program(&'static str, Vec<String>),
+    Program(Subprocess),
     File(&'static str),
 }
 
@@ -172,9 +172,9 @@ fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
         title,
         source: SectionSource::Subcommand(command),
     };
-    let program = |title, program, arguments: &[&str]| ReportSection {
+    let program = |title, program: &str, arguments: &[&str]| ReportSection {
         title,
-        source: SectionSource::Program(program, arguments.iter().map(ToString::to_string).collect()),
+        source: SectionSource::Program(Subprocess::new(program).args(arguments)),
     };
     let file = |title, path| ReportSection {
         title,
@@ -183,7 +183,10 @@ fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
     let lines = arguments.lines.to_string();
     let journal = ["--no-pager", "--output=short-iso", "--lines"];
     let log = |title, lines: &str, of: &[&str]| program(title, "journalctl", &[&journal[..], &[lines], of].concat());
-    let systemctl = |title, arguments: &[&str]| program(title, "systemctl", &[&["--no-pager"], arguments].concat());
+    let systemctl = |title, arguments: &[&str]| ReportSection {
+        title,
+        source: SectionSource::Program(systemd::control().args(arguments)),
+    };
     let mut sections = vec![
         own("status", &["status"]),
         own("members", &["members"]),
@@ -230,7 +233,7 @@ impl SectionSource {
                     Err(error) => (format!("{path}: {error}"), Some("not readable".to_owned())),
                 };
             }
-            SectionSource::Program(program, arguments) => Subprocess::new(program).args(arguments),
+            SectionSource::Program(child) => child,
             SectionSource::Subcommand(command) => Subprocess::new(own_binary.to_string_lossy().into_owned())
                 .without_variables("JOURNAL_STREAM")
                 .args(command)
