@@ -14,7 +14,7 @@ use super::user_data::{Secrets, SeededHost, check_hosts, render_all};
 use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::MemberName;
 use crate::deploy::HostEntry;
-use crate::host::{Ownership, file_error, lock, remove_if_present, replace_file};
+use crate::host::{HostError, Ownership, file_error, lock, remove_if_present, replace_file, state_file};
 
 const RECORD_FILE: &str = "seeds.json";
 const SCRATCH_DIR: &str = ".provision-disk";
@@ -154,14 +154,10 @@ fn first_expiry(hosts: &[SeededHost<'_>], secrets: &Secrets) -> u64 {
 }
 
 fn read_record(dir: &Path) -> Result<Option<SetRecord>, CommandError> {
-    let path = dir.join(RECORD_FILE);
-    let bytes = match std::fs::read(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(file_error("read", path.display()))?,
-    };
-    // The parser's own message could quote a secret.
-    let damaged = |_| conflict(&format!("{} is damaged", path.display()));
-    serde_json::from_slice(&bytes).map(Some).map_err(damaged)
+    state_file::read(&dir.join(RECORD_FILE)).map_err(|error| match error {
+        HostError::DamagedState { path, .. } => conflict(&format!("{path} is damaged")),
+        error => error.into(),
+    })
 }
 
 /// The disk and the user data of a host.
