@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Dependents, Supervisor};
 use crate::config::MemberId;
 use crate::host::state_file;
-use crate::host::{HostError, Ownership, SavedOwnership, file_error, replace_file, sync_parent};
+use crate::host::{HostError, Ownership, SavedOwnership, file_error, remove_if_present, replace_file, sync_parent};
 use crate::paths;
 
 /// The state needed to run etcd again on its data. Written to disk before anything is changed.
@@ -72,10 +72,7 @@ impl AdoptionRecord {
 
     pub(crate) fn remove_records() -> Result<(), HostError> {
         for path in [paths::ADOPTED_FILE, paths::ADOPTION_FILE] {
-            match std::fs::remove_file(path) {
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-                removed => removed.map_err(file_error("remove", path))?,
-            }
+            remove_if_present(Path::new(path))?;
         }
         sync_parent(Path::new(paths::ADOPTION_FILE))
     }

@@ -12,7 +12,7 @@ use super::authority::PrivateKey;
 use super::{CertificateAuthority, LeafCertificate, PkiError, TrustedCas, verify_key_pair};
 use crate::command::{CommandError, Hint};
 use crate::config::{LeafRole, Tls};
-use crate::host::{Ownership, file_error, lock, replace_file, sync_parent};
+use crate::host::{Ownership, file_error, lock, remove_if_present, replace_file, sync_parent};
 use crate::{clock, paths};
 
 /// Size limit of a file in the directory; a bundle of two CAs or a certificate chain has a few KiB.
@@ -303,7 +303,7 @@ impl CertDir {
     /// it.
     fn change_key(&self, role: LeafRole) -> Result<(), PkiError> {
         let [cert_path, key_path] = [self.certificate_path(role), self.key_path(role)];
-        remove(&cert_path)?;
+        remove_if_present(&cert_path)?;
         self.rename_into_place(role, &key_path)?;
         self.rename_into_place(role, &cert_path)
     }
@@ -359,14 +359,6 @@ fn read_parsed<T, E: std::fmt::Display>(
 ) -> Result<Option<T>, PkiError> {
     let parsed = read(&path)?.as_deref().map(parse).transpose();
     parsed.map_err(|why| PkiError::file(path, why))
-}
-
-/// Removes a file; does nothing if it does not exist.
-pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() == NotFound => Ok(()),
-        removed => Ok(removed.map_err(file_error("remove", path.display()))?),
-    }
 }
 
 /// The text of a file; `None` if it does not exist.

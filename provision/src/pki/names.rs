@@ -1,6 +1,6 @@
 //! The names and addresses that a certificate must contain, derived from the configuration.
 
-use crate::config::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec};
+use crate::config::{AdvertisedUrl, HttpUrl, LeafRole, Spec};
 use crate::host::render::PEER_COMMON_NAME;
 
 /// The common name of the client certificate, and thus the user name of this host's tools if authentication is enabled.
@@ -79,23 +79,15 @@ impl NameList {
         for url in urls {
             match url {
                 AdvertisedUrl::HostName { .. } => self.add(host),
-                AdvertisedUrl::Fixed(url) => self.add(&bare_host(url)),
+                AdvertisedUrl::Fixed(url) => self.add(&url.host().bare()),
             }
         }
     }
 
     fn add_listen_urls(&mut self, urls: &[HttpUrl]) {
         for url in urls.iter().filter(|url| !url.is_wildcard()) {
-            self.add(&bare_host(url));
+            self.add(&url.host().bare());
         }
-    }
-}
-
-/// The host part of `url`. An IPv6 address is returned without brackets.
-fn bare_host(url: &HttpUrl) -> String {
-    match url.host() {
-        Host::Ip(ip) => ip.to_string(),
-        Host::Name(name) => name.clone(),
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, PeerMember, reach_member};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, LeafRole, Spec, TimeSpan};
-use crate::host::state_file;
+use crate::host::{remove_if_present, state_file};
 
 /// Validity of a certificate that is only used to test a member. Its key is never stored. Members would report a short
 /// one as about to expire.
@@ -162,7 +162,7 @@ pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64)
                 }
             }
             for name in ROTATION_FILES {
-                cert_dir::remove(&dir.authority_path(name))?;
+                remove_if_present(&dir.authority_path(name))?;
             }
             return Ok(RotationProgress::Done);
         }

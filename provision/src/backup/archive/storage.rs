@@ -15,7 +15,9 @@ use super::Segment;
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
 use crate::config::{Backup, Remote, StoragePrefix};
-use crate::host::{Ownership, chown_like, file_error, parent_dir, read_secret, replace_file, sync_parent};
+use crate::host::{
+    Ownership, chown_like, file_error, parent_dir, read_secret, remove_if_present, replace_file, sync_parent,
+};
 
 /// The directory, next to the backups, that holds the archives of all incarnations.
 const DIRECTORY: &str = "log";
@@ -179,13 +181,7 @@ impl ArchiveStore<'_> {
     /// Removes a segment; does nothing if it does not exist.
     pub(crate) fn remove(&self, segment: Segment) -> Result<(), BackupError> {
         match &self.location {
-            ArchiveLocation::Directory(path) => {
-                let path = path.join(segment.to_string());
-                match fs::remove_file(&path) {
-                    Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-                    removed => Ok(removed.map_err(file_error("remove", path.display()))?),
-                }
-            }
+            ArchiveLocation::Directory(path) => Ok(remove_if_present(&path.join(segment.to_string()))?),
             ArchiveLocation::Bucket(bucket) => match bucket.find(segment)? {
                 Some((key, _)) => Ok(bucket.store.remove(&key)?),
                 None => Ok(()),

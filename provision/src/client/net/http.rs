@@ -129,7 +129,7 @@ impl HttpEndpoint {
 
     /// The server at `url`.
     pub(crate) fn from_url(url: &HttpUrl, tls: Option<(Arc<ClientConfig>, ServerName<'static>)>) -> HttpEndpoint {
-        HttpEndpoint::new(&super::host_of(url), url.port(), url.authority(), tls)
+        HttpEndpoint::new(&url.host().bare(), url.port(), url.authority(), tls)
     }
 
     /// Sends a request and reads the complete response.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dialer::Attempt;
 
-use crate::config::{Host, HttpUrl};
+use crate::config::HttpUrl;
 
 pub(crate) use deadline_socket::DeadlineSocket;
 pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_cause, send};
@@ -19,7 +19,7 @@ pub(crate) use no_response::{NoResponse, Reason};
 
 /// Opens a blocking TCP connection to the host and port of `url`.
 pub(crate) fn connect(url: &HttpUrl, timeout: Duration) -> io::Result<TcpStream> {
-    let host = host_of(url);
+    let host = url.host().bare();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let attempt = Attempt::after_lookup(&host, timeout).await?;
@@ -27,14 +27,6 @@ pub(crate) fn connect(url: &HttpUrl, timeout: Duration) -> io::Result<TcpStream>
         socket.set_nonblocking(false)?;
         Ok(socket)
     })
-}
-
-/// The name, or the address without brackets.
-fn host_of(url: &HttpUrl) -> String {
-    match url.host() {
-        Host::Ip(ip) => ip.to_string(),
-        Host::Name(name) => name.clone(),
-    }
 }
 
 /// Reserves a local port that refuses connections for as long as the returned socket exists. No other process can
