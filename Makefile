@@ -55,24 +55,6 @@ STARTED := $(shell date -u +%FT%TZ)
 # SIGN=KEY signs images with an OpenSSH key.
 # FORMATS=raw,vmdk,vhdx writes them in these formats too.
 BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
-PACKAGE = SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
-    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --provision $(PROGRAMS)/provision $(SIZE_LIMIT)
-# The limit applies only to the container image that is published. Other builds of the server are larger.
-native-dist cross-dist: SIZE_LIMIT := $(if $(filter debug,$(BUILD))$(filter no,$(PGO)),,--container-limit 15000000)
-# $(call package,FORMAT,DIRECTORY) then removes the files of other commits, so that a pattern such as *.deb matches one.
-package = earlier=$$(mktemp); trap 'rm $$earlier' EXIT; $(PACKAGE) --format $(1) --out $(2); \
-    find $(2) -maxdepth 1 -type f \( -name 'holdfast[-_]*' -o -name 'etcd-v*' \) -not -cnewer $$earlier -delete
-# For `make dist`: ARCH=arm64 cross-builds, and PORTABLE=no links with this machine's glibc instead of 2.28.
-HOST_ARCH := $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
-ARCH := $(HOST_ARCH)
-PORTABLE := $(if $(filter release,$(BUILD)),yes,no)
-DIST_TARGET_DIR := $(CARGO_TARGET_DIR)$(if $(filter-out no,$(PORTABLE)),/portable/$(HOST_ARCH))
-WITH_DIST_TOOLCHAIN := $(if $(filter-out no,$(PORTABLE)),packaging/tools/with-toolchain $(HOST_ARCH))
-# $(call stamp,DIRECTORY) records how its files were built, for tests/tools/is-current. Make expands a whole recipe before
-# it runs the first line, so the hash is that of the sources before the build.
-stamp = echo '$(shell tests/tools/hash-product 2>/dev/null) BUILD=$(BUILD) PGO=$(PGO) PORTABLE=$(PORTABLE)' | \
-    cat - $(1)/SHA256SUMS >$(1).stamp
-
 # In .ci/run, the build itself runs clippy and rustdoc.
 BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
 
@@ -88,13 +70,15 @@ release: compiler ## Build the release binaries: target/release
 	$(CARGO_BUILD_release) $(if $(WITH_PGO),--bin provision --bin provision-image)
 	$(if $(WITH_PGO),packaging/tools/build-server)
 
+PACKAGE = $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --provision $(PROGRAMS)/provision
+
 .PHONY: deb
 deb: programs ## Build the Debian packages for hosts and for the image builder: target/deb
-	@$(call package,deb,target/deb)
+	@packaging/tools/write-packages target/deb $(PACKAGE) --format deb
 
 .PHONY: container
 container: programs ## Build the container image, an OCI archive: target/oci
-	@$(call package,container,target/oci)
+	@packaging/tools/write-packages target/oci $(PACKAGE) --format container
 
 .PHONY: image
 image: programs-and-base ## Bake the single-node image: target/images/holdfast-single.qcow2
@@ -162,27 +146,18 @@ bench: etcd-stable release ## Benchmark against etcd on this machine; prints the
 
 ##@ Images, hosts and packages
 
+# The script describes these. Only the command line sets them, because other tools export such names too.
+ARCH :=
+PORTABLE :=
+
 .PHONY: dist
-dist: $(if $(filter $(HOST_ARCH),$(ARCH)),native-dist,cross-dist) ## Build the files to publish, with PGO, for glibc 2.28: target/dist; ARCH=arm64 cross-builds target/dist-arm64
+dist: ## Build the files to publish, with PGO, for glibc 2.28: target/dist; ARCH=arm64 cross-builds target/dist-arm64
+	@BUILD=$(BUILD) ARCH=$(ARCH) PORTABLE=$(PORTABLE) packaging/tools/build-dist
 
-.PHONY: native-dist
-native-dist: PROGRAMS := $(DIST_TARGET_DIR)/$(BUILD)
-native-dist: PROVISION := $(DIST_TARGET_DIR)/$(BUILD)/provision
+.PHONY: native-dist cross-dist
 native-dist:
-	@$(WITH_DIST_TOOLCHAIN) $(MAKE) CARGO_TARGET_DIR=$(DIST_TARGET_DIR) PGO=$(or $(PGO),$(if $(filter release,$(BUILD)),yes,no)) programs
-	@$(call package,release,target/dist)
-	@$(call stamp,target/dist)
-
-# Without PGO, whose training would run under emulation. The provisioner and the builder of this machine pack the files.
-.PHONY: cross-dist
-cross-dist: PROGRAMS := $(CARGO_TARGET_DIR)/portable/$(ARCH)/aarch64-unknown-linux-gnu/$(BUILD)
-cross-dist: PROVISION := packaging/tools/with-toolchain $(ARCH) $(DIST_TARGET_DIR)/$(BUILD)/provision
-cross-dist:
-	$(if $(WITH_PGO),$(error PGO=$(PGO) does not work with ARCH=$(ARCH)))
-	packaging/tools/with-toolchain $(ARCH) env $(CARGO_BUILD_$(BUILD)) --bin holdfast --bin provision --bin provision-image
-	$(WITH_DIST_TOOLCHAIN) env $(CARGO_BUILD_$(BUILD)) --bin provision --bin provision-image
-	@$(call package,release,target/dist-$(ARCH))
-	@$(call stamp,target/dist-$(ARCH))
+	@$(MAKE) dist ARCH=
+cross-dist: dist
 
 .PHONY: release-pgo
 release-pgo: ## Build the binaries and the Debian packages with PGO; PGO=yes does this for other targets
@@ -232,6 +207,11 @@ image-on-debian-12: deps-bake
 
 .PHONY: programs
 programs: $(BUILD)
+
+# For the cross-build of packaging/tools/build-dist.
+.PHONY: named-programs
+named-programs:
+	$(CARGO_BUILD_$(BUILD)) $(NAMES:%=--bin %)
 
 # The base system needs only the small image builder, so it is built while the other binaries compile. It needs
 # root; the password is asked for first, because the compiler's output would hide the prompt.

@@ -105,11 +105,13 @@ const BUILT_DIST: &str = r#"
     program() { printf '#!/bin/sh\n%s\n' "$2" >"$1" && chmod +x "$1"; }
     mkdir -p docs packaging/tools provision/tests server tests/tools target/dist target/portable/amd64/release
     for file in Makefile tests/aliases.mk tests/tools/hash-product tests/tools/is-current; do cp "$CHECKOUT/$file" $file; done
+    cp "$CHECKOUT"/packaging/tools/build-dist "$CHECKOUT"/packaging/tools/write-packages packaging/tools
+    ln -s amd64 target/portable/arm64
     program packaging/tools/with-toolchain 'eval "$DURING_BUILD"'
     program target/portable/amd64/release/provision 'cd target/dist && echo >file && sha256sum file >SHA256SUMS'
     touch server/main.rs
     git init --quiet && git add server
-    export SOURCE_DATE_EPOCH=0 MAKEFLAGS=HOST_ARCH=amd64
+    export SOURCE_DATE_EPOCH=0
     make dist
 "#;
 
@@ -124,6 +126,7 @@ fn published_build_is_kept_until_the_product_changes() {
         ("echo >server/main.rs", "stale"),
         ("rm server/main.rs", "stale"),
         ("touch docs/runbook.md", "stale"),
+        ("echo >>packaging/tools/build-dist", "stale"),
         ("rm target/dist/file", "stale"),
         ("make dist PGO=no", "stale"),
         ("DURING_BUILD='echo >server/main.rs' make dist", "stale"),
