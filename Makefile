@@ -5,60 +5,16 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 
 CARGO_TARGET_DIR ?= target
-# Tools that could not be installed as packages on this host (packaging/tools/unpack-programs). The user's own tools come
-# first, except in tests, which need known versions.
-export PATH := $(PATH):$(CURDIR)/target/programs/bin
-test ready: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
-test-%: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
 # The binaries for images, packages and host tests. BUILD=release is optimised. BUILD=debug, or trial, is the build of the
 # tests, which compiles fastest. BUILD=published compiles nothing, and uses the files that `make dist` has written.
 BUILD ?= release
-ifeq ($(BUILD),trial)
-override BUILD := debug
-endif
-$(if $(filter debug release published,$(BUILD)),,$(error BUILD is release, debug or published, not '$(BUILD)'))
-PROGRAMS := $(CARGO_TARGET_DIR)/$(BUILD)
-ifeq ($(BUILD),published)
-PROGRAMS := target/published/usr/bin
-# The server that the Rust tests start.
-export HOLDFAST_BIN := $(CURDIR)/$(PROGRAMS)/holdfast
-endif
 # PGO=yes builds the server with profile-guided optimisation.
-WITH_PGO := $(filter-out no,$(PGO))
-$(if $(and $(WITH_PGO),$(filter debug,$(BUILD))),$(error PGO=$(PGO) needs BUILD=release))
-# The default for the targets with which people try the product out.
-QUICK_BUILD := $(if $(WITH_PGO)$(filter-out file,$(origin BUILD)),$(BUILD),debug)
-# Cargo derives features from the selected packages, and recompiles dependencies when they differ. So each profile
-# always gets the same selection. The empty example test_features adds the features that the tests need.
-CRATES := -p holdfast -p provision -p provision-image
-TESTED_CRATES := --workspace --exclude test-drivers
-# Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
-CARGO := MAKEFLAGS= $(AROUND_CARGO) cargo
-# For builds beside other steps, whose lines would break up the progress bar. One crate can take minutes.
-WITH_HEARTBEAT := AROUND_CARGO="CARGO_TERM_PROGRESS_WHEN=never packaging/tools/with-heartbeat Compiling"
-CARGO_BUILD_release := $(CARGO) build --release $(CRATES)
-CARGO_BUILD_debug := $(CARGO) build --workspace --example test_features
-PROVISION := $(PROGRAMS)/provision
-IMAGES := target/images$(if $(filter debug,$(BUILD)),-to-try)$(if $(filter published,$(BUILD)),-published)
-IMAGE := $(IMAGES)/holdfast-single.qcow2
-CLUSTER_IMAGE := $(IMAGES)/holdfast-cluster.qcow2
-# The etcd that the tests of hosts and images run.
-ETCD_RELEASE ?= 3.7
-SUITES ?= common,e2e,kubernetes
-KUBERNETES ?= $(shell paste --serial --delimiters=, tests/kubernetes/releases)
-comma := ,
-# TESTS="watch:: lease::" selects tests by parts of their names. LIST=yes only prints the names.
-ARTIFACTS := $(CARGO_TARGET_DIR)/test-artifacts.json
-RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(filter yes,$(LIST)),--list)
-# MINUTES counts from here, so that it includes the compiler.
-STARTED := $(shell date -u +%FT%TZ)
-# SIGN=KEY signs images with an OpenSSH key.
-# FORMATS=raw,vmdk,vhdx writes them in these formats too.
-BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
-# In .ci/run, the build itself runs clippy and rustdoc.
-BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
+PGO ?=
 
 ##@ Main targets
+
+# The targets with which people try the product out use the debug build, unless the caller has set BUILD or PGO.
+QUICK_BUILD = $(if $(WITH_PGO)$(filter-out file,$(origin BUILD)),$(BUILD),debug)
 
 .PHONY: run
 run: compiler ## Start a development member with etcd's defaults
@@ -80,6 +36,10 @@ deb: programs ## Build the Debian packages for hosts and for the image builder: 
 container: programs ## Build the container image, an OCI archive: target/oci
 	@packaging/tools/write-packages target/oci $(PACKAGE) --format container
 
+# SIGN=KEY signs images with an OpenSSH key.
+# FORMATS=raw,vmdk,vhdx writes them in these formats too.
+BAKE = --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
+
 .PHONY: image
 image: programs-and-base ## Bake the single-node image: target/images/holdfast-single.qcow2
 	@$(PROVISION) image build --image images/single $(BAKE)
@@ -98,6 +58,8 @@ appliance: ## Bake the single-node image, boot it, put and get a key through it
 	@$(MAKE) BUILD=$(QUICK_BUILD) booted-image
 	@$(call mention-optimised,appliance)
 
+IMAGE = $(IMAGES)/holdfast-single.qcow2
+
 .PHONY: booted-image
 booted-image: image
 	@$(PROVISION) image start $(IMAGE)
@@ -115,6 +77,8 @@ cluster: ## Bake the cluster image, boot three VMs from seeds, put and get a key
 	@$(MAKE) BUILD=$(QUICK_BUILD) booted-cluster
 	@$(call mention-optimised,cluster)
 
+CLUSTER_IMAGE = $(IMAGES)/holdfast-cluster.qcow2
+
 .PHONY: booted-cluster
 booted-cluster: image-cluster
 	@$(PROVISION) image start-cluster $(CLUSTER_IMAGE)
@@ -122,6 +86,10 @@ booted-cluster: image-cluster
 .PHONY: cluster-stop
 cluster-stop: ## Stop the three VMs and keep their disks
 	@$(call stop-guests,stop-cluster,cluster)
+
+# TESTS="watch:: lease::" selects tests by parts of their names. LIST=yes only prints the names.
+ARTIFACTS := $(CARGO_TARGET_DIR)/test-artifacts.json
+RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(filter yes,$(LIST)),--list)
 
 # tests/jobs.toml defines the three tiers.
 .PHONY: test
@@ -132,9 +100,15 @@ test: binaries ## Run the quick tests; they need only Rust and a C compiler. TES
 test-all: binaries ## Also run what CI runs: comparisons with etcd, an image, a host and a cluster in containers
 	@$(RUNNER) all $(TESTS)
 
+# MINUTES counts from here, so that it includes the compiler.
+STARTED := $(shell date -u +%FT%TZ)
+
 .PHONY: test-release
 test-release: binaries ## Run all other tests, on the published build; takes hours, or MINUTES=45 runs a slice
 	@$(RUNNER) release $(if $(MINUTES),--minutes $(MINUTES) --since $(STARTED)) $(TESTS)
+
+# In .ci/run, the build itself runs clippy and rustdoc.
+BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
 
 .PHONY: lint
 lint: compiler fmt shellcheck $(if $(BUILD_HAS_LINTS),all-binaries,clippy doc) ## Check formatting, clippy, rustdoc and shellcheck; a warning is an error
@@ -205,6 +179,39 @@ image-on-debian-12: deps-bake
 
 ##@ Code
 
+ifeq ($(BUILD),trial)
+override BUILD := debug
+endif
+
+# The directories of each build. tests/tools/build.bash has the same ones.
+ifeq ($(BUILD),release)
+PROGRAMS := $(CARGO_TARGET_DIR)/release
+IMAGES := target/images
+else ifeq ($(BUILD),debug)
+PROGRAMS := $(CARGO_TARGET_DIR)/debug
+IMAGES := target/images-to-try
+else ifeq ($(BUILD),published)
+PROGRAMS := target/published/usr/bin
+IMAGES := target/images-published
+# The server that the Rust tests start.
+export HOLDFAST_BIN := $(CURDIR)/$(PROGRAMS)/holdfast
+else
+$(error BUILD is release, debug or published, not '$(BUILD)')
+endif
+PROVISION := $(PROGRAMS)/provision
+
+WITH_PGO := $(filter-out no,$(PGO))
+$(if $(and $(WITH_PGO),$(filter debug,$(BUILD))),$(error PGO=$(PGO) needs BUILD=release))
+
+# Cargo derives features from the selected packages, and recompiles dependencies when they differ. So each profile
+# always gets the same selection. The empty example test_features adds the features that the tests need.
+CRATES := -p holdfast -p provision -p provision-image
+TESTED_CRATES := --workspace --exclude test-drivers
+# Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
+CARGO := MAKEFLAGS= $(AROUND_CARGO) cargo
+CARGO_BUILD_release := $(CARGO) build --release $(CRATES)
+CARGO_BUILD_debug := $(CARGO) build --workspace --example test_features
+
 .PHONY: programs
 programs: $(BUILD)
 
@@ -212,6 +219,9 @@ programs: $(BUILD)
 .PHONY: named-programs
 named-programs:
 	$(CARGO_BUILD_$(BUILD)) $(NAMES:%=--bin %)
+
+# For builds beside other steps, whose lines would break up the progress bar. One crate can take minutes.
+WITH_HEARTBEAT := AROUND_CARGO="CARGO_TERM_PROGRESS_WHEN=never packaging/tools/with-heartbeat Compiling"
 
 # The base system needs only the small image builder, so it is built while the other binaries compile. It needs
 # root; the password is asked for first, because the compiler's output would hide the prompt.
@@ -303,6 +313,12 @@ bench-all: bench ## Also benchmark failovers, large histories and a cluster with
 
 ##@ Dependencies
 
+# Tools that could not be installed as packages on this host (packaging/tools/unpack-programs). The user's own tools come
+# first, except in tests, which need known versions.
+export PATH := $(PATH):$(CURDIR)/target/programs/bin
+test ready: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
+test-%: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
+
 .PHONY: ready
 ready: all-binaries ## Build and install all that `make test-all` needs
 	@$(RUNNER) all --setups-only
@@ -322,6 +338,9 @@ deps-bake deps-inputs deps-platforms:
 .PHONY: etcd
 etcd: ## Fetch or build real etcd and etcdctl, 3.4 to 3.8, for tests and comparisons: target/etcd
 	@tests/tools/install-etcd
+
+# The etcd that the tests of hosts and images run.
+ETCD_RELEASE ?= 3.7
 
 .PHONY: etcd-release
 etcd-release:
@@ -349,6 +368,10 @@ clients: ## Install the clients that tests run, from PyPI and npm: target/client
 .PHONY: grpc-clients
 grpc-clients: ## Build h2spec and the Go and Java gRPC clients for the long tests: target/grpc-clients
 	@tests/tools/install-grpc-clients
+
+SUITES ?= common,e2e,kubernetes
+KUBERNETES ?= $(shell paste --serial --delimiters=, tests/kubernetes/releases)
+comma := ,
 
 .PHONY: suites robustness kube-apiserver
 suites:
