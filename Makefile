@@ -128,15 +128,6 @@ PORTABLE :=
 dist: ## Build the files to publish, with PGO, for glibc 2.28: target/dist; ARCH=arm64 cross-builds target/dist-arm64
 	@BUILD=$(BUILD) ARCH=$(ARCH) PORTABLE=$(PORTABLE) packaging/tools/build-dist
 
-.PHONY: native-dist cross-dist
-native-dist:
-	@$(MAKE) dist ARCH=
-cross-dist: dist
-
-.PHONY: release-pgo
-release-pgo: ## Build the binaries and the Debian packages with PGO; PGO=yes does this for other targets
-	@$(MAKE) PGO=yes deb
-
 .PHONY: appliance-remove
 appliance-remove: appliance-stop ## Stop the appliance and remove its disk with all keys
 	rm -rf target/appliance
@@ -247,10 +238,9 @@ target/published/SHA256SUMS: target/dist/SHA256SUMS
 target/dist/SHA256SUMS:
 	$(error BUILD=published needs the files of `make dist`)
 
-.PHONY: debug trial
+.PHONY: debug
 debug:
 	$(CARGO_BUILD_debug) --bin holdfast --bin provision --bin provision-image
-trial: debug
 
 # The tests and the programs that they run.
 .PHONY: binaries
@@ -351,11 +341,6 @@ etcd-release:
 etcd-stable:
 	@tests/tools/install-etcd 3.4 3.5 3.6 3.7
 
-# The client for the appliance's smoke test.
-.PHONY: etcdctl
-etcdctl:
-	@tests/tools/install-etcd any-3.5
-
 .PHONY: kubeadm
 kubeadm: ## Install kubeadm from conda-forge, unless it is in PATH or there is no micromamba: target/kubeadm
 	@[ -x target/kubeadm/bin/kubeadm ] || command -v kubeadm >/dev/null || ! command -v micromamba >/dev/null || \
@@ -398,3 +383,29 @@ help: ## List the main targets
 .PHONY: help-all
 help-all: ## List all targets
 	@$(call list-targets,99)
+
+# ---- Former target names. They keep working for existing scripts, but `make help-all` does not list them.
+
+.PHONY: trial release-pgo native-dist cross-dist etcdctl ready-short prepare-short prepare-all
+trial: debug
+release-pgo:
+	@$(MAKE) PGO=yes deb
+native-dist:
+	@$(MAKE) dist ARCH=
+cross-dist: dist
+etcdctl:
+	@tests/tools/install-etcd any-3.5
+ready-short: binaries
+prepare-short: compiler
+prepare-all: ready
+
+.PHONY: test-other-host test-selected-robustness test-bootstrap test-baked test-hosts-and-build-suites
+test-other-host:
+	@SUITE=$${SUITE:-trixie} $(MAKE) test-host
+test-selected-robustness:
+	@$(MAKE) test-robustness BRIEF=yes
+test-bootstrap: binaries
+	$(RUN_JOBS) $(CONTAINER_JOBS)
+test-baked: binaries
+	$(RUN_JOBS) $(IMAGE_JOBS)
+test-hosts-and-build-suites: test-hosts suites robustness

@@ -34,13 +34,9 @@ $(ALIASES): runner
 	@BUILD=$(BUILD) SUITES=$(SUITES) KUBERNETES=$(KUBERNETES) \
 	    $(RUNNER) --alias $@ $(if $(filter list,$(SCENARIO) $(CHAIN)),--no-setups)
 
-.PHONY: test-other-host test-selected-suites test-selected-robustness
-test-other-host: ## Like `make test-host`, on another release (default: trixie)
-	@SUITE=$${SUITE:-trixie} $(MAKE) test-host
+.PHONY: test-selected-suites
 test-selected-suites: ## Run only the tests listed in tests/suites/selection
 	@$(MAKE) test-suites BRIEF=yes
-test-selected-robustness:
-	@$(MAKE) test-robustness BRIEF=yes
 
 ##@ Sets of jobs
 
@@ -48,16 +44,8 @@ RUN_JOBS = @$(RUNNER) release --all-tiers
 CONTAINER_JOBS := host- cluster- deploy-
 IMAGE_JOBS := image-boot-published image-raw image-platforms-1
 
-.PHONY: test-code test-hosts test-bootstrap test-baked test-hosts-and-build-suites ready-short prepare-short prepare-all
+.PHONY: test-code test-hosts
 test-code: binaries ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files
 	$(RUN_JOBS) --rust-only $(TESTS)
 test-hosts: binaries ## Test the single-node image, hosts and clusters in containers, and the packages
 	$(RUN_JOBS) $(IMAGE_JOBS) $(CONTAINER_JOBS) package-
-test-bootstrap: binaries ## Run all container tests except those of the packages
-	$(RUN_JOBS) $(CONTAINER_JOBS)
-test-baked: binaries
-	$(RUN_JOBS) $(IMAGE_JOBS)
-test-hosts-and-build-suites: test-hosts suites robustness
-ready-short: binaries
-prepare-short: compiler
-prepare-all: ready
