@@ -5,6 +5,8 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 
 CARGO_TARGET_DIR ?= target
+# These targets are for a first try and for CI, where incremental compilation only costs time. Use plain Cargo for edits.
+export CARGO_INCREMENTAL ?= 0
 # The binaries for images, packages and host tests. BUILD=release is optimised. BUILD=debug, or trial, is the build of the
 # tests, which compiles fastest. BUILD=published compiles nothing, and uses the files that `make dist` has written.
 BUILD ?= release
