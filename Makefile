@@ -285,7 +285,7 @@ deny: ## Check the licences and sources of the dependencies
 	@tests/tools/cargo-deny --locked check licenses sources bans
 
 .PHONY: durations
-durations: binaries ## Copy the results of the last `make test` and `make test-all` to tests/results.tsv
+durations: binaries ## Copy the times of the last test runs to tests/estimates.tsv
 	@$(RUNNER) all --update-table
 
 .PHONY: manual

@@ -120,7 +120,7 @@ fn published_build_is_kept_until_the_product_changes() {
     prerequisites::require!("git");
     for (change, expected) in [
         (
-            "touch docs/testing.md provision/tests/deb server/tests.rs tests/results.tsv",
+            "touch docs/testing.md provision/tests/deb server/tests.rs tests/estimates.tsv",
             "current",
         ),
         ("echo >server/main.rs", "stale"),
