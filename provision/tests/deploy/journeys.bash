@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains that compare the whole output of each command with a file in snapshots/.
-# UPDATE_SNAPSHOTS=yes writes those files instead.
+# UPDATE_GOLDEN=1 writes those files instead.
 
 # record CODE COMMAND-LINE: adds the command to the transcript. Progress and the warnings about this machine are left out,
 # and so are the rows that depend on when the archiver has run.
@@ -18,7 +18,7 @@ record() {
 matches_snapshot() {
     local snapshot
     snapshot=$(dirname "$0")/snapshots/$1.txt
-    [ -z "${UPDATE_SNAPSHOTS:-}" ] || install -D -m 0644 "$WORK/transcript" "$snapshot"
+    [ -z "${UPDATE_GOLDEN:-}" ] || install -D -m 0644 "$WORK/transcript" "$snapshot"
     diff --unified "$snapshot" "$WORK/transcript" || fail "the output differs from $snapshot"
     rm "$WORK/transcript"
     ok "the snapshot $1 is current"
