@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains that start from the real package of the previous release, which
-# tests/tools/build-previous-release builds.
+# tests/tools/build-previous-release builds. PREVIOUS_PACKAGE names the package of another release.
 
 # switch_operator_to PACKAGE: the operator runs its provision, and has no other package in the home directory.
 switch_operator_to() {
@@ -42,7 +42,7 @@ bucket_shows() {
 
 previous_release_is_upgraded_under_load() {
     local version
-    PREVIOUS_PACKAGE=$(previous_package)
+    PREVIOUS_PACKAGE=${PREVIOUS_PACKAGE:-$(previous_package)}
     mkdir "$WORK/current"
     mv "$HOME_DIR"/holdfast_*.deb "$WORK/current"
     version=$(dpkg-deb --field "$WORK"/current/*.deb Version)
@@ -54,6 +54,7 @@ previous_release_is_upgraded_under_load() {
     edit "s/^packages = .*/packages = [\"$(basename "$WORK"/current/*.deb)\"]/"
     operate 0 "is healthy" "provision deploy cluster.toml"
     expect_version "$version"
+    wait_for_writes
     operate 0 "$version" "provision status --cluster cluster.toml"
     operate 0 '"changed":0' "provision deploy cluster.toml --json"
 }
@@ -85,6 +86,7 @@ previous_release_needs_downgrade_flag() {
     operate 8 " --downgrade" "provision deploy cluster.toml"
     operate 0 "is healthy" "provision deploy cluster.toml --downgrade"
     expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
+    wait_for_writes
 }
 
 # The operator's machine is often upgraded before the hosts.

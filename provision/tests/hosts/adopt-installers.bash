@@ -130,9 +130,10 @@ way_back_checks_the_present_settings() {
     get -- before "written by etcd"
 }
 
-member_of_previous_release_gets_protected() {
+member_of_release_0_2_gets_protected() {
     local package
-    package=$(previous_package)
+    package=$(compgen -G "$TOP/target/previous-release/0.2.0/holdfast_*.deb") ||
+        fail "release 0.2.0 is missing; run tests/tools/build-previous-release e2705545 0.2.0"
     dpkg-deb --extract "$package" "$TREE/opt/previous"
     # That release finds etcd by its name.
     inside sh -c 'sed -i s,/usr/local/bin/dcs,/opt/etcd-3.7/etcd, /etc/systemd/system/dcs.service &&
