@@ -13,10 +13,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     environment: release
-    # The container image gets the libraries of Debian 12. The base system of the VM images needs mounts.
+    # The container image gets the libraries of Debian 12. The base system of the VM images needs mounts, and the
+    # host checks need a real file system in /var/tmp.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --init
+      options: --privileged --init --volume /var/tmp
     env:
       # rust-toolchain.toml would select the newest release.
       RUSTUP_TOOLCHAIN: "1.95"
@@ -40,6 +41,9 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           make site KEY="$KEY" URL="$URL"
+      # The release tier leaves this out, because it needs Ubuntu's archive.
+      - name: Set up a host with Ubuntu 24.04
+        run: make BUILD=published test-host SUITE=noble
       - name: Keep the directory
         uses: actions/upload-artifact@v4
         with:
