@@ -74,6 +74,7 @@ fn check_fails_cleanly(wrapper: &[&str], tree: &Path, words: &str) {
 }
 
 #[test]
+#[ignore = "needs root, systemctl and other programs"]
 fn permission_denied_changes_nothing() {
     const OTHER_UID: u32 = 12_345;
     require!(Need::Root, "systemctl", "systemd-sysusers", "setpriv");
@@ -93,6 +94,7 @@ fn permission_denied_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root, systemctl and systemd-sysusers"]
 fn read_only_file_system_changes_nothing() {
     require!(Need::Root, "systemctl", "systemd-sysusers");
     let tree = tree();
@@ -103,6 +105,7 @@ fn read_only_file_system_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs systemctl and systemd-sysusers"]
 fn symlinks_at_target_paths_are_not_followed() {
     require!("systemctl", "systemd-sysusers");
     let outside = tempfile::tempdir().expect("temporary directory");
@@ -130,6 +133,7 @@ fn symlinks_at_target_paths_are_not_followed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_disk_rolls_back_and_rerun_succeeds() {
     require!(Need::Root, "systemctl", "systemd-sysusers");
     let whole = tree();
@@ -174,6 +178,7 @@ fn full_disk_rolls_back_and_rerun_succeeds() {
 }
 
 #[test]
+#[ignore = "needs systemd-sysusers and systemctl"]
 fn new_wal_dir_is_refused_until_the_log_is_moved() {
     require!("systemd-sysusers", "systemctl");
     let tree = tree();
@@ -209,6 +214,7 @@ fn new_wal_dir_is_refused_until_the_log_is_moved() {
 }
 
 #[test]
+#[ignore = "needs root, systemctl and systemd-sysusers"]
 fn quota_is_not_lowered_below_the_database() {
     const MIB: u64 = 1 << 20;
     require!(Need::Root, "systemctl", "systemd-sysusers");
@@ -233,6 +239,7 @@ fn quota_is_not_lowered_below_the_database() {
 }
 
 #[test]
+#[ignore = "needs systemctl, systemd-sysusers and systemd-analyze"]
 fn schedule_that_never_fires_is_refused() {
     require!("systemctl", "systemd-sysusers", "systemd-analyze");
     for (schedule, is_refused) in [("2020-01-01 02:00", true), ("*-02-30", true), ("*-02-29", false)] {

@@ -89,6 +89,7 @@ fn check(command: &mut Command, code: i32, words: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs mcopy"]
 fn seeds_are_private_and_have_only_their_own_token() {
     prerequisites::require!("mcopy");
     let operator = Operator::new(&format!(
@@ -145,6 +146,7 @@ fn seeds_are_private_and_have_only_their_own_token() {
 }
 
 #[test]
+#[ignore = "needs mcopy"]
 fn second_run_keeps_completes_or_refuses() {
     prerequisites::require!("mcopy");
     let operator = Operator::new("");

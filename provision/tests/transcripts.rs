@@ -129,6 +129,7 @@ fn first_plan_matches_its_transcript() {
 }
 
 #[test]
+#[ignore = "needs systemctl and systemd-sysusers"]
 fn plans_and_their_execution_match_their_transcript() {
     require!("systemctl", "systemd-sysusers");
     let mut transcript = Transcript::new();

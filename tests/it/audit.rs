@@ -9,6 +9,7 @@ use prerequisites::require;
 use proto::etcdserverpb::{AuthenticateRequest, MemberRemoveRequest};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn changes_are_logged_with_their_author_and_address() {
     require!(EtcdVersion::V3_7);
     let member = PRODUCTION.start_with(Product::Holdfast, &["--bcrypt-cost=4"]).await;

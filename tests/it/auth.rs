@@ -11,6 +11,7 @@ use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
 use holdfast_tests::requests::{self, with_token};
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use prerequisites::require;
@@ -367,248 +368,242 @@ async fn start_with_auth(product: Product) -> (Member, Client, String) {
 }
 
 /// [AU-1], [AU-2], [AU-3], [AU-4], [AU-13], [A9]: includes empty ranges and empty passwords.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn user_and_role_management_matches_etcd() {
+async fn user_and_role_management_matches_etcd(product: Product) {
     let exists = "FailedPrecondition: etcdserver: user name already exists";
     let no_user = "FailedPrecondition: etcdserver: user name not found";
     let no_role = "FailedPrecondition: etcdserver: role name not found";
     let (read, write, both_kinds) = (Read as i32, Write as i32, Readwrite as i32);
-    for product in both_products() {
-        let (_member, client) = start(product).await;
-        let list = vec![
-            (AuthCall::Status, "false at 1"),
-            (
-                AuthCall::Enable,
-                "FailedPrecondition: etcdserver: root user does not exist",
-            ),
-            (AuthCall::UserAdd("", "x"), USER_EMPTY),
-            (AuthCall::UserAdd("zoe", "pw"), "ok"),
-            (AuthCall::UserAdd("zoe", "pw"), exists),
-            (AuthCall::UserAddNoPassword("adam"), "ok"),
-            (AuthCall::UserAdd("root", ""), "ok"),
-            (AuthCall::UserList, "adam,root,zoe"),
-            (AuthCall::Status, "false at 4"),
-            (
-                AuthCall::Enable,
-                "FailedPrecondition: etcdserver: root user does not have root role",
-            ),
-            (AuthCall::UserGet("nobody"), no_user),
-            (AuthCall::RoleAdd(""), "InvalidArgument: etcdserver: role name is empty"),
-            (AuthCall::RoleAdd("r"), "ok"),
-            (AuthCall::RoleAdd("q"), "ok"),
-            (
-                AuthCall::RoleAdd("r"),
-                "FailedPrecondition: etcdserver: role name already exists",
-            ),
-            (AuthCall::RoleList, "q,r"),
-            (AuthCall::RoleGet("root"), no_role),
-            (AuthCall::GrantRole("zoe", "nothing"), no_role),
-            (AuthCall::GrantRole("nobody", "r"), no_user),
-            (AuthCall::GrantRole("zoe", "r"), "ok"),
-            (AuthCall::GrantRole("zoe", "q"), "ok"),
-            (AuthCall::Status, "false at 8"),
-            (AuthCall::GrantRole("zoe", "r"), "ok"),
-            (AuthCall::Status, "false at 8"),
-            (AuthCall::UserGet("zoe"), "q,r"),
-            (AuthCall::GrantRole("root", "root"), "ok"),
-            (
-                AuthCall::RevokeRole("zoe", "root"),
-                "FailedPrecondition: etcdserver: role is not granted to the user",
-            ),
-            (AuthCall::RevokeRole("zoe", "q"), "ok"),
-            (
-                AuthCall::Grant("r", None),
-                "InvalidArgument: etcdserver: permission not given",
-            ),
-            (AuthCall::Grant("none", Some((read, "a", ""))), no_role),
-            (AuthCall::Grant("r", Some((read, "", ""))), INVALID_MANAGEMENT),
-            (AuthCall::Grant("r", Some((read, "b", "a"))), INVALID_MANAGEMENT),
-            (AuthCall::Grant("r", Some((read, "b", "b"))), INVALID_MANAGEMENT),
-            (AuthCall::Grant("r", Some((read, "b", "c"))), "ok"),
-            (AuthCall::Grant("r", Some((write, "a", ""))), "ok"),
-            (AuthCall::Grant("r", Some((both_kinds, "z", "\0"))), "ok"),
-            (AuthCall::Grant("r", Some((both_kinds, "b", "c"))), "ok"),
-            (
-                AuthCall::RoleGet("r"),
-                r#"Write b"a"..b"", Readwrite b"b"..b"c", Readwrite b"z"..b"\0""#,
-            ),
-            (
-                AuthCall::Revoke("r", "b", "d"),
-                "FailedPrecondition: etcdserver: permission is not granted to the role",
-            ),
-            (AuthCall::Revoke("none", "b", "c"), no_role),
-            (AuthCall::Revoke("r", "b", "c"), "ok"),
-            (AuthCall::RoleGet("r"), r#"Write b"a"..b"", Readwrite b"z"..b"\0""#),
-            (AuthCall::RoleDelete("none"), no_role),
-            (AuthCall::RoleDelete("r"), "ok"),
-            (AuthCall::UserGet("zoe"), ""),
-            (AuthCall::ChangePassword("nobody", "x"), no_user),
-            (AuthCall::ChangePassword("zoe", "x"), "ok"),
-            (AuthCall::UserDelete("nobody"), no_user),
-            (AuthCall::UserDelete("zoe"), "ok"),
-            (AuthCall::Status, "false at 18"),
-            (AuthCall::Disable, "ok"),
-            (AuthCall::Enable, "ok"),
-        ];
-        expect_responses(product, &client, "", list).await;
-        let root = authenticate(&client, "root", "").await.expect("an empty password");
-        let list = vec![
-            (AuthCall::Enable, "ok"),
-            (AuthCall::Status, "true at 18"),
-            (AuthCall::UserDelete("root"), INVALID_MANAGEMENT),
-            (AuthCall::RevokeRole("root", "root"), INVALID_MANAGEMENT),
-            (AuthCall::RoleDelete("root"), INVALID_MANAGEMENT),
-            (AuthCall::RoleAdd("root"), "ok"),
-            (AuthCall::Disable, "ok"),
-            (AuthCall::Status, "false at 20"),
-        ];
-        expect_responses(product, &client, &root, list).await;
-    }
+    let (_member, client) = start(product).await;
+    let list = vec![
+        (AuthCall::Status, "false at 1"),
+        (
+            AuthCall::Enable,
+            "FailedPrecondition: etcdserver: root user does not exist",
+        ),
+        (AuthCall::UserAdd("", "x"), USER_EMPTY),
+        (AuthCall::UserAdd("zoe", "pw"), "ok"),
+        (AuthCall::UserAdd("zoe", "pw"), exists),
+        (AuthCall::UserAddNoPassword("adam"), "ok"),
+        (AuthCall::UserAdd("root", ""), "ok"),
+        (AuthCall::UserList, "adam,root,zoe"),
+        (AuthCall::Status, "false at 4"),
+        (
+            AuthCall::Enable,
+            "FailedPrecondition: etcdserver: root user does not have root role",
+        ),
+        (AuthCall::UserGet("nobody"), no_user),
+        (AuthCall::RoleAdd(""), "InvalidArgument: etcdserver: role name is empty"),
+        (AuthCall::RoleAdd("r"), "ok"),
+        (AuthCall::RoleAdd("q"), "ok"),
+        (
+            AuthCall::RoleAdd("r"),
+            "FailedPrecondition: etcdserver: role name already exists",
+        ),
+        (AuthCall::RoleList, "q,r"),
+        (AuthCall::RoleGet("root"), no_role),
+        (AuthCall::GrantRole("zoe", "nothing"), no_role),
+        (AuthCall::GrantRole("nobody", "r"), no_user),
+        (AuthCall::GrantRole("zoe", "r"), "ok"),
+        (AuthCall::GrantRole("zoe", "q"), "ok"),
+        (AuthCall::Status, "false at 8"),
+        (AuthCall::GrantRole("zoe", "r"), "ok"),
+        (AuthCall::Status, "false at 8"),
+        (AuthCall::UserGet("zoe"), "q,r"),
+        (AuthCall::GrantRole("root", "root"), "ok"),
+        (
+            AuthCall::RevokeRole("zoe", "root"),
+            "FailedPrecondition: etcdserver: role is not granted to the user",
+        ),
+        (AuthCall::RevokeRole("zoe", "q"), "ok"),
+        (
+            AuthCall::Grant("r", None),
+            "InvalidArgument: etcdserver: permission not given",
+        ),
+        (AuthCall::Grant("none", Some((read, "a", ""))), no_role),
+        (AuthCall::Grant("r", Some((read, "", ""))), INVALID_MANAGEMENT),
+        (AuthCall::Grant("r", Some((read, "b", "a"))), INVALID_MANAGEMENT),
+        (AuthCall::Grant("r", Some((read, "b", "b"))), INVALID_MANAGEMENT),
+        (AuthCall::Grant("r", Some((read, "b", "c"))), "ok"),
+        (AuthCall::Grant("r", Some((write, "a", ""))), "ok"),
+        (AuthCall::Grant("r", Some((both_kinds, "z", "\0"))), "ok"),
+        (AuthCall::Grant("r", Some((both_kinds, "b", "c"))), "ok"),
+        (
+            AuthCall::RoleGet("r"),
+            r#"Write b"a"..b"", Readwrite b"b"..b"c", Readwrite b"z"..b"\0""#,
+        ),
+        (
+            AuthCall::Revoke("r", "b", "d"),
+            "FailedPrecondition: etcdserver: permission is not granted to the role",
+        ),
+        (AuthCall::Revoke("none", "b", "c"), no_role),
+        (AuthCall::Revoke("r", "b", "c"), "ok"),
+        (AuthCall::RoleGet("r"), r#"Write b"a"..b"", Readwrite b"z"..b"\0""#),
+        (AuthCall::RoleDelete("none"), no_role),
+        (AuthCall::RoleDelete("r"), "ok"),
+        (AuthCall::UserGet("zoe"), ""),
+        (AuthCall::ChangePassword("nobody", "x"), no_user),
+        (AuthCall::ChangePassword("zoe", "x"), "ok"),
+        (AuthCall::UserDelete("nobody"), no_user),
+        (AuthCall::UserDelete("zoe"), "ok"),
+        (AuthCall::Status, "false at 18"),
+        (AuthCall::Disable, "ok"),
+        (AuthCall::Enable, "ok"),
+    ];
+    expect_responses(product, &client, "", list).await;
+    let root = authenticate(&client, "root", "").await.expect("an empty password");
+    let list = vec![
+        (AuthCall::Enable, "ok"),
+        (AuthCall::Status, "true at 18"),
+        (AuthCall::UserDelete("root"), INVALID_MANAGEMENT),
+        (AuthCall::RevokeRole("root", "root"), INVALID_MANAGEMENT),
+        (AuthCall::RoleDelete("root"), INVALID_MANAGEMENT),
+        (AuthCall::RoleAdd("root"), "ok"),
+        (AuthCall::Disable, "ok"),
+        (AuthCall::Status, "false at 20"),
+    ];
+    expect_responses(product, &client, &root, list).await;
 }
+test_both_products!(user_and_role_management_matches_etcd);
 
 /// [AU-5], [AU-7], [AU-8], [AU-9], [AU-10], [AU-16]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn password_login_returns_usable_token() {
-    for product in both_products() {
-        let (_member, client) = start(product).await;
-        let off = "FailedPrecondition: etcdserver: authentication is not enabled";
-        assert_eq!(authenticate(&client, "a", "b").await, Err(off.to_owned()));
-        // While authentication is disabled, tokens are ignored.
-        let list = vec![(AuthCall::Put("a"), "ok")];
-        expect_responses(product, &client, "nonsense", list).await;
-        let (_member, client, root) = start_with_auth(product).await;
-        let (letters, index) = root.split_once('.').expect("two parts");
-        assert!(
-            letters.len() == 16 && letters.bytes().all(|b| b.is_ascii_alphabetic()),
-            "{root}"
-        );
-        assert!(index.parse::<u64>().is_ok(), "{root}");
-        for (user, password) in [("root", "wrong"), ("root", ""), ("nobody", "rootpw")] {
-            let refused = authenticate(&client, user, password).await;
-            assert_eq!(refused, Err(AUTH_FAILED.to_owned()), "{product:?}");
-        }
-        let list = vec![
-            (AuthCall::UserAddNoPassword("cn"), "ok"),
-            (AuthCall::UserAdd("u", "pw"), "ok"),
-        ];
-        expect_responses(product, &client, &root, list).await;
-        let no_password = "Unknown: auth: authentication failed, password was given for no password user";
-        assert_eq!(authenticate(&client, "cn", "x").await, Err(no_password.to_owned()));
-        let long = "p".repeat(73);
-        let too_long = "Unknown: bcrypt: password length exceeds 72 bytes";
-        let list = vec![(AuthCall::UserAdd("long", &long), too_long)];
-        expect_responses(product, &client, &root, list).await;
-        let user = authenticate(&client, "u", "pw").await.expect("a token");
-        expect_responses(product, &client, &user, vec![(AuthCall::UserGet("u"), "")]).await;
-        let list = vec![(AuthCall::ChangePassword("u", "other"), "ok")];
-        expect_responses(product, &client, &root, list).await;
-        // A new password invalidates the user's tokens.
-        let list = vec![(AuthCall::UserGet("u"), INVALID_TOKEN)];
-        expect_responses(product, &client, &user, list).await;
-        let list = vec![(AuthCall::Put("a"), USER_EMPTY), (AuthCall::UserList, USER_EMPTY)];
-        expect_responses(product, &client, "", list).await;
-        let list = vec![(AuthCall::Put("a"), INVALID_TOKEN)];
-        expect_responses(product, &client, "nonsense", list).await;
-        let mut request = Request::new(AuthUserListRequest {});
-        let token = root.parse().expect("ASCII");
-        request.metadata_mut().insert("authorization", token);
-        let listed = client.auth.clone().user_list(request).await;
-        listed.expect("the token of root");
-        let list = vec![(AuthCall::Disable, "ok"), (AuthCall::Put("a"), "ok")];
-        expect_responses(product, &client, &root, list).await;
-        expect_responses(product, &client, "", vec![(AuthCall::Put("a"), "ok")]).await;
+async fn password_login_returns_usable_token(product: Product) {
+    let (_member, client) = start(product).await;
+    let off = "FailedPrecondition: etcdserver: authentication is not enabled";
+    assert_eq!(authenticate(&client, "a", "b").await, Err(off.to_owned()));
+    // While authentication is disabled, tokens are ignored.
+    let list = vec![(AuthCall::Put("a"), "ok")];
+    expect_responses(product, &client, "nonsense", list).await;
+    let (_member, client, root) = start_with_auth(product).await;
+    let (letters, index) = root.split_once('.').expect("two parts");
+    assert!(
+        letters.len() == 16 && letters.bytes().all(|b| b.is_ascii_alphabetic()),
+        "{root}"
+    );
+    assert!(index.parse::<u64>().is_ok(), "{root}");
+    for (user, password) in [("root", "wrong"), ("root", ""), ("nobody", "rootpw")] {
+        let refused = authenticate(&client, user, password).await;
+        assert_eq!(refused, Err(AUTH_FAILED.to_owned()), "{product:?}");
     }
+    let list = vec![
+        (AuthCall::UserAddNoPassword("cn"), "ok"),
+        (AuthCall::UserAdd("u", "pw"), "ok"),
+    ];
+    expect_responses(product, &client, &root, list).await;
+    let no_password = "Unknown: auth: authentication failed, password was given for no password user";
+    assert_eq!(authenticate(&client, "cn", "x").await, Err(no_password.to_owned()));
+    let long = "p".repeat(73);
+    let too_long = "Unknown: bcrypt: password length exceeds 72 bytes";
+    let list = vec![(AuthCall::UserAdd("long", &long), too_long)];
+    expect_responses(product, &client, &root, list).await;
+    let user = authenticate(&client, "u", "pw").await.expect("a token");
+    expect_responses(product, &client, &user, vec![(AuthCall::UserGet("u"), "")]).await;
+    let list = vec![(AuthCall::ChangePassword("u", "other"), "ok")];
+    expect_responses(product, &client, &root, list).await;
+    // A new password invalidates the user's tokens.
+    let list = vec![(AuthCall::UserGet("u"), INVALID_TOKEN)];
+    expect_responses(product, &client, &user, list).await;
+    let list = vec![(AuthCall::Put("a"), USER_EMPTY), (AuthCall::UserList, USER_EMPTY)];
+    expect_responses(product, &client, "", list).await;
+    let list = vec![(AuthCall::Put("a"), INVALID_TOKEN)];
+    expect_responses(product, &client, "nonsense", list).await;
+    let mut request = Request::new(AuthUserListRequest {});
+    let token = root.parse().expect("ASCII");
+    request.metadata_mut().insert("authorization", token);
+    let listed = client.auth.clone().user_list(request).await;
+    listed.expect("the token of root");
+    let list = vec![(AuthCall::Disable, "ok"), (AuthCall::Put("a"), "ok")];
+    expect_responses(product, &client, &root, list).await;
+    expect_responses(product, &client, "", vec![(AuthCall::Put("a"), "ok")]).await;
 }
+test_both_products!(password_login_returns_usable_token);
 
 /// [AU-3], [AU-14], [AU-15], [AU-17], [AU-18]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn role_permissions_are_enforced() {
+async fn role_permissions_are_enforced(product: Product) {
     let (read, write) = (Read as i32, Write as i32);
-    for product in both_products() {
-        let (_member, client, root) = start_with_auth(product).await;
-        let list = vec![
-            (AuthCall::UserAdd("u", "pw"), "ok"),
-            (AuthCall::RoleAdd("r"), "ok"),
-            (AuthCall::RoleAdd("s"), "ok"),
-            (AuthCall::GrantRole("u", "r"), "ok"),
-            (AuthCall::GrantRole("u", "s"), "ok"),
-            (AuthCall::Grant("r", Some((read, "a", "c"))), "ok"),
-            (AuthCall::Grant("s", Some((read, "c", "f"))), "ok"),
-            (AuthCall::Grant("r", Some((write, "w", "x"))), "ok"),
-            (AuthCall::Grant("s", Some((Readwrite as i32, "z", ""))), "ok"),
-            (AuthCall::LeaseGrant(7), "ok"),
-            (AuthCall::LeaseGrant(8), "ok"),
-            (AuthCall::PutOn("forbidden", 7), "ok"),
-            (AuthCall::Put("a"), "ok"),
-        ];
-        expect_responses(product, &client, &root, list).await;
-        let user = authenticate(&client, "u", "pw").await.expect("a token");
-        let txn = |compare, get, put, else_delete| AuthCall::Txn {
-            compare,
-            get,
-            put,
-            else_delete,
-        };
-        let list = vec![
-            (AuthCall::Get("a", ""), "ok"),
-            (AuthCall::Get("bb", "e"), "ok"),
-            (AuthCall::Get("a", "g"), DENIED),
-            (AuthCall::Get("a", "\0"), DENIED),
-            (AuthCall::Get("ww", ""), DENIED),
-            (AuthCall::Get("z", ""), "ok"),
-            (AuthCall::Get("z", "zz"), DENIED),
-            (AuthCall::Put("w"), "ok"),
-            (AuthCall::Put("a"), DENIED),
-            (AuthCall::PutPrevious("w"), DENIED),
-            (AuthCall::PutPrevious("z"), "ok"),
-            (AuthCall::Delete("w", "wz"), "ok"),
-            (AuthCall::Delete("v", "wz"), DENIED),
-            (AuthCall::DeletePrevious("w"), DENIED),
-            (AuthCall::DeletePrevious("z"), "ok"),
-            (txn("a", "b", "w", "z"), "ok"),
-            (txn("x", "b", "w", "z"), DENIED),
-            (txn("a", "x", "w", "z"), DENIED),
-            (txn("a", "b", "b", "z"), DENIED),
-            (txn("a", "b", "w", "b"), DENIED),
-            (AuthCall::PutOn("w", 8), "ok"),
-            (AuthCall::PutOn("w", 7), DENIED),
-            (
-                AuthCall::PutOn("w", 99),
-                "NotFound: etcdserver: requested lease not found",
-            ),
-            (AuthCall::LeaseGrant(9), "ok"),
-            (AuthCall::LeaseTimeToLive(7, false), "ok"),
-            (AuthCall::LeaseTimeToLive(7, true), DENIED),
-            (AuthCall::LeaseRevoke(7), DENIED),
-            (AuthCall::LeaseRevoke(8), "ok"),
-            (AuthCall::LeaseList, DENIED),
-            (AuthCall::MemberList, "ok"),
-            (AuthCall::UserList, DENIED),
-            (AuthCall::UserGet("u"), "r,s"),
-            (AuthCall::UserGet("root"), DENIED),
-            (AuthCall::RoleGet("r"), r#"Read b"a"..b"c", Write b"w"..b"x""#),
-            (AuthCall::RoleGet("none"), DENIED),
-            (AuthCall::UserAdd("v", ""), DENIED),
-            (AuthCall::Disable, DENIED),
-        ];
-        expect_responses(product, &client, &user, list).await;
-        let list = vec![
-            (AuthCall::Get("a", "\0"), "ok"),
-            (AuthCall::LeaseList, "ok"),
-            (AuthCall::LeaseRevoke(7), "ok"),
-            (AuthCall::Compact(2), "ok"),
-            (AuthCall::Defragment, "ok"),
-            (AuthCall::HashKv, "ok"),
-        ];
-        expect_responses(product, &client, &root, list).await;
-        let list = vec![
-            (AuthCall::Get("a", ""), USER_EMPTY),
-            (AuthCall::LeaseGrant(10), USER_EMPTY),
-            (AuthCall::MemberList, USER_EMPTY),
-        ];
-        expect_responses(product, &client, "", list).await;
-    }
+    let (_member, client, root) = start_with_auth(product).await;
+    let list = vec![
+        (AuthCall::UserAdd("u", "pw"), "ok"),
+        (AuthCall::RoleAdd("r"), "ok"),
+        (AuthCall::RoleAdd("s"), "ok"),
+        (AuthCall::GrantRole("u", "r"), "ok"),
+        (AuthCall::GrantRole("u", "s"), "ok"),
+        (AuthCall::Grant("r", Some((read, "a", "c"))), "ok"),
+        (AuthCall::Grant("s", Some((read, "c", "f"))), "ok"),
+        (AuthCall::Grant("r", Some((write, "w", "x"))), "ok"),
+        (AuthCall::Grant("s", Some((Readwrite as i32, "z", ""))), "ok"),
+        (AuthCall::LeaseGrant(7), "ok"),
+        (AuthCall::LeaseGrant(8), "ok"),
+        (AuthCall::PutOn("forbidden", 7), "ok"),
+        (AuthCall::Put("a"), "ok"),
+    ];
+    expect_responses(product, &client, &root, list).await;
+    let user = authenticate(&client, "u", "pw").await.expect("a token");
+    let txn = |compare, get, put, else_delete| AuthCall::Txn {
+        compare,
+        get,
+        put,
+        else_delete,
+    };
+    let list = vec![
+        (AuthCall::Get("a", ""), "ok"),
+        (AuthCall::Get("bb", "e"), "ok"),
+        (AuthCall::Get("a", "g"), DENIED),
+        (AuthCall::Get("a", "\0"), DENIED),
+        (AuthCall::Get("ww", ""), DENIED),
+        (AuthCall::Get("z", ""), "ok"),
+        (AuthCall::Get("z", "zz"), DENIED),
+        (AuthCall::Put("w"), "ok"),
+        (AuthCall::Put("a"), DENIED),
+        (AuthCall::PutPrevious("w"), DENIED),
+        (AuthCall::PutPrevious("z"), "ok"),
+        (AuthCall::Delete("w", "wz"), "ok"),
+        (AuthCall::Delete("v", "wz"), DENIED),
+        (AuthCall::DeletePrevious("w"), DENIED),
+        (AuthCall::DeletePrevious("z"), "ok"),
+        (txn("a", "b", "w", "z"), "ok"),
+        (txn("x", "b", "w", "z"), DENIED),
+        (txn("a", "x", "w", "z"), DENIED),
+        (txn("a", "b", "b", "z"), DENIED),
+        (txn("a", "b", "w", "b"), DENIED),
+        (AuthCall::PutOn("w", 8), "ok"),
+        (AuthCall::PutOn("w", 7), DENIED),
+        (
+            AuthCall::PutOn("w", 99),
+            "NotFound: etcdserver: requested lease not found",
+        ),
+        (AuthCall::LeaseGrant(9), "ok"),
+        (AuthCall::LeaseTimeToLive(7, false), "ok"),
+        (AuthCall::LeaseTimeToLive(7, true), DENIED),
+        (AuthCall::LeaseRevoke(7), DENIED),
+        (AuthCall::LeaseRevoke(8), "ok"),
+        (AuthCall::LeaseList, DENIED),
+        (AuthCall::MemberList, "ok"),
+        (AuthCall::UserList, DENIED),
+        (AuthCall::UserGet("u"), "r,s"),
+        (AuthCall::UserGet("root"), DENIED),
+        (AuthCall::RoleGet("r"), r#"Read b"a"..b"c", Write b"w"..b"x""#),
+        (AuthCall::RoleGet("none"), DENIED),
+        (AuthCall::UserAdd("v", ""), DENIED),
+        (AuthCall::Disable, DENIED),
+    ];
+    expect_responses(product, &client, &user, list).await;
+    let list = vec![
+        (AuthCall::Get("a", "\0"), "ok"),
+        (AuthCall::LeaseList, "ok"),
+        (AuthCall::LeaseRevoke(7), "ok"),
+        (AuthCall::Compact(2), "ok"),
+        (AuthCall::Defragment, "ok"),
+        (AuthCall::HashKv, "ok"),
+    ];
+    expect_responses(product, &client, &root, list).await;
+    let list = vec![
+        (AuthCall::Get("a", ""), USER_EMPTY),
+        (AuthCall::LeaseGrant(10), USER_EMPTY),
+        (AuthCall::MemberList, USER_EMPTY),
+    ];
+    expect_responses(product, &client, "", list).await;
 }
+test_both_products!(role_permissions_are_enforced);
 
 /// [AU-9], [AU-18], [KV-41]: Holdfast behaves like etcd 3.7. The etcd release in the other tests differs: it lets any
 /// user compact, and requires root for calls that 3.7 allows to any user.
@@ -647,52 +642,48 @@ async fn maintenance_permissions_match_etcd_3_7() {
 }
 
 /// [WA-4], [WA-5], [W12]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watch_permission_is_checked_only_at_creation() {
-    for product in both_products() {
-        let (_member, client, root) = start_with_auth(product).await;
-        add_user_with(product, &client, &root, (Read as i32, "a", "c")).await;
-        let user = authenticate(&client, "u", "pw").await.expect("a token");
-        let mut stream = WatchSession::open_with(&client, &user, watch("a", "b", 0)).await;
-        assert!(!stream.created().await.canceled, "{product:?}");
-        stream.create(watch("a", "d", 0));
-        let denied = stream.created().await;
-        let text = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-        assert_eq!(
-            (denied.watch_id, denied.cancel_reason.as_str()),
-            (-1, text),
-            "{product:?}"
-        );
-        let list = vec![(AuthCall::RevokeRole("u", "r"), "ok"), (AuthCall::Put("a"), "ok")];
-        expect_responses(product, &client, &root, list).await;
-        assert_eq!(stream.next().await.events.len(), 1, "{product:?}");
+async fn watch_permission_is_checked_only_at_creation(product: Product) {
+    let (_member, client, root) = start_with_auth(product).await;
+    add_user_with(product, &client, &root, (Read as i32, "a", "c")).await;
+    let user = authenticate(&client, "u", "pw").await.expect("a token");
+    let mut stream = WatchSession::open_with(&client, &user, watch("a", "b", 0)).await;
+    assert!(!stream.created().await.canceled, "{product:?}");
+    stream.create(watch("a", "d", 0));
+    let denied = stream.created().await;
+    let text = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+    assert_eq!(
+        (denied.watch_id, denied.cancel_reason.as_str()),
+        (-1, text),
+        "{product:?}"
+    );
+    let list = vec![(AuthCall::RevokeRole("u", "r"), "ok"), (AuthCall::Put("a"), "ok")];
+    expect_responses(product, &client, &root, list).await;
+    assert_eq!(stream.next().await.events.len(), 1, "{product:?}");
 
-        let mut nobody = WatchSession::open(&client, watch("a", "", 0)).await;
-        let text = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
-        assert_eq!(nobody.created().await.cancel_reason, text, "{product:?}");
-        let mut stranger = WatchSession::open_with(&client, "nonsense", watch("a", "", 0)).await;
-        let text = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
-        assert_eq!(stranger.created().await.cancel_reason, text, "{product:?}");
-    }
+    let mut nobody = WatchSession::open(&client, watch("a", "", 0)).await;
+    let text = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
+    assert_eq!(nobody.created().await.cancel_reason, text, "{product:?}");
+    let mut stranger = WatchSession::open_with(&client, "nonsense", watch("a", "", 0)).await;
+    let text = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
+    assert_eq!(stranger.created().await.cancel_reason, text, "{product:?}");
 }
+test_both_products!(watch_permission_is_checked_only_at_creation);
 
 /// Expired leases are revoked, and their keys deleted, without a request by a user.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_expire_with_auth_enabled() {
-    for product in both_products() {
-        let (_member, client, root) = start_with_auth(product).await;
-        let request = LeaseGrantRequest { id: 5, ttl: 2 };
-        client
-            .lease
-            .clone()
-            .lease_grant(with_token(request, &root))
-            .await
-            .expect("granted");
-        let list = vec![(AuthCall::PutOn("a", 5), "ok")];
-        expect_responses(product, &client, &root, list).await;
-        wait_for_expiry(product, &client, &root, "a").await;
-    }
+async fn leases_expire_with_auth_enabled(product: Product) {
+    let (_member, client, root) = start_with_auth(product).await;
+    let request = LeaseGrantRequest { id: 5, ttl: 2 };
+    client
+        .lease
+        .clone()
+        .lease_grant(with_token(request, &root))
+        .await
+        .expect("granted");
+    let list = vec![(AuthCall::PutOn("a", 5), "ok")];
+    expect_responses(product, &client, &root, list).await;
+    wait_for_expiry(product, &client, &root, "a").await;
 }
+test_both_products!(leases_expire_with_auth_enabled);
 
 /// Waits until a key has expired.
 async fn wait_for_expiry(product: Product, client: &Client, root: &str, name: &str) {
@@ -762,6 +753,7 @@ async fn leases_expire_after_restore_with_auth_enabled() {
 /// [AU-1], [AU-10]: a data directory with authentication enabled moves to the other product in both directions; simple
 /// tokens are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn users_survive_migration_to_and_from_etcd() {
     require!(EtcdVersion::reference());
     let ours = Product::Holdfast;
@@ -785,6 +777,7 @@ async fn users_survive_migration_to_and_from_etcd() {
 
 /// A session of an operator with etcdctl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn etcdctl_manages_users_and_roles() {
     require!(EtcdVersion::reference());
     for product in both_products() {
@@ -840,34 +833,32 @@ async fn etcdctl_manages_users_and_roles() {
 }
 
 /// [AU-18]: Lock and Election require the permissions of their reads and writes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_needs_permission_for_its_keys() {
-    for product in both_products() {
-        let (_member, client, root) = start_with_auth(product).await;
-        add_user_with(product, &client, &root, (Readwrite as i32, "a", "b")).await;
-        let user = authenticate(&client, "u", "pw").await.expect("a token");
-        let lock = async |token: &str, name: &str| {
-            let request = LockRequest {
-                name: key(name),
-                lease: 0,
-            };
-            describe(client.lock.clone().lock(with_token(request, token)).await, ok)
+async fn a_lock_needs_permission_for_its_keys(product: Product) {
+    let (_member, client, root) = start_with_auth(product).await;
+    add_user_with(product, &client, &root, (Readwrite as i32, "a", "b")).await;
+    let user = authenticate(&client, "u", "pw").await.expect("a token");
+    let lock = async |token: &str, name: &str| {
+        let request = LockRequest {
+            name: key(name),
+            lease: 0,
         };
-        assert_eq!(lock(&user, "a").await, "ok", "{product:?}");
-        for (token, name) in [(user.as_str(), "c"), ("", "a"), ("nonsense", "a")] {
-            let refused = lock(token, name).await;
-            let expected = match token {
-                "" => USER_EMPTY,
-                "nonsense" => INVALID_TOKEN,
-                _ => DENIED,
-            };
-            assert!(
-                refused.ends_with(expected.split_once(": ").expect("a text").1),
-                "{product:?}: {refused}"
-            );
-        }
+        describe(client.lock.clone().lock(with_token(request, token)).await, ok)
+    };
+    assert_eq!(lock(&user, "a").await, "ok", "{product:?}");
+    for (token, name) in [(user.as_str(), "c"), ("", "a"), ("nonsense", "a")] {
+        let refused = lock(token, name).await;
+        let expected = match token {
+            "" => USER_EMPTY,
+            "nonsense" => INVALID_TOKEN,
+            _ => DENIED,
+        };
+        assert!(
+            refused.ends_with(expected.split_once(": ").expect("a text").1),
+            "{product:?}: {refused}"
+        );
     }
 }
+test_both_products!(a_lock_needs_permission_for_its_keys);
 
 fn openssl(dir: &MemberDir, arguments: &str) {
     let status = Command::new("openssl")
@@ -879,6 +870,7 @@ fn openssl(dir: &MemberDir, arguments: &str) {
 
 /// [AU-11], [AU-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs openssl"]
 async fn jwt_is_valid_until_auth_revision_changes() {
     require!("openssl");
     let keys = MemberDir::new();
@@ -932,6 +924,7 @@ async fn jwt_is_valid_until_auth_revision_changes() {
 
 /// [AU-11]: a private key includes the public key. All formats that openssl writes are accepted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs openssl"]
 async fn jwt_private_key_alone_signs_and_verifies() {
     require!("openssl");
     let keys = MemberDir::new();
@@ -987,6 +980,7 @@ async fn jwt_private_key_alone_signs_and_verifies() {
 
 /// [AU-11], [AU-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs openssl"]
 async fn login_fails_without_signing_key_or_token_provider() {
     require!("openssl");
     let keys = MemberDir::new();
@@ -1028,6 +1022,7 @@ async fn login_fails_without_signing_key_or_token_provider() {
 /// [A7]: no secret appears in the debug log, or in any response, HTTP endpoint or file. The only exception is the
 /// response that returns a token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn passwords_and_tokens_never_leak() {
     require!("curl");
     let keys = MemberDir::new();

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use holdfast_tests::curl::curl;
 use holdfast_tests::dynamic_client::framed;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
-use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests;
+use holdfast_tests::test_both_products;
 use prerequisites::require;
 
 const FIXTURE: Fixture = PRODUCTION
@@ -69,31 +70,29 @@ async fn call(member: &Member, path: &str, body: &[u8], header: (&str, &str)) ->
 }
 
 /// [GR-2], [GR-6], [GR-1]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn malformed_calls_return_a_clear_status() {
-    for product in both_products() {
-        let member = FIXTURE.start(product).await;
-        let plain = ("x-nothing", "1");
-        let put = "/etcdserverpb.KV/Put";
-        let unknown = call(&member, "/etcdserverpb.KV/Nonsense", &framed(0, b""), plain).await;
-        let text = "unknown method Nonsense for service etcdserverpb.KV";
-        assert_eq!(unknown, ("12".to_owned(), text.to_owned()), "{product:?}");
-        let unknown = call(&member, "/nonsense.Service/Put", &framed(0, b""), plain).await;
-        let text = "unknown service nonsense.Service";
-        assert_eq!(unknown, ("12".to_owned(), text.to_owned()), "{product:?}");
-        let zstd = ("grpc-encoding", "zstd");
-        let encoded = call(&member, put, &framed(0, b""), zstd).await;
-        let text = "grpc: Decompressor is not installed for grpc-encoding \"zstd\"";
-        assert_eq!(encoded, ("12".to_owned(), text.to_owned()), "{product:?}");
-        let (code, _) = call(&member, put, &framed(0, b"\xff\xff\xff"), plain).await;
-        assert_eq!(code, "13", "{product:?}: no message at all");
-        let large = [&[0][..], &(64u32 << 20).to_be_bytes(), &[0; 1000]].concat();
-        let refused = call(&member, put, &large, plain).await;
-        let text = "grpc: received message larger than max (67108864 vs. 2097152)";
-        assert_eq!(refused, ("8".to_owned(), text.to_owned()), "{product:?}");
-        member.client().put("still", "there").await.expect("a put");
-    }
+async fn malformed_calls_return_a_clear_status(product: Product) {
+    let member = FIXTURE.start(product).await;
+    let plain = ("x-nothing", "1");
+    let put = "/etcdserverpb.KV/Put";
+    let unknown = call(&member, "/etcdserverpb.KV/Nonsense", &framed(0, b""), plain).await;
+    let text = "unknown method Nonsense for service etcdserverpb.KV";
+    assert_eq!(unknown, ("12".to_owned(), text.to_owned()), "{product:?}");
+    let unknown = call(&member, "/nonsense.Service/Put", &framed(0, b""), plain).await;
+    let text = "unknown service nonsense.Service";
+    assert_eq!(unknown, ("12".to_owned(), text.to_owned()), "{product:?}");
+    let zstd = ("grpc-encoding", "zstd");
+    let encoded = call(&member, put, &framed(0, b""), zstd).await;
+    let text = "grpc: Decompressor is not installed for grpc-encoding \"zstd\"";
+    assert_eq!(encoded, ("12".to_owned(), text.to_owned()), "{product:?}");
+    let (code, _) = call(&member, put, &framed(0, b"\xff\xff\xff"), plain).await;
+    assert_eq!(code, "13", "{product:?}: no message at all");
+    let large = [&[0][..], &(64u32 << 20).to_be_bytes(), &[0; 1000]].concat();
+    let refused = call(&member, put, &large, plain).await;
+    let text = "grpc: received message larger than max (67108864 vs. 2097152)";
+    assert_eq!(refused, ("8".to_owned(), text.to_owned()), "{product:?}");
+    member.client().put("still", "there").await.expect("a put");
 }
+test_both_products!(malformed_calls_return_a_clear_status);
 
 /// [GR-3], [GR-4], [GR-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -170,6 +169,7 @@ async fn a_transaction_of_very_many_ranges_is_refused() {
 
 /// Deeply nested JSON, and bodies without an end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn gateway_rejects_malformed_json() {
     require!("curl");
     let member = FIXTURE.start(Product::subject()).await;
@@ -191,30 +191,28 @@ async fn gateway_rejects_malformed_json() {
 }
 
 /// [GR-1]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grpc_calls_require_post_and_grpc_content_type() {
-    for product in both_products() {
-        let member = FIXTURE.start(product).await;
-        let connection = tokio::net::TcpStream::connect(member.endpoint()).await;
-        let handshake = h2::client::handshake(connection.expect("the server listens")).await;
-        let (client, connection) = handshake.expect("the server speaks HTTP/2");
-        tokio::spawn(connection);
-        for (method, content_type, expected) in [
-            ("GET", "application/grpc", 405),
-            ("POST", "application/grpc-web", 415),
-            ("POST", "application/grpc+proto", 200),
-        ] {
-            let request = http::Request::builder()
-                .method(method)
-                .uri(format!("{}/etcdserverpb.Maintenance/Status", member.url()))
-                .header("content-type", content_type)
-                .body(())
-                .expect("a request");
-            let mut client = client.clone().ready().await.expect("a connection");
-            let (response, mut body) = client.send_request(request, false).expect("sent");
-            drop(body.send_data(framed(0, b""), true));
-            let status = response.await.expect("a response").status();
-            assert_eq!(status, expected, "{product:?}: {method} {content_type}");
-        }
+async fn grpc_calls_require_post_and_grpc_content_type(product: Product) {
+    let member = FIXTURE.start(product).await;
+    let connection = tokio::net::TcpStream::connect(member.endpoint()).await;
+    let handshake = h2::client::handshake(connection.expect("the server listens")).await;
+    let (client, connection) = handshake.expect("the server speaks HTTP/2");
+    tokio::spawn(connection);
+    for (method, content_type, expected) in [
+        ("GET", "application/grpc", 405),
+        ("POST", "application/grpc-web", 415),
+        ("POST", "application/grpc+proto", 200),
+    ] {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(format!("{}/etcdserverpb.Maintenance/Status", member.url()))
+            .header("content-type", content_type)
+            .body(())
+            .expect("a request");
+        let mut client = client.clone().ready().await.expect("a connection");
+        let (response, mut body) = client.send_request(request, false).expect("sent");
+        drop(body.send_data(framed(0, b""), true));
+        let status = response.await.expect("a response").status();
+        assert_eq!(status, expected, "{product:?}: {method} {content_type}");
     }
 }
+test_both_products!(grpc_calls_require_post_and_grpc_content_type);

@@ -485,6 +485,7 @@ fn add_revocations(pki: &mut Pki, root: &Chain) {
 
 /// [SE-4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn every_kind_of_name_constraint_and_extension_is_checked_like_etcd() {
     require!(EtcdVersion::V3_7, "curl", "openssl");
     compare(&[add_constraint_matrix, add_extensions]).await;
@@ -492,6 +493,7 @@ async fn every_kind_of_name_constraint_and_extension_is_checked_like_etcd() {
 
 /// [SE-4], [SE-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, curl and openssl"]
 async fn constrained_and_revoked_chains_are_checked_like_etcd() {
     require!(EtcdVersion::V3_7, "curl", "openssl");
     compare(&[add_constraint_combinations, add_revocations]).await;

@@ -42,6 +42,7 @@ fn signed(certificates: &Certificates, name: &str, authority: &str, extensions: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
 async fn client_certificates_are_validated_like_etcd() {
     require!("curl", "openssl");
     let certificates = Certificates::new();
@@ -107,6 +108,7 @@ async fn client_certificates_are_validated_like_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
 async fn all_server_key_types_are_supported() {
     require!("curl", "openssl");
     let certificates = Certificates::new();
@@ -129,6 +131,7 @@ async fn all_server_key_types_are_supported() {
 
 /// [SE-3]: a key under the label of another encoding, damaged blocks beside intact ones, and a CA under another label.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, curl and openssl"]
 async fn pem_files_are_read_like_etcd() {
     require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
@@ -175,6 +178,7 @@ async fn pem_files_are_read_like_etcd() {
 
 /// If a data directory holds the certificate that etcd generated and its P-521 key, the server keeps using both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and curl"]
 async fn etcd_auto_tls_certificate_is_reused() {
     require!(EtcdVersion::reference(), "curl");
     let url = format!("https://127.0.0.1:{}", free_port());

@@ -77,6 +77,7 @@ async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_me
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn change_times_have_a_gap_after_running_etcd_or_forcing_a_new_cluster() {
     require!(EtcdVersion::V3_7);
     let member = PRODUCTION
@@ -107,6 +108,7 @@ async fn change_times_have_a_gap_after_running_etcd_or_forcing_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn revision_at_time_under_etcd_leader_comes_from_most_up_to_date_member() {
     require!(EtcdVersion::V3_7);
     let flags = ["--election-timeout=5000", "--heartbeat-interval=100"];
@@ -126,6 +128,7 @@ async fn revision_at_time_under_etcd_leader_comes_from_most_up_to_date_member() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
 async fn revision_lookup_by_time_fails_only_for_times_when_the_clock_was_wrong() {
     let Some(clocks) = FakeClocks::new(1) else {
         return;
@@ -164,6 +167,7 @@ async fn revision_lookup_by_time_fails_only_for_times_when_the_clock_was_wrong()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn leader_with_wrong_clock_uses_majority_time_for_timestamps() {
     require!(EtcdVersion::V3_7);
     let Some(clocks) = FakeClocks::new(2) else {

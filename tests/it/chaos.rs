@@ -89,6 +89,7 @@ const DEFAULT_PLAN: ChaosPlan<'static> = ChaosPlan {
 };
 
 #[test]
+#[ignore = "slow"]
 fn three_members_stay_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
@@ -99,6 +100,7 @@ fn three_members_stay_consistent_under_faults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mixed_cluster_stays_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, ETCD_3_7, HOLDFAST],
@@ -108,6 +110,7 @@ fn mixed_cluster_stays_consistent_under_faults() {
 }
 
 #[test]
+#[ignore = "release tier"]
 fn wan_cluster_stays_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
@@ -119,6 +122,7 @@ fn wan_cluster_stays_consistent_under_faults() {
 }
 
 #[test]
+#[ignore = "release tier"]
 fn five_members_stay_consistent_under_double_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, ETCD_3_6, HOLDFAST, ETCD_3_7, HOLDFAST],
@@ -129,6 +133,7 @@ fn five_members_stay_consistent_under_double_faults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_stays_consistent_under_replacements() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
@@ -148,6 +153,7 @@ fn cluster_stays_consistent_under_replacements() {
 /// Migrates as a cautious operator would: first by switching products on the existing data directories, then by
 /// replacing the old members with new ones.
 #[test]
+#[ignore = "release tier"]
 fn migration_from_etcd_and_back_under_load() {
     run_in_namespace(&ChaosPlan {
         products: &[ETCD_3_5, ETCD_3_5, ETCD_3_5],

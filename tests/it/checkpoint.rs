@@ -152,6 +152,7 @@ async fn checkpoint_is_used_after_a_crash_a_compaction_and_an_interrupted_rename
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn checkpoint_is_rebuilt_after_etcd_or_a_tool_has_written_the_database() {
     let (mut member, _) = filled_member().await;
     let expected = content(&member).await;
@@ -178,6 +179,7 @@ async fn checkpoint_is_rebuilt_after_etcd_or_a_tool_has_written_the_database() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn member_that_finds_damage_after_a_fast_start_refuses_the_next_start() {
     let (mut member, _) = filled_member().await;
     member.terminate_async().await;
@@ -201,6 +203,7 @@ async fn member_that_finds_damage_after_a_fast_start_refuses_the_next_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn follower_replaces_its_checkpoint_after_a_snapshot_from_the_leader() {
     let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &SMALL_LOG).await;
     cluster.make_leader(0).await;

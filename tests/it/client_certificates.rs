@@ -75,6 +75,7 @@ fn served_connection(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
 async fn expiry_is_reported_and_applies_to_resumed_sessions() {
     const VALIDITY: Duration = Duration::from_secs(10);
     require!("curl", "openssl");
@@ -101,6 +102,7 @@ async fn expiry_is_reported_and_applies_to_resumed_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
 async fn open_connection_ends_with_the_trust_in_its_ca() {
     require!("curl", "openssl");
     let (files, server) = start().await;

@@ -89,6 +89,7 @@ fn leading_zeros_of_ids_do_not_change_the_normalized_output() {
 
 /// Runs every command of etcdctl against etcd and against the server under test, and compares the output.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn etcdctl_output_matches_etcd() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     for version in [EtcdVersion::reference(), EtcdVersion::V3_4] {
@@ -171,6 +172,7 @@ async fn etcdctl_output_matches_etcd() {
 
 /// The commands that keep running: watch, lock, elect, make-mirror, snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn etcdctl_long_running_commands_work() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
@@ -223,18 +225,21 @@ async fn run_client_script(program: PathBuf, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn python_client_works() {
     require!(Need::Clients);
     run_client_script(checkout().join("target/clients/python/bin/python"), "client.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn python_gateway_client_works() {
     require!(Need::Clients);
     run_client_script(checkout().join("target/clients/python/bin/python"), "gateway_client.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn node_client_works() {
     require!(Need::Clients, "node");
     run_client_script(PathBuf::from("node"), "client.js").await;
@@ -242,6 +247,7 @@ async fn node_client_works() {
 
 /// [HT-17]: Prometheus' own tool accepts the metrics.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs promtool"]
 async fn promtool_accepts_the_metrics() {
     require!("promtool");
     let member = FIXTURE.start(Product::subject()).await;

@@ -20,6 +20,7 @@ const OURS: Product = Product::Holdfast;
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leases_can_be_renewed_through_every_member() {
     for products in available([[OURS, OURS, OURS], [OURS, Product::reference(), OURS]]) {
         let cluster = PRODUCTION.cluster(&products, &[]).await;
@@ -73,6 +74,7 @@ async fn leases_can_be_renewed_through_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn etcdctl_cluster_commands_work() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     let mut cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
@@ -166,6 +168,7 @@ async fn etcdctl_cluster_commands_work() {
 
 /// Commands of etcdctl that consist of several calls, some of which block.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
     let version = EtcdVersion::reference();
     require!(EtcdVersion::reference());
@@ -219,6 +222,7 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
 
 /// The speed depends on the machine, so the test allows `etcdctl check perf` to report that the speed is too low.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn etcdctl_check_perf_runs_and_cleans_up() {
     require!(EtcdVersion::reference());
     let cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;

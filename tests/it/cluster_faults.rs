@@ -29,12 +29,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// [D19]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn follower_exits_on_full_disk_and_later_catches_up() {
     check_full_disk(1).await;
 }
 
 /// [D19]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn leader_exits_on_full_disk_and_later_catches_up() {
     check_full_disk(VICTIM).await;
 }
@@ -92,6 +94,7 @@ async fn check_full_disk(leader: usize) {
 /// [E8] The members' clocks are a day ahead or behind, and then change. Leases must expire neither early nor late,
 /// there must be no election, and all members must keep serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn wall_clock_jumps_do_not_affect_leases_or_leader() {
     /// The shortest TTL that the timeouts below allow.
     const SHORT_SECONDS: i64 = 8;

@@ -105,6 +105,7 @@ impl Watch {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn output_equals_that_of_etcdctl() {
     require!(EtcdVersion::V3_7);
     let member = PRODUCTION.start(Product::Holdfast).await;
@@ -511,6 +512,7 @@ async fn keys_that_are_not_utf8_can_be_examined_and_undone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, curl and other programs"]
 async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
     require!(EtcdVersion::V3_7, "curl", "openssl", "setsid");
     let certificates = Certificates::new();

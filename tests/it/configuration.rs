@@ -87,6 +87,7 @@ fn as_utf_16(text: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn config_file_is_interpreted_like_etcd() {
     require!(EtcdVersion::V3_7);
     // Keys in other letter case, repeated keys, and other notations of numbers and booleans.

@@ -33,42 +33,49 @@ enum Shutdown {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn etcd_opens_our_data_after_stop() {
     require!(EtcdVersion::reference());
     check_handover(Product::subject(), Product::reference(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn etcd_opens_our_data_after_kill() {
     require!(EtcdVersion::reference());
     check_handover(Product::subject(), Product::reference(), Shutdown::Killed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn opens_etcd_data_after_stop() {
     require!(EtcdVersion::reference());
     check_handover(Product::reference(), Product::subject(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn opens_etcd_data_after_kill() {
     require!(EtcdVersion::reference());
     check_handover(Product::reference(), Product::subject(), Shutdown::Killed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn opens_etcd_3_4_data_after_stop() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     check_handover(ETCD_3_4, Product::subject(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn opens_etcd_3_4_data_after_kill() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     check_handover(ETCD_3_4, Product::subject(), Shutdown::Killed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn data_dir_survives_alternating_servers() {
     require!(EtcdVersion::reference());
     let mut rng = random::generator(3);
@@ -95,6 +102,7 @@ async fn data_dir_survives_alternating_servers() {
 
 /// One server is killed during a compaction, and the other one completes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
     require!(EtcdVersion::reference());
     for (from, to) in [
@@ -160,6 +168,7 @@ impl CompactionState {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn etcd_tools_read_our_database_file() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
@@ -174,6 +183,7 @@ async fn etcd_tools_read_our_database_file() {
 
 /// [MT-25], [MT-26]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn etcdutl_restores_our_snapshot() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;

@@ -165,6 +165,7 @@ fn all_commands(pages: &[Page]) -> Vec<(String, String)> {
 const CHECKED_PROGRAMS: [&str; 5] = ["holdfast", "provision", "etcdctl", "make", "cargo"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and curl"]
 async fn documented_commands_work() {
     require!(EtcdVersion::reference(), "curl");
     let pages = pages();
@@ -236,6 +237,7 @@ fn shell(work_dir: &Path, url: &str, command: &str) -> Output {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn documented_programs_subcommands_and_flags_exist() {
     require!(EtcdVersion::reference());
     let help = HelpCache::default();

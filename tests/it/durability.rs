@@ -18,6 +18,7 @@ const VALUE_BYTES_MAX: u64 = 600;
 
 /// [D2]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_acknowledged_write_survives_kill_9() {
     let seed = random::seed(9);
     let mut rng = random::generator(seed);

@@ -23,6 +23,7 @@ const HOLDFAST: Product = Product::Holdfast;
 /// [D9] etcd #14239: after a restart, members treated a negative lease id as a different one. Each numeric field of a
 /// request gets an extreme value once, and members of both products must apply it in the same way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn extreme_numbers_apply_identically_in_mixed_cluster() {
     for release in EtcdVersion::selected() {
         check_extreme_numbers(release).await;
@@ -83,6 +84,7 @@ async fn check_extreme_numbers(release: EtcdVersion) {
 
 /// etcd 3.5 logs these requests, which Holdfast does not accept from clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn requests_that_only_etcd_accepts_apply_identically_in_mixed_cluster() {
     require!(EtcdVersion::V3_5);
     let etcd = Product::Etcd(EtcdVersion::V3_5);

@@ -28,6 +28,7 @@ const SHARED: [&str; 4] = [
 
 /// No log entry that etcd writes crashes a member or makes the members diverge. `TEST_SEED` replays the requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn entries_proposed_by_etcd_apply_identically() {
     for release in EtcdVersion::selected() {
         let flags = ["--unsafe-no-fsync", "--bcrypt-cost", "4"];

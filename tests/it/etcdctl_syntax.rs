@@ -83,6 +83,7 @@ fn spellings(line: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn every_command_and_flag_is_accepted_or_has_a_hint() {
     require!(EtcdVersion::V3_7);
     let (mut accepted, mut hinted) = (0, Vec::new());
@@ -188,6 +189,7 @@ async fn assert_same_as_etcdctl(lines: &[(&str, &str)]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn formats_and_odd_values_have_the_results_of_etcdctl() {
     require!(EtcdVersion::V3_7);
     assert_same_as_etcdctl(&[
@@ -215,6 +217,7 @@ async fn formats_and_odd_values_have_the_results_of_etcdctl() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn transactions_have_the_results_of_etcdctl() {
     require!(EtcdVersion::V3_7);
     let quoting = r#"create("a") = "0"

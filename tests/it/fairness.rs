@@ -187,6 +187,7 @@ async fn unread_range_stream_does_not_prevent_database_shrinking() {
 
 /// [X5] Without the limit, every member would hold 100 million pairs while it applies the entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn txn_over_read_limit_applies_its_writes_but_returns_error() {
     // The request timeout grows with the election timeout.
     let (_member, mut client) = member_with(25_000, 1, &["--election-timeout=20000"]).await;

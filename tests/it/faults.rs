@@ -35,6 +35,7 @@ pub(crate) const NO_SPACE_MESSAGE: &str = "No space left on device";
 
 /// [D19] The disk has no space for the database to grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn full_database_disk_stops_member_without_data_loss() {
     let images = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = FileSystem::ext4(&images.path().join("image"), 256) else {
@@ -58,6 +59,7 @@ async fn full_database_disk_stops_member_without_data_loss() {
 
 /// [D19] The disk has no space for the next segment of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn full_wal_disk_stops_member_without_data_loss() {
     let Some(disk) = FileSystem::in_memory(100) else {
         return;
@@ -77,6 +79,7 @@ async fn full_wal_disk_stops_member_without_data_loss() {
 /// [D14] The underlying disk has no block for data that the file system has accepted: one sync fails, and the next one
 /// would report success.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn failed_wal_sync_stops_member_without_data_loss() {
     let Some((backing, mut disk)) = failing_disk(24) else {
         return;
@@ -91,6 +94,7 @@ async fn failed_wal_sync_stops_member_without_data_loss() {
 
 /// [D14] Like the previous test, but a sync of the database fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn failed_database_sync_stops_member_without_data_loss() {
     let Some((backing, mut disk)) = failing_disk(16) else {
         return;
@@ -141,6 +145,7 @@ async fn damaged_page_stops_member_and_logs_the_file() {
 /// [D2], [D10] Before a response is sent, its data must be on the disk, together with all metadata needed to find it:
 /// file names, sizes, blocks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_acknowledged_write_survives_a_power_loss() {
     const ROUNDS: u64 = 5;
     require!("python3");
@@ -178,6 +183,7 @@ async fn every_acknowledged_write_survives_a_power_loss() {
 /// [D2], [D10], [D11] A power loss on a disk that keeps a random part of the unsynced data: nothing, or some sectors and
 /// some file names, in any order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     const ROUNDS: u64 = 12;
     let Some(mut disk) = LossyFileSystem::new() else {
@@ -218,6 +224,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
 
 /// [D3] The member is killed during a defragmentation, a compaction and writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn acknowledged_writes_survive_kill_9_during_defrag() {
     const KILLS: u64 = 8;
     const GARBAGE: i64 = 40;

@@ -194,6 +194,7 @@ fn any_call(rng: &mut Rng, revision: i64) -> Request {
 
 /// [LE-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn round_robin_requests_to_three_members_match_etcd() {
     require!(EtcdVersion::V3_7);
     // Requests would fail during an election, so the test must avoid elections.

@@ -37,6 +37,7 @@ fn peer_connections(member: &Member) -> BTreeSet<String> {
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn forwarded_renewals_reuse_connections_even_after_leader_restart() {
     require!(EtcdVersion::V3_7);
     // Closed TLS connections may be reset, and the kernel then forgets them at once.

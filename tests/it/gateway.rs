@@ -47,6 +47,7 @@ fn comparable(mut response: Value) -> Value {
 
 /// [HT-1], [HT-2], [HT-3], [HT-4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and curl"]
 async fn gateway_responses_match_etcd() {
     require!(EtcdVersion::V3_7, "curl");
     let ours = FIXTURE.start(Product::subject()).await;
@@ -161,6 +162,7 @@ async fn gateway_responses_match_etcd() {
 
 /// [HT-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn unknown_paths_and_methods_return_json_errors() {
     require!("curl");
     let member = FIXTURE.start(Product::Holdfast).await;
@@ -221,6 +223,7 @@ impl StreamingResponse {
 
 /// [HT-6], [HT-7], [WA-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn streams_are_newline_delimited_json() {
     require!("curl");
     for product in subject_and(ETCD) {
@@ -254,6 +257,7 @@ async fn streams_are_newline_delimited_json() {
 
 /// [HT-6], [HT-9], [AU-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn gateway_supports_token_authentication() {
     require!("curl");
     for product in subject_and(ETCD) {
@@ -340,6 +344,7 @@ async fn unary_calls_are_counted_with_their_result() {
 
 /// [HT-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn watch_works_over_websocket() {
     require!("curl");
     use futures_util::{SinkExt, StreamExt};
@@ -399,6 +404,7 @@ async fn every_request_of_a_long_websocket_message_gets_its_response() {
 
 /// [HT-8] Unary calls work, too. (etcd's gateway never detects the end of a single request.)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn unary_call_works_over_websocket() {
     require!("curl");
     use futures_util::{SinkExt, StreamExt};
@@ -421,6 +427,7 @@ async fn unary_call_works_over_websocket() {
 
 /// [HT-11], [HT-12], [HT-13], [A11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn host_whitelist_and_cors_are_enforced() {
     require!("curl");
     for product in subject_and(ETCD) {
@@ -472,6 +479,7 @@ async fn host_whitelist_and_cors_are_enforced() {
 /// [HT-14], [HT-15], [HT-16], [HT-17] are checked endpoint by endpoint in the server's own tests, and against real etcd
 /// in `service.rs`. This test covers the remaining endpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn debug_vars_reports_process_variables() {
     require!("curl");
     for product in subject_and(ETCD) {
@@ -493,6 +501,7 @@ async fn debug_vars_reports_process_variables() {
 
 /// [GR-5]: separate listeners for HTTP and gRPC.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn http_can_use_a_separate_listener() {
     require!("curl");
     for product in subject_and(ETCD) {
@@ -541,6 +550,7 @@ async fn half_closed_requests_get_their_response() {
 
 /// [HT-20]
 #[tokio::test]
+#[ignore = "needs curl"]
 async fn blocked_requests_end_on_client_disconnect() {
     require!("curl");
     let member = FIXTURE.start(Product::Holdfast).await;
@@ -564,6 +574,7 @@ async fn blocked_requests_end_on_client_disconnect() {
 
 /// [HT-21]
 #[tokio::test]
+#[ignore = "needs curl"]
 async fn unclean_paths_are_redirected() {
     require!("curl");
     let member = FIXTURE.start(Product::Holdfast).await;

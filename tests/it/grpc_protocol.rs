@@ -3,10 +3,10 @@
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::dynamic_client::{DynamicClient, framed};
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
-use holdfast_tests::member::{Product, subject_and};
+use holdfast_tests::member::Product;
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
 use holdfast_tests::requests;
-use holdfast_tests::tools::EtcdVersion;
+use holdfast_tests::test_both_products;
 use nix::sys::signal::Signal;
 use prost::Message;
 use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, StatusRequest};
@@ -38,22 +38,23 @@ async fn call_with(
 }
 
 /// [GR-10] gRPC's C library sends its whole target string as the `:authority`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_authority_is_accepted_and_calls_need_no_half_close() {
-    for product in subject_and(EtcdVersion::V3_7) {
-        let member = FIXTURE.start(product).await;
-        for authority in ["127.0.0.1:1,127.0.0.1:2", "run%2Fetcd.sock", "#initially=[a]"] {
-            let mut raw = RawGrpc::connect(&member.endpoint(), 1 << 20);
-            raw.authority = authority.to_owned();
-            let stream = raw.open("KV/Put", &[]);
-            raw.send(stream, &put(1));
-            raw.wait_for(DATA, stream);
-            let stream = raw.open("Maintenance/Status", &[]);
-            raw.send(stream, &StatusRequest {});
-            raw.wait_for(DATA, stream);
-        }
+async fn any_authority_is_accepted_and_calls_need_no_half_close(product: Product) {
+    let member = FIXTURE.start(product).await;
+    for authority in ["127.0.0.1:1,127.0.0.1:2", "run%2Fetcd.sock", "#initially=[a]"] {
+        let mut raw = RawGrpc::connect(&member.endpoint(), 1 << 20);
+        raw.authority = authority.to_owned();
+        let stream = raw.open("KV/Put", &[]);
+        raw.send(stream, &put(1));
+        raw.wait_for(DATA, stream);
+        let stream = raw.open("Maintenance/Status", &[]);
+        raw.send(stream, &StatusRequest {});
+        raw.wait_for(DATA, stream);
     }
 }
+test_both_products!(
+    any_authority_is_accepted_and_calls_need_no_half_close,
+    EtcdVersion::V3_7
+);
 
 /// [GR-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,44 +93,40 @@ async fn calls_end_at_their_deadline() {
 }
 
 /// [GR-11]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn malformed_or_expired_timeout_is_rejected() {
-    for product in subject_and(EtcdVersion::V3_7) {
-        let member = FIXTURE.start(product).await;
-        let connection = DynamicClient::connect(&member.endpoint()).await;
-        for (timeout, http, grpc) in [("1x", 400, "13"), ("123456789S", 400, "13"), ("0S", 200, "4")] {
-            let field = ("grpc-timeout", timeout);
-            let response = call_with(&connection, "/etcdserverpb.KV/Put", field, &put(1)).await;
-            assert_eq!(response.status(), http, "{product:?}, {timeout}");
-            assert_eq!(response.headers()["grpc-status"], grpc, "{product:?}, {timeout}");
-        }
-        assert_eq!(member.client().value_of("k").await, None);
+async fn malformed_or_expired_timeout_is_rejected(product: Product) {
+    let member = FIXTURE.start(product).await;
+    let connection = DynamicClient::connect(&member.endpoint()).await;
+    for (timeout, http, grpc) in [("1x", 400, "13"), ("123456789S", 400, "13"), ("0S", 200, "4")] {
+        let field = ("grpc-timeout", timeout);
+        let response = call_with(&connection, "/etcdserverpb.KV/Put", field, &put(1)).await;
+        assert_eq!(response.status(), http, "{product:?}, {timeout}");
+        assert_eq!(response.headers()["grpc-status"], grpc, "{product:?}, {timeout}");
     }
+    assert_eq!(member.client().value_of("k").await, None);
 }
+test_both_products!(malformed_or_expired_timeout_is_rejected, EtcdVersion::V3_7);
 
 /// [GR-12]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn responses_are_compressed_if_the_request_is() {
-    for product in subject_and(EtcdVersion::V3_7) {
-        let member = FIXTURE.start(product).await;
-        let client = member.client();
-        client.kv.clone().put(put(1 << 20)).await.expect("a put");
-        let mut accepting = client.kv.accept_compressed(Gzip);
-        let plain = accepting.range(get()).await.expect("a get");
-        assert!(!plain.metadata().contains_key("grpc-encoding"), "{product:?}");
-        let mut compressing = accepting.send_compressed(Gzip);
-        let compressed = compressing.range(get()).await.expect("a get");
-        assert!(compressed.metadata().contains_key("grpc-encoding"), "{product:?}");
-        assert_eq!(compressed.into_inner(), plain.into_inner());
-        let chunks = compressing.range_stream(get()).await.expect("a stream");
-        assert!(chunks.metadata().contains_key("grpc-encoding"), "{product:?}");
-        let chunk = chunks.into_inner().message().await.expect("a piece");
-        assert_eq!(chunk.and_then(|it| it.range_response).map(|it| it.count), Some(1));
-        let mut maintenance = client.maintenance.accept_compressed(Gzip).send_compressed(Gzip);
-        let status = maintenance.status(StatusRequest {}).await.expect("a status");
-        assert!(status.metadata().contains_key("grpc-encoding"), "{product:?}");
-    }
+async fn responses_are_compressed_if_the_request_is(product: Product) {
+    let member = FIXTURE.start(product).await;
+    let client = member.client();
+    client.kv.clone().put(put(1 << 20)).await.expect("a put");
+    let mut accepting = client.kv.accept_compressed(Gzip);
+    let plain = accepting.range(get()).await.expect("a get");
+    assert!(!plain.metadata().contains_key("grpc-encoding"), "{product:?}");
+    let mut compressing = accepting.send_compressed(Gzip);
+    let compressed = compressing.range(get()).await.expect("a get");
+    assert!(compressed.metadata().contains_key("grpc-encoding"), "{product:?}");
+    assert_eq!(compressed.into_inner(), plain.into_inner());
+    let chunks = compressing.range_stream(get()).await.expect("a stream");
+    assert!(chunks.metadata().contains_key("grpc-encoding"), "{product:?}");
+    let chunk = chunks.into_inner().message().await.expect("a piece");
+    assert_eq!(chunk.and_then(|it| it.range_response).map(|it| it.count), Some(1));
+    let mut maintenance = client.maintenance.accept_compressed(Gzip).send_compressed(Gzip);
+    let status = maintenance.status(StatusRequest {}).await.expect("a status");
+    assert!(status.metadata().contains_key("grpc-encoding"), "{product:?}");
 }
+test_both_products!(responses_are_compressed_if_the_request_is, EtcdVersion::V3_7);
 
 /// [X6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

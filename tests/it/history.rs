@@ -9,6 +9,7 @@ use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::{CommandOutput, run};
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::{available, require};
 use serde_json::Value;
@@ -36,57 +37,56 @@ pub(super) async fn delete(client: &Client, key: &str) {
     client.delete(key.to_owned(), "").await.expect("a delete");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_lists_all_changes_and_compaction_point() {
-    for product in available(PRODUCTS) {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        client.put("a", "one").await.expect("a put");
-        client.put("ab", "other").await.expect("a put");
-        client.put("a", "two").await.expect("a put");
-        delete(&client, "a").await;
-        client.put("a", "three").await.expect("a put");
-        let output = run_tool(&member, &["history", "a"]).success();
-        let is_time = |word: &str| word.starts_with("20") && word.ends_with('Z');
-        let times = output.split_whitespace().filter(|word| is_time(word)).count();
-        assert_eq!(times, if product == Product::Holdfast { 4 } else { 0 }, "{output}");
-        assert_eq!(output.matches("by root").count(), times, "{output}");
-        let without = |line: &str| {
-            let words = line.split("  ").filter(|word| !is_time(word) && *word != "by root");
-            format!("{}\n", words.collect::<Vec<_>>().join("  "))
-        };
-        let output: String = output.lines().map(without).collect();
-        let expected = "revision 6  version 1  three\n\
-                        revision 5  deleted\n\
-                        revision 4  version 2  two\n\
-                        revision 2  version 1  one\n\
-                        end of history: nothing was compacted\n";
-        assert_eq!(output, expected, "{product:?}");
-        let output = run_tool(&member, &["history", "a", "--prefix"]).success();
-        assert_contains(&output, "  ab  version 1  other\n");
+async fn history_lists_all_changes_and_compaction_point(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    client.put("a", "one").await.expect("a put");
+    client.put("ab", "other").await.expect("a put");
+    client.put("a", "two").await.expect("a put");
+    delete(&client, "a").await;
+    client.put("a", "three").await.expect("a put");
+    let output = run_tool(&member, &["history", "a"]).success();
+    let is_time = |word: &str| word.starts_with("20") && word.ends_with('Z');
+    let times = output.split_whitespace().filter(|word| is_time(word)).count();
+    assert_eq!(times, if product == Product::Holdfast { 4 } else { 0 }, "{output}");
+    assert_eq!(output.matches("by root").count(), times, "{output}");
+    let without = |line: &str| {
+        let words = line.split("  ").filter(|word| !is_time(word) && *word != "by root");
+        format!("{}\n", words.collect::<Vec<_>>().join("  "))
+    };
+    let output: String = output.lines().map(without).collect();
+    let expected = "revision 6  version 1  three\n\
+                    revision 5  deleted\n\
+                    revision 4  version 2  two\n\
+                    revision 2  version 1  one\n\
+                    end of history: nothing was compacted\n";
+    assert_eq!(output, expected, "{product:?}");
+    let output = run_tool(&member, &["history", "a", "--prefix"]).success();
+    assert_contains(&output, "  ab  version 1  other\n");
 
-        client.compact(5).await.expect("compacted");
-        let output = run_tool(&member, &["history", "a", "-w", "json"]).success();
-        let output: Value = serde_json::from_str(&output).expect("JSON");
-        assert_eq!(output["oldest_revision"], 5, "{output}");
-        assert_eq!(output["changes"][0]["value"], "dGhyZWU=", "{output}");
-        assert_eq!(output["changes"][0]["deleted"], false, "{output}");
-        // The version that was current at the compaction is retained, however old it is.
-        let output = run_tool(&member, &["history", "ab"]).success();
-        assert!(output.starts_with("revision 3  "), "{output}");
-        assert_contains(&output, "  version 1  other\n");
-        let error = run_tool(&member, &["undo", "a", "--to-revision", "3"]).failure(1);
-        assert_contains(&error, "revision 3 was compacted");
-        // A key that never existed has a history, too.
-        let output = run_tool(&member, &["history", "nothing"]).success();
-        assert!(
-            output.starts_with("versions replaced before revision 5 were compacted"),
-            "{output}"
-        );
-    }
+    client.compact(5).await.expect("compacted");
+    let output = run_tool(&member, &["history", "a", "-w", "json"]).success();
+    let output: Value = serde_json::from_str(&output).expect("JSON");
+    assert_eq!(output["oldest_revision"], 5, "{output}");
+    assert_eq!(output["changes"][0]["value"], "dGhyZWU=", "{output}");
+    assert_eq!(output["changes"][0]["deleted"], false, "{output}");
+    // The version that was current at the compaction is retained, however old it is.
+    let output = run_tool(&member, &["history", "ab"]).success();
+    assert!(output.starts_with("revision 3  "), "{output}");
+    assert_contains(&output, "  version 1  other\n");
+    let error = run_tool(&member, &["undo", "a", "--to-revision", "3"]).failure(1);
+    assert_contains(&error, "revision 3 was compacted");
+    // A key that never existed has a history, too.
+    let output = run_tool(&member, &["history", "nothing"]).success();
+    assert!(
+        output.starts_with("versions replaced before revision 5 were compacted"),
+        "{output}"
+    );
 }
+test_both_products!(history_lists_all_changes_and_compaction_point, EtcdVersion::V3_7);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn du_sizes_are_exact_across_pagination() {
     for product in available(PRODUCTS) {
         let member = PRODUCTION.start(product).await;
@@ -168,6 +168,7 @@ async fn metrics_report_prefix_sizes() {
 
 /// With authentication enabled, each change records its author, on every member and after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn history_diff_and_undo_show_the_author() {
     require!(EtcdVersion::V3_7);
     let mut cluster = PRODUCTION

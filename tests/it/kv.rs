@@ -5,6 +5,7 @@ use bytes::Bytes;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::requests::{self, op_delete, op_put, op_range};
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use prost::Message;
@@ -35,6 +36,7 @@ type Step = (Request, Option<&'static str>);
 type Case = (&'static str, &'static str, fn(base: i64) -> Vec<Step>);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn kv_responses_match_etcd() {
     require!(EtcdVersion::reference());
     let mut pair = ServerPair::start().await;
@@ -122,6 +124,7 @@ async fn key_deleted_and_put_in_one_txn_survives_compaction() {
 /// KV-37 and KV-41. This needs its own pair of servers: etcd caches the hash of a compaction at revision 0, and then
 /// returns it for every hash request at revision 0, which should mean the newest revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn negative_revisions_return_compacted_error_on_a_fresh_store() {
     require!(EtcdVersion::reference());
     let mut pair = ServerPair::start().await;
@@ -945,8 +948,7 @@ fn version_is(key: impl Into<Bytes>, version: i64) -> Compare {
 }
 
 /// [KV-1] etcd 3.7.4 took an empty `range_end` that was on the wire for "all later keys", after it had authorised only one.
-#[tokio::test]
-async fn encoded_empty_range_end_selects_one_key() {
+async fn encoded_empty_range_end_selects_one_key(product: Product) {
     #[derive(prost::Message)]
     struct Delete {
         #[prost(string, tag = "1")]
@@ -959,21 +961,20 @@ async fn encoded_empty_range_end_selects_one_key() {
     let fixture = PRODUCTION
         .single_member("the decoder is the subject")
         .plaintext("the request is written to a socket");
-    for product in holdfast_tests::member::both_products() {
-        let member = fixture.start(product).await;
-        for key in ["a", "b"] {
-            member.client().put(key, "").await.expect("a put");
-        }
-
-        let mut connection = holdfast_tests::raw_grpc::RawGrpc::connect(&member.endpoint(), 65_535);
-        let stream = connection.call(
-            "KV/DeleteRange",
-            &Delete {
-                key: "a".to_owned(),
-                range_end: Some(String::new()),
-            },
-        );
-        connection.wait_for(DATA_FRAME, stream);
-        assert_eq!(member.client().all_keys().await.count, 1, "{product:?}");
+    let member = fixture.start(product).await;
+    for key in ["a", "b"] {
+        member.client().put(key, "").await.expect("a put");
     }
+
+    let mut connection = holdfast_tests::raw_grpc::RawGrpc::connect(&member.endpoint(), 65_535);
+    let stream = connection.call(
+        "KV/DeleteRange",
+        &Delete {
+            key: "a".to_owned(),
+            range_end: Some(String::new()),
+        },
+    );
+    connection.wait_for(DATA_FRAME, stream);
+    assert_eq!(member.client().all_keys().await.count, 1, "{product:?}");
 }
+test_both_products!(encoded_empty_range_end_selects_one_key);

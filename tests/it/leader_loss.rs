@@ -36,6 +36,7 @@ enum Fault {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_call_fails_and_no_write_is_repeated_when_the_leader_is_lost() {
     let Some(network) = Network::new(THREE.len()) else {
         return;
@@ -141,6 +142,7 @@ async fn call_until(stop: Arc<AtomicBool>, client: Client, keys: Arc<AtomicU64>)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn absent_member_gets_large_values_from_the_log_of_a_new_leader() {
     let mut cluster = PRODUCTION.cluster(&THREE, &["--unsafe-no-fsync"]).await;
     let absent = cluster.leader_index().await;
@@ -173,6 +175,7 @@ async fn wait_for_metric(member: &Member, sample: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn write_of_a_disconnected_client_is_not_repeated_on_any_protocol() {
     let fixture = PRODUCTION.plaintext("the test writes to sockets");
     let mut cluster = fixture.cluster(&THREE, &["--unsafe-no-fsync"]).await;
@@ -221,6 +224,7 @@ async fn write_of_a_disconnected_client_is_not_repeated_on_any_protocol() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn removed_leader_hands_over_and_the_last_member_survives_a_crash() {
     // The request goes through the leader, and then through the other member.
     for offset in [0, 1] {
@@ -246,6 +250,7 @@ async fn removed_leader_hands_over_and_the_last_member_survives_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leader_reports_damage_in_its_log_and_sends_a_snapshot() {
     let fixture = PRODUCTION.plaintext("the test reads the metrics");
     let mut cluster = fixture.cluster(&THREE, &["--unsafe-no-fsync"]).await;

@@ -7,6 +7,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Product, both_products};
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use proto::etcdserverpb::{
@@ -81,129 +82,122 @@ impl KeepAliveStream {
 }
 
 /// [LE-1], [LE-2], [LE-10]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grant_validates_id_and_ttl() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        let granted = client.grant_lease(77, 100).await.expect("granted");
-        assert_eq!((granted.id, granted.ttl), (77, 100), "{product:?}");
-        let header = granted.header.expect("a header");
-        assert_eq!(header.revision, 1, "{product:?}: a lease creates no revision");
-        assert_error(
-            client.grant_lease(77, 100).await,
-            Code::FailedPrecondition,
-            "etcdserver: lease already exists",
-        );
-        assert_error(
-            client.grant_lease(78, 9_000_000_001).await,
-            Code::OutOfRange,
-            "etcdserver: too large lease TTL",
-        );
-        let longest = client.grant_lease(78, 9_000_000_000).await.expect("granted");
-        assert_eq!(longest.ttl, 9_000_000_000, "{product:?}");
-        for ttl in [0, -5, TTL_MIN] {
-            let chosen = client.grant_lease(0, ttl).await.expect("granted");
-            assert!(chosen.id > 0, "{product:?}: {}", chosen.id);
-            assert_eq!(chosen.ttl, TTL_MIN, "{product:?}");
-        }
-        let negative = client.grant_lease(-4, 60).await.expect("granted");
-        assert_eq!(negative.id, -4, "{product:?}");
+async fn grant_validates_id_and_ttl(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    let granted = client.grant_lease(77, 100).await.expect("granted");
+    assert_eq!((granted.id, granted.ttl), (77, 100), "{product:?}");
+    let header = granted.header.expect("a header");
+    assert_eq!(header.revision, 1, "{product:?}: a lease creates no revision");
+    assert_error(
+        client.grant_lease(77, 100).await,
+        Code::FailedPrecondition,
+        "etcdserver: lease already exists",
+    );
+    assert_error(
+        client.grant_lease(78, 9_000_000_001).await,
+        Code::OutOfRange,
+        "etcdserver: too large lease TTL",
+    );
+    let longest = client.grant_lease(78, 9_000_000_000).await.expect("granted");
+    assert_eq!(longest.ttl, 9_000_000_000, "{product:?}");
+    for ttl in [0, -5, TTL_MIN] {
+        let chosen = client.grant_lease(0, ttl).await.expect("granted");
+        assert!(chosen.id > 0, "{product:?}: {}", chosen.id);
+        assert_eq!(chosen.ttl, TTL_MIN, "{product:?}");
     }
+    let negative = client.grant_lease(-4, 60).await.expect("granted");
+    assert_eq!(negative.id, -4, "{product:?}");
 }
+test_both_products!(grant_validates_id_and_ttl);
 
 /// [LE-3], [KV-5], [KV-23]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revocation_deletes_the_keys_in_one_revision() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        assert_error(
-            revoke(&client, 5).await,
-            Code::NotFound,
-            "etcdserver: requested lease not found",
-        );
-        assert_error(
-            client.put_with_lease("k", "", 5).await,
-            Code::NotFound,
-            "etcdserver: requested lease not found",
-        );
-        client.grant_lease(5, 100).await.expect("granted");
-        assert_eq!(revoke(&client, 5).await.expect("revoked"), 1, "{product:?}");
-        client.grant_lease(5, 100).await.expect("granted");
-        for key in ["b", "a", "c"] {
-            client.put_with_lease(key, "", 5).await.expect("a put");
-        }
-        client.put("c", "without").await.expect("a put");
-        let before = client
-            .put("d", "")
-            .await
-            .expect("a put")
-            .header
-            .expect("a header")
-            .revision;
-        let after = revoke(&client, 5).await.expect("revoked");
-        assert_eq!(after, before + 1, "{product:?}");
-        assert_eq!(keys(&client).await, ["c", "d"], "{product:?}");
-        assert!(leases(&client).await.is_empty(), "{product:?}");
+async fn a_revocation_deletes_the_keys_in_one_revision(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    assert_error(
+        revoke(&client, 5).await,
+        Code::NotFound,
+        "etcdserver: requested lease not found",
+    );
+    assert_error(
+        client.put_with_lease("k", "", 5).await,
+        Code::NotFound,
+        "etcdserver: requested lease not found",
+    );
+    client.grant_lease(5, 100).await.expect("granted");
+    assert_eq!(revoke(&client, 5).await.expect("revoked"), 1, "{product:?}");
+    client.grant_lease(5, 100).await.expect("granted");
+    for key in ["b", "a", "c"] {
+        client.put_with_lease(key, "", 5).await.expect("a put");
     }
+    client.put("c", "without").await.expect("a put");
+    let before = client
+        .put("d", "")
+        .await
+        .expect("a put")
+        .header
+        .expect("a header")
+        .revision;
+    let after = revoke(&client, 5).await.expect("revoked");
+    assert_eq!(after, before + 1, "{product:?}");
+    assert_eq!(keys(&client).await, ["c", "d"], "{product:?}");
+    assert!(leases(&client).await.is_empty(), "{product:?}");
 }
+test_both_products!(a_revocation_deletes_the_keys_in_one_revision);
 
 /// [LE-6], [LE-7], [LE-8]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn time_to_live_reports_remaining_ttl_and_keys() {
-    for product in both_products() {
-        let member = PRODUCTION
-            .single_member("only the leader lists leases by expiry")
-            .start(product)
-            .await;
-        let client = member.client();
-        let unknown = time_to_live(&client, 5).await;
-        assert_eq!((unknown.ttl, unknown.granted_ttl), (-1, 0), "{product:?}");
-        assert_eq!(unknown.id, 5, "{product:?}");
-        for (id, ttl) in [(1, 300), (2, 100), (3, 200)] {
-            client.grant_lease(id, ttl).await.expect("granted");
-        }
-        client.put_with_lease("a", "", 2).await.expect("a put");
-        client.put_with_lease("b", "", 2).await.expect("a put");
-        let mut reported = time_to_live(&client, 2).await;
-        assert!((40..100).contains(&reported.ttl), "{product:?}: {}", reported.ttl);
-        assert_eq!(reported.granted_ttl, 100, "{product:?}");
-        reported.keys.sort();
-        assert_eq!(reported.keys, ["a", "b"], "{product:?}");
-        assert_eq!(reported.header.expect("a header").revision, 3, "{product:?}");
-        assert_eq!(leases(&client).await, [2, 3, 1], "{product:?}");
+async fn time_to_live_reports_remaining_ttl_and_keys(product: Product) {
+    let member = PRODUCTION
+        .single_member("only the leader lists leases by expiry")
+        .start(product)
+        .await;
+    let client = member.client();
+    let unknown = time_to_live(&client, 5).await;
+    assert_eq!((unknown.ttl, unknown.granted_ttl), (-1, 0), "{product:?}");
+    assert_eq!(unknown.id, 5, "{product:?}");
+    for (id, ttl) in [(1, 300), (2, 100), (3, 200)] {
+        client.grant_lease(id, ttl).await.expect("granted");
     }
+    client.put_with_lease("a", "", 2).await.expect("a put");
+    client.put_with_lease("b", "", 2).await.expect("a put");
+    let mut reported = time_to_live(&client, 2).await;
+    assert!((40..100).contains(&reported.ttl), "{product:?}: {}", reported.ttl);
+    assert_eq!(reported.granted_ttl, 100, "{product:?}");
+    reported.keys.sort();
+    assert_eq!(reported.keys, ["a", "b"], "{product:?}");
+    assert_eq!(reported.header.expect("a header").revision, 3, "{product:?}");
+    assert_eq!(leases(&client).await, [2, 3, 1], "{product:?}");
 }
+test_both_products!(time_to_live_reports_remaining_ttl_and_keys);
 
 /// [LE-5]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keepalive_responds_in_order_and_ends_on_half_close() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        client.grant_lease(1, 50).await.expect("granted");
-        client.grant_lease(2, 60).await.expect("granted");
-        client.put("a", "").await.expect("a put");
-        let mut renewals = KeepAliveStream::open(&client, 2).await;
-        for id in [9, 1, 2] {
-            renewals.send(id);
-        }
-        let mut reported = Vec::new();
-        for _ in 0..4 {
-            let response = renewals.next_response().await;
-            assert_eq!(response.header.expect("a header").revision, 2, "{product:?}");
-            reported.push((response.id, response.ttl));
-        }
-        assert_eq!(reported, [(2, 60), (9, 0), (1, 50), (2, 60)], "{product:?}");
-        drop(renewals.requests);
-        let end = renewals.responses.message().await.expect("no error");
-        assert_eq!(end, None, "{product:?}");
+async fn keepalive_responds_in_order_and_ends_on_half_close(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    client.grant_lease(1, 50).await.expect("granted");
+    client.grant_lease(2, 60).await.expect("granted");
+    client.put("a", "").await.expect("a put");
+    let mut renewals = KeepAliveStream::open(&client, 2).await;
+    for id in [9, 1, 2] {
+        renewals.send(id);
     }
+    let mut reported = Vec::new();
+    for _ in 0..4 {
+        let response = renewals.next_response().await;
+        assert_eq!(response.header.expect("a header").revision, 2, "{product:?}");
+        reported.push((response.id, response.ttl));
+    }
+    assert_eq!(reported, [(2, 60), (9, 0), (1, 50), (2, 60)], "{product:?}");
+    drop(renewals.requests);
+    let end = renewals.responses.message().await.expect("no error");
+    assert_eq!(end, None, "{product:?}");
 }
+test_both_products!(keepalive_responds_in_order_and_ends_on_half_close);
 
 /// [LE-4], [LE-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leases_expire_in_order_unless_renewed() {
     for product in both_products() {
         let member = PRODUCTION.start(product).await;
@@ -241,20 +235,19 @@ async fn leases_expire_in_order_unless_renewed() {
 }
 
 /// A new leader adds the election timeout to existing leases, but not to leases that it grants itself. [LE-11]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn election_timeout_is_not_added_to_ttl_of_lease_granted_by_current_leader() {
+async fn election_timeout_is_not_added_to_ttl_of_lease_granted_by_current_leader(product: Product) {
     let flags = ["--heartbeat-interval=100", "--election-timeout=3000"];
-    for product in both_products() {
-        let member = PRODUCTION.start_with(product, &flags).await;
-        let client = member.client();
-        client.grant_lease(1, 20).await.expect("granted");
-        let reported = time_to_live(&client, 1).await;
-        assert!(reported.ttl <= 20, "{product:?}: {}", reported.ttl);
-    }
+    let member = PRODUCTION.start_with(product, &flags).await;
+    let client = member.client();
+    client.grant_lease(1, 20).await.expect("granted");
+    let reported = time_to_live(&client, 1).await;
+    assert!(reported.ttl <= 20, "{product:?}: {}", reported.ttl);
 }
+test_both_products!(election_timeout_is_not_added_to_ttl_of_lease_granted_by_current_leader);
 
 /// [LE-11], [LE-13]: after a restart, every lease has its full TTL again, and still expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leases_survive_restart_and_still_expire() {
     for product in both_products() {
         let member = PRODUCTION
@@ -285,6 +278,7 @@ async fn leases_survive_restart_and_still_expire() {
 
 /// [LE-13]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn leases_survive_migration_to_and_from_etcd() {
     require!(EtcdVersion::reference());
     let ours = Product::Holdfast;
@@ -317,6 +311,7 @@ async fn leases_survive_migration_to_and_from_etcd() {
 
 /// A hundred thousand leases cost only memory: no timer, no thread, and no work while they are alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn hundred_thousand_idle_leases_use_little_cpu() {
     const LEASES: i64 = 100_000;
     const CONCURRENCY: i64 = 200;
@@ -357,38 +352,36 @@ async fn hundred_thousand_idle_leases_use_little_cpu() {
     assert_eq!(leases(&client).await.len(), (LEASES - LEASES / 10) as usize);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lease_metrics_count_operations() {
-    for product in both_products() {
-        let member = PRODUCTION
-            .single_member("only the leader counts renewals and expiries")
-            .start(product)
-            .await;
-        let client = member.client();
-        client.grant_lease(1, 100).await.expect("granted");
-        client.grant_lease(2, 2).await.expect("granted");
-        client.grant_lease(3, 5).await.expect("granted");
-        revoke(&client, 3).await.expect("revoked");
-        let mut renewals = KeepAliveStream::open(&client, 1).await;
-        renewals.next_response().await;
-        let started = tokio::time::Instant::now();
-        while leases(&client).await.len() > 1 {
-            assert!(
-                started.elapsed() < Duration::from_secs(EXPIRY_SECONDS_MAX),
-                "{product:?}"
-            );
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        let metrics = request("GET", &member.endpoint(), "/metrics").body;
-        for line in [
-            "etcd_debugging_lease_granted_total 3",
-            "etcd_debugging_lease_revoked_total 2",
-            "etcd_debugging_lease_renewed_total 1",
-            "etcd_debugging_server_lease_expired_total 1",
-            "etcd_debugging_lease_ttl_total_bucket{le=\"2\"} 1",
-            "etcd_debugging_lease_ttl_total_count 3",
-        ] {
-            assert!(metrics.lines().any(|other| other == line), "{product:?}: no {line}");
-        }
+async fn lease_metrics_count_operations(product: Product) {
+    let member = PRODUCTION
+        .single_member("only the leader counts renewals and expiries")
+        .start(product)
+        .await;
+    let client = member.client();
+    client.grant_lease(1, 100).await.expect("granted");
+    client.grant_lease(2, 2).await.expect("granted");
+    client.grant_lease(3, 5).await.expect("granted");
+    revoke(&client, 3).await.expect("revoked");
+    let mut renewals = KeepAliveStream::open(&client, 1).await;
+    renewals.next_response().await;
+    let started = tokio::time::Instant::now();
+    while leases(&client).await.len() > 1 {
+        assert!(
+            started.elapsed() < Duration::from_secs(EXPIRY_SECONDS_MAX),
+            "{product:?}"
+        );
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    let metrics = request("GET", &member.endpoint(), "/metrics").body;
+    for line in [
+        "etcd_debugging_lease_granted_total 3",
+        "etcd_debugging_lease_revoked_total 2",
+        "etcd_debugging_lease_renewed_total 1",
+        "etcd_debugging_server_lease_expired_total 1",
+        "etcd_debugging_lease_ttl_total_bucket{le=\"2\"} 1",
+        "etcd_debugging_lease_ttl_total_count 3",
+    ] {
+        assert!(metrics.lines().any(|other| other == line), "{product:?}: no {line}");
     }
 }
+test_both_products!(lease_metrics_count_operations);

@@ -55,6 +55,7 @@ async fn transfer_leadership(cluster: &Cluster, from: usize, to: usize) {
 
 /// [E3] etcd #13932, #20615: a keepalive sees every acknowledged change, through any member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn keepalive_sees_acknowledged_grants_and_revocations() {
     let cluster = PRODUCTION.cluster(&HOLDFAST_CLUSTER, &[]).await;
     let clients = cluster.clients();
@@ -131,6 +132,7 @@ enum LeadershipLoss {
 /// [E6] etcd #14087: a deposed leader continued to revoke leases that had expired by its clock. Once there is another
 /// leader, only that leader's clock counts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn deposed_leader_stops_revoking_leases() {
     // Enough leases for seven batches of revocations; the leases of the last batches are renewed.
     const LEASES: i64 = 896;

@@ -159,6 +159,7 @@ fn wait_for_open_addresses(addresses: &[String]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs etcd, root and IPv6"]
 fn host_names_and_wildcards_bind_like_etcd() {
     require!(Need::Root, Need::Ipv6, EtcdVersion::reference());
     for host in ["localhost", "0.0.0.0", "[::]", "127.0.0.1", "[::1]"] {
@@ -198,6 +199,7 @@ fn host_names_and_wildcards_bind_like_etcd() {
 
 /// A proxy or template may name both schemes, or the same URL twice.
 #[tokio::test]
+#[ignore = "needs etcd, curl and openssl"]
 async fn one_port_serves_http_and_https() {
     require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
@@ -266,6 +268,7 @@ fn http_get(stream: &mut TcpStream, path: &str) -> std::io::Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn idle_http1_connection_stays_open() {
     const SILENCE: Duration = Duration::from_secs(12);
     let spawn = |product| FIXTURE.spawn(product, MemberDir::new(), &[]);
@@ -295,6 +298,7 @@ async fn idle_http1_connection_stays_open() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn peers_and_clients_work_over_unix_sockets() {
     require!(EtcdVersion::reference());
     let dir = tempfile::tempdir().expect("a directory can be made");
@@ -340,6 +344,7 @@ fn peers_and_clients_work_over_unix_sockets() {
 
 /// With a default route, a host can determine its own address.
 #[test]
+#[ignore = "needs etcd"]
 fn wildcard_listener_advertises_the_host_address() {
     require!(EtcdVersion::reference());
     let Some(network) = Network::new(1) else {
@@ -372,6 +377,7 @@ fn wildcard_listener_advertises_the_host_address() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn members_bootstrap_through_discovery() {
     require!(EtcdVersion::reference());
     let registry = FIXTURE.start(Product::reference()).await;

@@ -12,6 +12,7 @@ use storage::disk::simulated::{PowerLoss, SECTOR_SIZE};
 const PAGE: usize = 4096;
 
 #[test]
+#[ignore = "needs root"]
 fn only_synced_data_survives() {
     let Some(mut disk) = LossyFileSystem::new() else {
         return;
@@ -41,6 +42,7 @@ fn only_synced_data_survives() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn truncated_and_regrown_file_has_no_stale_bytes() {
     let Some(mut disk) = LossyFileSystem::new() else {
         return;
@@ -60,6 +62,7 @@ fn truncated_and_regrown_file_has_no_stale_bytes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unsynced_sectors_are_lost_independently() {
     let Some(mut disk) = LossyFileSystem::new() else {
         return;
@@ -87,6 +90,7 @@ fn unsynced_sectors_are_lost_independently() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn open_files_follow_renames_and_outlive_their_names() {
     let Some(mut disk) = LossyFileSystem::new() else {
         return;
@@ -111,6 +115,7 @@ fn open_files_follow_renames_and_outlive_their_names() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn power_fails_at_the_next_sync_of_unsynced_writes() {
     let Some(mut disk) = LossyFileSystem::new() else {
         return;

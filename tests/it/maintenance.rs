@@ -5,8 +5,9 @@ use std::time::Duration;
 use holdfast_tests::client::Client;
 use holdfast_tests::dynamic_client::DynamicClient;
 use holdfast_tests::fixture::PRODUCTION;
-use holdfast_tests::member::{Product, both_products};
+use holdfast_tests::member::Product;
 use holdfast_tests::requests;
+use holdfast_tests::test_both_products;
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
@@ -85,238 +86,226 @@ async fn try_all_requests(client: &Client) -> Vec<(&'static str, String)> {
 }
 
 /// [MT-1], [MT-2], [MT-3], [ERR-1]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alarms_block_requests_until_cleared() {
+async fn alarms_block_requests_until_cleared(product: Product) {
     let no_lease = "etcdserver: requested lease not found";
     let future = "etcdserver: mvcc: required revision is a future revision";
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        let expect = async |refused: &[(&str, &str)]| {
-            for (what, response) in try_all_requests(&client).await {
-                let usual = match what {
-                    "revoke" => no_lease,
-                    "compact" => future,
-                    _ => "ok",
-                };
-                let alarmed = refused.iter().find(|(name, _)| *name == what);
-                let expected = alarmed.map_or(usual, |(_, text)| text);
-                assert_eq!(response, expected, "{product:?}: {what}");
-            }
-        };
-        expect(&[]).await;
-        assert_eq!(alarm(&client, ACTIVATE, 5, 0).await, [], "{product:?}");
-        let raised = [(5, NOSPACE_ALARM)];
-        assert_eq!(alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await, raised, "{product:?}");
-        assert_eq!(alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await, raised, "{product:?}");
-        assert_eq!(alarm(&client, GET, 0, 0).await, raised, "{product:?}");
-        assert_eq!(alarm(&client, GET, 77, NOSPACE_ALARM).await, raised, "{product:?}");
-        assert_eq!(alarm(&client, GET, 0, CORRUPT_ALARM).await, [], "{product:?}");
-        let full = [("put", NO_SPACE), ("txn of a put", NO_SPACE), ("grant", NO_SPACE)];
-        expect(&full).await;
-        assert_eq!(alarm(&client, DEACTIVATE, 0, NOSPACE_ALARM).await, [], "{product:?}");
-        if product != Product::Holdfast {
-            // When one alarm is cleared, etcd 3.5 also ignores the remaining ones.
-            alarm(&client, DEACTIVATE, 5, NOSPACE_ALARM).await;
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    let expect = async |refused: &[(&str, &str)]| {
+        for (what, response) in try_all_requests(&client).await {
+            let usual = match what {
+                "revoke" => no_lease,
+                "compact" => future,
+                _ => "ok",
+            };
+            let alarmed = refused.iter().find(|(name, _)| *name == what);
+            let expected = alarmed.map_or(usual, |(_, text)| text);
+            assert_eq!(response, expected, "{product:?}: {what}");
         }
-        alarm(&client, ACTIVATE, 6, CORRUPT_ALARM).await;
-        let corrupt = [
-            "put",
-            "delete",
-            "txn of a put",
-            "txn of a delete",
-            "grant",
-            "revoke",
-            "compact",
-        ];
-        expect(&corrupt.map(|what| (what, CORRUPT))).await;
-        assert_eq!(alarm(&client, DEACTIVATE, 6, CORRUPT_ALARM).await, [(6, CORRUPT_ALARM)]);
-        if product == Product::Holdfast {
-            expect(&full).await;
-            let cleared = alarm(&client, DEACTIVATE, 5, NOSPACE_ALARM).await;
-            assert_eq!(cleared, raised);
-        }
-        expect(&[]).await;
+    };
+    expect(&[]).await;
+    assert_eq!(alarm(&client, ACTIVATE, 5, 0).await, [], "{product:?}");
+    let raised = [(5, NOSPACE_ALARM)];
+    assert_eq!(alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await, raised, "{product:?}");
+    assert_eq!(alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await, raised, "{product:?}");
+    assert_eq!(alarm(&client, GET, 0, 0).await, raised, "{product:?}");
+    assert_eq!(alarm(&client, GET, 77, NOSPACE_ALARM).await, raised, "{product:?}");
+    assert_eq!(alarm(&client, GET, 0, CORRUPT_ALARM).await, [], "{product:?}");
+    let full = [("put", NO_SPACE), ("txn of a put", NO_SPACE), ("grant", NO_SPACE)];
+    expect(&full).await;
+    assert_eq!(alarm(&client, DEACTIVATE, 0, NOSPACE_ALARM).await, [], "{product:?}");
+    if product != Product::Holdfast {
+        // When one alarm is cleared, etcd 3.5 also ignores the remaining ones.
+        alarm(&client, DEACTIVATE, 5, NOSPACE_ALARM).await;
     }
+    alarm(&client, ACTIVATE, 6, CORRUPT_ALARM).await;
+    let corrupt = [
+        "put",
+        "delete",
+        "txn of a put",
+        "txn of a delete",
+        "grant",
+        "revoke",
+        "compact",
+    ];
+    expect(&corrupt.map(|what| (what, CORRUPT))).await;
+    assert_eq!(alarm(&client, DEACTIVATE, 6, CORRUPT_ALARM).await, [(6, CORRUPT_ALARM)]);
+    if product == Product::Holdfast {
+        expect(&full).await;
+        let cleared = alarm(&client, DEACTIVATE, 5, NOSPACE_ALARM).await;
+        assert_eq!(cleared, raised);
+    }
+    expect(&[]).await;
 }
+test_both_products!(alarms_block_requests_until_cleared);
 
 /// [MT-9], [MT-10], [KV-28]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reaching_quota_raises_nospace_alarm() {
-    for product in both_products() {
-        let quota = ["--quota-backend-bytes", "1000000"];
-        let member = PRODUCTION
-            .single_member("each member has its own file and alarm")
-            .start_with(product, &quota)
-            .await;
-        let client = member.client();
-        let mut writes = 0;
-        let refused = loop {
-            match client.put(format!("key{writes}"), vec![b'v'; 20_000]).await {
-                Ok(_) => writes += 1,
-                Err(status) => break status,
-            }
-            assert!(writes < 2_000, "{product:?}: the quota has no effect");
-            // The quota applies to the file size, which grows only shortly after a write, so the test pauses.
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        };
-        assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, NO_SPACE));
-        let alarms = alarm(&client, GET, 0, 0).await;
-        let own = client.all_keys().await.header.expect("a header").member_id;
-        assert_eq!(alarms, [(own, NOSPACE_ALARM)], "{product:?}");
-        // The quota is checked before everything else, and deletions still work.
-        let empty = client.put("", vec![b'v'; 20_000]).await.expect_err("no key");
-        assert_eq!(empty.message(), NO_SPACE, "{product:?}");
-        let deleted = client.delete("key", "kez").await.expect("a delete");
-        assert!(deleted.deleted > 10, "{product:?}");
-    }
+async fn reaching_quota_raises_nospace_alarm(product: Product) {
+    let quota = ["--quota-backend-bytes", "1000000"];
+    let member = PRODUCTION
+        .single_member("each member has its own file and alarm")
+        .start_with(product, &quota)
+        .await;
+    let client = member.client();
+    let mut writes = 0;
+    let refused = loop {
+        match client.put(format!("key{writes}"), vec![b'v'; 20_000]).await {
+            Ok(_) => writes += 1,
+            Err(status) => break status,
+        }
+        assert!(writes < 2_000, "{product:?}: the quota has no effect");
+        // The quota applies to the file size, which grows only shortly after a write, so the test pauses.
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    };
+    assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, NO_SPACE));
+    let alarms = alarm(&client, GET, 0, 0).await;
+    let own = client.all_keys().await.header.expect("a header").member_id;
+    assert_eq!(alarms, [(own, NOSPACE_ALARM)], "{product:?}");
+    // The quota is checked before everything else, and deletions still work.
+    let empty = client.put("", vec![b'v'; 20_000]).await.expect_err("no key");
+    assert_eq!(empty.message(), NO_SPACE, "{product:?}");
+    let deleted = client.delete("key", "kez").await.expect("a delete");
+    assert!(deleted.deleted > 10, "{product:?}");
 }
+test_both_products!(reaching_quota_raises_nospace_alarm);
 
 /// Even with a quota of a few pages, a small key fits once there is free space again. [MT-9]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_quota_allows_puts_after_defrag() {
+async fn small_quota_allows_puts_after_defrag(product: Product) {
     let quota = (13 * 4096).to_string();
     let flags = ["--quota-backend-bytes", quota.as_str()];
-    for product in both_products() {
-        let member = PRODUCTION
-            .single_member("each member has its own file and alarm")
-            .start_with(product, &flags)
-            .await;
-        let client = member.client();
-        for round in 0..5 {
-            let refused = loop {
-                if let Err(status) = client.put("large", vec![b'v'; 4096]).await {
-                    break status;
-                }
-            };
-            assert_eq!(refused.message(), NO_SPACE, "{product:?}");
-            let header = client.all_keys().await.header.expect("a header");
-            client.compact(header.revision).await.expect("a compaction");
-            let defragment = DefragmentRequest::default();
-            let defragmented = client.maintenance.clone().defragment(defragment).await;
-            defragmented.expect("a defragmentation");
-            alarm(&client, DEACTIVATE, header.member_id, NOSPACE_ALARM).await;
-            let put = client.put("small", "v").await;
-            put.unwrap_or_else(|status| panic!("{product:?}, round {round}: {status}"));
-        }
+    let member = PRODUCTION
+        .single_member("each member has its own file and alarm")
+        .start_with(product, &flags)
+        .await;
+    let client = member.client();
+    for round in 0..5 {
+        let refused = loop {
+            if let Err(status) = client.put("large", vec![b'v'; 4096]).await {
+                break status;
+            }
+        };
+        assert_eq!(refused.message(), NO_SPACE, "{product:?}");
+        let header = client.all_keys().await.header.expect("a header");
+        client.compact(header.revision).await.expect("a compaction");
+        let defragment = DefragmentRequest::default();
+        let defragmented = client.maintenance.clone().defragment(defragment).await;
+        defragmented.expect("a defragmentation");
+        alarm(&client, DEACTIVATE, header.member_id, NOSPACE_ALARM).await;
+        let put = client.put("small", "v").await;
+        put.unwrap_or_else(|status| panic!("{product:?}, round {round}: {status}"));
     }
 }
+test_both_products!(small_quota_allows_puts_after_defrag);
 
 /// [MT-11], [MT-12]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_reports_member_state() {
-    for product in both_products() {
-        let member = PRODUCTION
-            .single_member("the test expects a leader in its first term")
-            .start(product)
-            .await;
-        let client = member.client();
-        client.put("a", "1").await.expect("a put");
-        let status = client.status().await;
-        let header = status.header.expect("a header");
-        assert_eq!((header.revision, header.member_id), (2, status.leader), "{product:?}");
-        assert!(status.version.starts_with("3."), "{product:?}: {}", status.version);
-        assert!(status.db_size >= status.db_size_in_use && status.db_size_in_use > 0);
-        assert!(status.raft_applied_index > 0 && status.raft_index >= status.raft_applied_index);
-        assert_eq!((status.raft_term, status.is_learner), (header.raft_term, false));
-        assert!(status.errors.is_empty(), "{product:?}");
-        alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await;
-        let errors = client.status().await.errors;
-        assert_eq!(errors.len(), 1, "{product:?}");
-        assert_eq!(errors[0].trim_end(), "memberID:5 alarm:NOSPACE", "{product:?}");
-        let dynamic = DynamicClient::connect(&member.endpoint()).await;
-        let response = dynamic.call_encoded("etcdserverpb.Maintenance/Defragment", &[], "");
-        assert_eq!(
-            response.await.expect("done"),
-            serde_json::json!({}),
-            "{product:?}: no header"
-        );
-    }
+async fn status_reports_member_state(product: Product) {
+    let member = PRODUCTION
+        .single_member("the test expects a leader in its first term")
+        .start(product)
+        .await;
+    let client = member.client();
+    client.put("a", "1").await.expect("a put");
+    let status = client.status().await;
+    let header = status.header.expect("a header");
+    assert_eq!((header.revision, header.member_id), (2, status.leader), "{product:?}");
+    assert!(status.version.starts_with("3."), "{product:?}: {}", status.version);
+    assert!(status.db_size >= status.db_size_in_use && status.db_size_in_use > 0);
+    assert!(status.raft_applied_index > 0 && status.raft_index >= status.raft_applied_index);
+    assert_eq!((status.raft_term, status.is_learner), (header.raft_term, false));
+    assert!(status.errors.is_empty(), "{product:?}");
+    alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await;
+    let errors = client.status().await.errors;
+    assert_eq!(errors.len(), 1, "{product:?}");
+    assert_eq!(errors[0].trim_end(), "memberID:5 alarm:NOSPACE", "{product:?}");
+    let dynamic = DynamicClient::connect(&member.endpoint()).await;
+    let response = dynamic.call_encoded("etcdserverpb.Maintenance/Defragment", &[], "");
+    assert_eq!(
+        response.await.expect("done"),
+        serde_json::json!({}),
+        "{product:?}: no header"
+    );
 }
+test_both_products!(status_reports_member_state);
 
 /// [KV-6], [KV-17], [KV-44]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn response_headers_carry_the_revision() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let dynamic = DynamicClient::connect(&member.endpoint()).await;
-        let revision = async |path: &str, message: Vec<u8>| {
-            let response = dynamic
-                .call_encoded(path, &message, "")
-                .await
-                .unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
-            let header = &response["header"];
-            let has_ids = header["cluster_id"].is_string() && header["member_id"].is_string();
-            assert!(
-                has_ids && header["raft_term"].is_string(),
-                "{product:?}, {path}: {response}"
-            );
-            header["revision"]
-                .as_str()
-                .map_or(0, |text| text.parse().expect("a number"))
-        };
-        let put = |key: &str| requests::put(key.to_owned(), "");
-        let delete = |key: &str| requests::delete(key.to_owned(), "");
-        let old = RangeRequest {
-            key: "a".into(),
-            revision: 2,
-            ..Default::default()
-        };
-        let txn = requests::txn(vec![requests::op(Operation::RequestPut(put("b")))]);
-        let compaction = CompactionRequest {
-            revision: 2,
-            physical: false,
-        };
-        let grant = LeaseGrantRequest { id: 7, ttl: 100 };
-        let revoke = LeaseRevokeRequest { id: 7 };
-        let steps: Vec<(&str, Vec<u8>, i64)> = vec![
-            ("etcdserverpb.KV/Put", put("a").encode_to_vec(), 2),
-            ("etcdserverpb.KV/Put", put("a").encode_to_vec(), 3),
-            ("etcdserverpb.KV/Range", old.encode_to_vec(), 3),
-            ("etcdserverpb.KV/DeleteRange", delete("nothing").encode_to_vec(), 3),
-            ("etcdserverpb.KV/Txn", TxnRequest::default().encode_to_vec(), 3),
-            ("etcdserverpb.KV/Txn", txn.encode_to_vec(), 4),
-            ("etcdserverpb.KV/DeleteRange", delete("b").encode_to_vec(), 5),
-            ("etcdserverpb.KV/Compact", compaction.encode_to_vec(), 5),
-            ("etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec(), 5),
-            ("etcdserverpb.Lease/LeaseTimeToLive", revoke.encode_to_vec(), 5),
-            ("etcdserverpb.Lease/LeaseLeases", Vec::new(), 5),
-            ("etcdserverpb.Lease/LeaseRevoke", revoke.encode_to_vec(), 5),
-            ("etcdserverpb.Cluster/MemberList", Vec::new(), 0),
-            ("etcdserverpb.Maintenance/Alarm", Vec::new(), 5),
-            ("etcdserverpb.Maintenance/Status", Vec::new(), 5),
-            ("etcdserverpb.Maintenance/Hash", Vec::new(), 5),
-            ("etcdserverpb.Maintenance/HashKV", Vec::new(), 5),
-            ("etcdserverpb.Auth/AuthStatus", Vec::new(), 5),
-        ];
-        for (path, message, expected) in steps {
-            assert_eq!(revision(path, message).await, expected, "{product:?}, {path}");
-        }
+async fn response_headers_carry_the_revision(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let dynamic = DynamicClient::connect(&member.endpoint()).await;
+    let revision = async |path: &str, message: Vec<u8>| {
+        let response = dynamic
+            .call_encoded(path, &message, "")
+            .await
+            .unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
+        let header = &response["header"];
+        let has_ids = header["cluster_id"].is_string() && header["member_id"].is_string();
+        assert!(
+            has_ids && header["raft_term"].is_string(),
+            "{product:?}, {path}: {response}"
+        );
+        header["revision"]
+            .as_str()
+            .map_or(0, |text| text.parse().expect("a number"))
+    };
+    let put = |key: &str| requests::put(key.to_owned(), "");
+    let delete = |key: &str| requests::delete(key.to_owned(), "");
+    let old = RangeRequest {
+        key: "a".into(),
+        revision: 2,
+        ..Default::default()
+    };
+    let txn = requests::txn(vec![requests::op(Operation::RequestPut(put("b")))]);
+    let compaction = CompactionRequest {
+        revision: 2,
+        physical: false,
+    };
+    let grant = LeaseGrantRequest { id: 7, ttl: 100 };
+    let revoke = LeaseRevokeRequest { id: 7 };
+    let steps: Vec<(&str, Vec<u8>, i64)> = vec![
+        ("etcdserverpb.KV/Put", put("a").encode_to_vec(), 2),
+        ("etcdserverpb.KV/Put", put("a").encode_to_vec(), 3),
+        ("etcdserverpb.KV/Range", old.encode_to_vec(), 3),
+        ("etcdserverpb.KV/DeleteRange", delete("nothing").encode_to_vec(), 3),
+        ("etcdserverpb.KV/Txn", TxnRequest::default().encode_to_vec(), 3),
+        ("etcdserverpb.KV/Txn", txn.encode_to_vec(), 4),
+        ("etcdserverpb.KV/DeleteRange", delete("b").encode_to_vec(), 5),
+        ("etcdserverpb.KV/Compact", compaction.encode_to_vec(), 5),
+        ("etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec(), 5),
+        ("etcdserverpb.Lease/LeaseTimeToLive", revoke.encode_to_vec(), 5),
+        ("etcdserverpb.Lease/LeaseLeases", Vec::new(), 5),
+        ("etcdserverpb.Lease/LeaseRevoke", revoke.encode_to_vec(), 5),
+        ("etcdserverpb.Cluster/MemberList", Vec::new(), 0),
+        ("etcdserverpb.Maintenance/Alarm", Vec::new(), 5),
+        ("etcdserverpb.Maintenance/Status", Vec::new(), 5),
+        ("etcdserverpb.Maintenance/Hash", Vec::new(), 5),
+        ("etcdserverpb.Maintenance/HashKV", Vec::new(), 5),
+        ("etcdserverpb.Auth/AuthStatus", Vec::new(), 5),
+    ];
+    for (path, message, expected) in steps {
+        assert_eq!(revision(path, message).await, expected, "{product:?}, {path}");
     }
 }
+test_both_products!(response_headers_carry_the_revision);
 
 /// [GR-7]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_service_rejects_named_services() {
+async fn health_service_rejects_named_services(product: Product) {
     use proto::grpc::health::v1::HealthCheckRequest;
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let dynamic = DynamicClient::connect(&member.endpoint()).await;
-        let check_health = async |service: &str| {
-            let service = service.to_owned();
-            let request = HealthCheckRequest { service }.encode_to_vec();
-            dynamic.call_encoded("grpc.health.v1.Health/Check", &request, "").await
-        };
-        assert_eq!(
-            check_health("").await.expect("healthy")["status"],
-            "SERVING",
-            "{product:?}"
-        );
-        let refused = check_health("etcdserverpb.KV").await.expect_err("an unknown service");
-        let expected = (Code::NotFound, "unknown service");
-        assert_eq!((refused.code(), refused.message()), expected, "{product:?}");
-    }
+    let member = PRODUCTION.start(product).await;
+    let dynamic = DynamicClient::connect(&member.endpoint()).await;
+    let check_health = async |service: &str| {
+        let service = service.to_owned();
+        let request = HealthCheckRequest { service }.encode_to_vec();
+        dynamic.call_encoded("grpc.health.v1.Health/Check", &request, "").await
+    };
+    assert_eq!(
+        check_health("").await.expect("healthy")["status"],
+        "SERVING",
+        "{product:?}"
+    );
+    let refused = check_health("etcdserverpb.KV").await.expect_err("an unknown service");
+    let expected = (Code::NotFound, "unknown service");
+    assert_eq!((refused.code(), refused.message()), expected, "{product:?}");
 }
+test_both_products!(health_service_rejects_named_services);
 
 /// Each snapshot uses a thread and keeps old pages in use. Without a limit, frequent backups over a slow connection
 /// would exhaust threads and disk space.

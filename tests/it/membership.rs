@@ -11,6 +11,7 @@ use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::http::request;
 use holdfast_tests::member::Product;
 use holdfast_tests::raft_proposal::propose_change;
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::WatchSession;
 use nix::sys::signal::Signal;
@@ -82,45 +83,44 @@ async fn learner_is_promoted_only_when_in_sync() {
 
 /// As in etcd, a member that has just reconnected cannot be removed for five seconds, because other members may have
 /// failed unnoticed. [CL-6]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recently_reconnected_member_cannot_be_removed() {
-    for product in available([HOLDFAST, Product::Etcd(EtcdVersion::V3_7)]) {
-        loop {
-            let mut cluster = PRODUCTION.cluster(&[product; 3], &[]).await;
-            let leader = cluster.leader_index().await;
-            let index = (leader + 1) % 3;
-            let id = cluster.members[index].id().await;
-            let client = cluster.members[leader].client();
-            cluster.members[index].kill_process();
-            let began = tokio::time::Instant::now();
-            cluster.members[index].launch();
-            cluster.members[index].wait_until_ready().await;
-            // A member that the leader considers down could be removed, so wait for the connection.
-            let name = format!("Remote=\"{id:x}\"}} 1");
-            let leader_url = cluster.members[leader].endpoint();
-            while !request("GET", &leader_url, "/metrics")
-                .body
-                .lines()
-                .any(|line| line.starts_with("etcd_network_active_peers") && line.ends_with(&name))
-            {
-                tokio::time::sleep(Duration::from_millis(20)).await;
+async fn recently_reconnected_member_cannot_be_removed(product: Product) {
+    loop {
+        let mut cluster = PRODUCTION.cluster(&[product; 3], &[]).await;
+        let leader = cluster.leader_index().await;
+        let index = (leader + 1) % 3;
+        let id = cluster.members[index].id().await;
+        let client = cluster.members[leader].client();
+        cluster.members[index].kill_process();
+        let began = tokio::time::Instant::now();
+        cluster.members[index].launch();
+        cluster.members[index].wait_until_ready().await;
+        // A member that the leader considers down could be removed, so wait for the connection.
+        let name = format!("Remote=\"{id:x}\"}} 1");
+        let leader_url = cluster.members[leader].endpoint();
+        while !request("GET", &leader_url, "/metrics")
+            .body
+            .lines()
+            .any(|line| line.starts_with("etcd_network_active_peers") && line.ends_with(&name))
+        {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let removal = MemberRemoveRequest { id };
+        match client.cluster.clone().member_remove(removal).await {
+            Err(status) => {
+                assert_eq!(status.message(), "etcdserver: unhealthy cluster");
+                break;
             }
-            let removal = MemberRemoveRequest { id };
-            match client.cluster.clone().member_remove(removal).await {
-                Err(status) => {
-                    assert_eq!(status.message(), "etcdserver: unhealthy cluster");
-                    break;
-                }
-                // The removal may succeed only if the test machine was too slow to send the request within five
-                // seconds.
-                Ok(_) => assert!(began.elapsed() >= Duration::from_secs(5), "{product:?}"),
-            }
+            // The removal may succeed only if the test machine was too slow to send the request within five
+            // seconds.
+            Ok(_) => assert!(began.elapsed() >= Duration::from_secs(5), "{product:?}"),
         }
     }
 }
+test_both_products!(recently_reconnected_member_cannot_be_removed, EtcdVersion::V3_7);
 
 /// [MT-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn learner_status_reports_is_learner() {
     require!(EtcdVersion::reference());
     let mut cluster = PRODUCTION
@@ -232,6 +232,7 @@ async fn force_new_cluster_leaves_a_single_member() {
 
 /// [M7], [CL-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn removed_member_cannot_rejoin_with_old_data() {
     for products in available([
         [HOLDFAST, HOLDFAST, HOLDFAST],
@@ -257,6 +258,7 @@ async fn removed_member_cannot_rejoin_with_old_data() {
 /// [WA-23], [W2], [W6], [D4] The events that a member's watchers wait for happen while the member is paused, and arrive
 /// with a snapshot from the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn watchers_miss_no_events_across_snapshot_install() {
     let cluster = PRODUCTION.cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG).await;
     let index = cluster.leader_index().await;
@@ -332,6 +334,7 @@ async fn watchers_miss_no_events_across_snapshot_install() {
 /// [D7] etcd #20271: a follower was defragmented while it opened the database from its leader, and its later writes
 /// went to a deleted file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn defrag_during_snapshot_install_loses_no_data() {
     // More entries than between two raft snapshots.
     const PUTS_BEYOND_WINDOW_AFTER: usize = 120;

@@ -25,11 +25,13 @@ fn newest_etcd_release() -> impl Iterator<Item = Product> {
 
 /// [KV-50]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn three_holdfast_members_stay_consistent() {
     check_consistency([HOLDFAST, HOLDFAST, HOLDFAST]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn two_holdfast_one_etcd_stay_consistent() {
     for etcd in etcd_releases() {
         check_consistency([HOLDFAST, HOLDFAST, etcd]).await;
@@ -37,6 +39,7 @@ async fn two_holdfast_one_etcd_stay_consistent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_holdfast_two_etcd_stay_consistent() {
     for etcd in etcd_releases() {
         check_consistency([HOLDFAST, etcd, etcd]).await;
@@ -104,6 +107,7 @@ async fn check_consistency(products: [Product; 3]) {
 /// [D18] etcd #20995, #19563: when another version started on the directories, removed members returned and promotions
 /// were lost. Here each member switches to the other product.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn membership_changes_survive_switching_members_between_etcd_and_holdfast() {
     for etcd in newest_etcd_release() {
         switch_each_member(etcd).await;
@@ -149,6 +153,7 @@ async fn members(client: &Client) -> Vec<wire::Member> {
 
 /// [M5] Members that repeatedly need a snapshot from the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn lagging_member_catches_up_from_snapshot() {
     let mixes = newest_etcd_release().flat_map(|etcd| [[etcd, etcd, HOLDFAST], [HOLDFAST, HOLDFAST, etcd]]);
     for products in [[HOLDFAST, HOLDFAST, HOLDFAST]].into_iter().chain(mixes) {
@@ -175,6 +180,7 @@ async fn lagging_member_catches_up_from_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rolling_replacement_from_etcd_and_back() {
     // Each new member must first be healthy for a few seconds. The chaos tests do the same with 3.5.
     for release in EtcdVersion::selected() {
@@ -202,6 +208,7 @@ async fn replace_all_members_and_back(etcd: Product) {
 
 /// Each version starts on the data directories of the previous version, member by member, while clients write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn upgrade_3_5_to_3_7_and_downgrade_to_3_6_lose_nothing() {
     let [etcd_3_5, etcd_3_6, etcd_3_7] = EtcdVersion::MIXED_CLUSTER_VERSIONS;
     require!(etcd_3_5, etcd_3_6, etcd_3_7);

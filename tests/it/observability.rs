@@ -11,8 +11,9 @@ use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::ports::free_port;
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::EtcdVersion;
-use prerequisites::{available, require};
+use prerequisites::require;
 use serde_json::{Map, Value, json};
 use tonic::Status;
 
@@ -79,8 +80,7 @@ impl Scrape {
 }
 
 /// One call of each service, including streams.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_of_every_service_are_counted() {
+async fn calls_of_every_service_are_counted(product: Product) {
     let calls = [
         ("etcdserverpb.KV/Put", json!({"key": "aw=="})),
         ("etcdserverpb.Lease/LeaseLeases", json!({})),
@@ -93,27 +93,27 @@ async fn calls_of_every_service_are_counted() {
         ("grpc.health.v1.Health/Check", json!({})),
         ("etcdserverpb.KV/RangeStream", json!({"key": "aw=="})),
     ];
-    for product in available(BOTH_PRODUCTS) {
-        let member = FIXTURE.start(product).await;
-        let connection = DynamicClient::connect(&member.endpoint()).await;
-        for (path, request) in &calls {
-            let clients = |scrape: &Scrape| scrape.sum("etcd_server_client_requests_total", &[]);
-            let before = clients(&Scrape::fetch(&member));
-            let response = connection.call(&Call::new(path, request)).await;
-            assert!(response.is_ok, "{product:?} {path}: {}", response.text);
-            let (service, method) = path.split_once('/').expect("service/method");
-            let labels = [("grpc_service", service), ("grpc_method", method)];
-            let scrape = Scrape::fetch(&member);
-            let started = scrape.sum("grpc_server_started_total", &labels);
-            assert!(started >= Some(1.0), "{product:?} {path}: {started:?}");
-            assert!(clients(&scrape) > before, "{product:?} {path}");
-        }
+    let member = FIXTURE.start(product).await;
+    let connection = DynamicClient::connect(&member.endpoint()).await;
+    for (path, request) in &calls {
+        let clients = |scrape: &Scrape| scrape.sum("etcd_server_client_requests_total", &[]);
+        let before = clients(&Scrape::fetch(&member));
+        let response = connection.call(&Call::new(path, request)).await;
+        assert!(response.is_ok, "{product:?} {path}: {}", response.text);
+        let (service, method) = path.split_once('/').expect("service/method");
+        let labels = [("grpc_service", service), ("grpc_method", method)];
+        let scrape = Scrape::fetch(&member);
+        let started = scrape.sum("grpc_server_started_total", &labels);
+        assert!(started >= Some(1.0), "{product:?} {path}: {started:?}");
+        assert!(clients(&scrape) > before, "{product:?} {path}");
     }
 }
+test_both_products!(calls_of_every_service_are_counted, EtcdVersion::V3_7);
 
 /// For a slow put, range and transaction, both log lines must have all the fields of etcd's lines, with the same
 /// content, and must never contain a stored value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn slow_request_logs_match_etcd() {
     require!(EtcdVersion::V3_7);
     // "k" and "secret" in base64.
@@ -209,6 +209,7 @@ async fn each_put_is_counted_in_the_duration_histogram_of_every_request_stage() 
 
 /// Runbooks and alerts search for these messages, which must have etcd's fields.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn log_messages_have_etcd_fields() {
     require!(EtcdVersion::V3_7);
     let flags = [
@@ -316,6 +317,7 @@ const ABSENT_FIELDS: [&str; 32] = [
 
 /// After the same calls, Holdfast must export every metric of etcd, except those for which it has no equivalent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn metric_names_match_etcd() {
     require!(EtcdVersion::V3_7);
     let mut names = Vec::new();
@@ -382,6 +384,7 @@ async fn prefix_keys(endpoint: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
     require!(EtcdVersion::reference());
     let listener = format!("127.0.0.1:{}", free_port());

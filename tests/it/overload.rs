@@ -76,6 +76,7 @@ async fn status_of(response: http::Response<h2::RecvStream>) -> String {
 
 /// [X1]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn stalled_handshakes_do_not_block_other_clients() {
     const CONNECTIONS: usize = 10_000;
     require!("curl", "openssl");
@@ -147,6 +148,7 @@ async fn requests_with_an_invalid_header_release_flow_control_window() {
 
 /// [X2]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn incomplete_requests_time_out() {
     let (member, connection) = start(&[]).await;
     let endpoint = member.endpoint();
@@ -309,6 +311,7 @@ async fn frame_floods_close_the_connection() {
 
 /// [X4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn large_responses_wait_for_memory_budget() {
     const VALUE_BYTES: usize = 512 << 10;
     const VALUES: usize = 8;
@@ -347,6 +350,7 @@ async fn large_responses_wait_for_memory_budget() {
 /// [X4] If a stalled reader kept its share of the memory budget, a stalled or malicious client would block the large
 /// reads of all other clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn stalled_reader_releases_memory_budget_to_waiting_readers() {
     let (member, _) = start(&["--answer-memory-bytes", &(4 << 20).to_string()]).await;
     let client = member.client();
@@ -430,6 +434,7 @@ fn empty_operations(count: usize) -> Bytes {
 
 /// [X5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn txn_limits_are_checked_before_decoding() {
     const DEPTH_MAX: usize = 40;
     let (mut member, connection) = start(&[]).await;
@@ -599,6 +604,7 @@ async fn clear_alarms(client: &Client) {
 
 /// [X9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn decompression_bombs_are_rejected() {
     require!("curl");
     let packed = Command::new("sh")

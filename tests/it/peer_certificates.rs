@@ -34,6 +34,7 @@ fn mutual_tls_flags<'a>(certificate: &'a str, key: &'a str, authority: &'a str) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, curl and openssl"]
 async fn peers_use_mutual_tls() {
     require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
@@ -75,6 +76,7 @@ fn is_accepted(member: &Member, certificates: &Certificates, name: &str) -> bool
 
 /// A member's certificate is rejected on hosts that it does not name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, curl and openssl"]
 async fn peer_certificate_san_must_match_the_host() {
     require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
@@ -113,6 +115,7 @@ async fn peer_certificate_san_must_match_the_host() {
 
 /// All members share one certificate created by `openssl req -x509`, as many guides recommend.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and openssl"]
 async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
     require!(EtcdVersion::reference(), "openssl");
     let certificates = Certificates::new();
@@ -127,6 +130,7 @@ async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
 
 /// Without a CA file, members trust the system's CA store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and openssl"]
 async fn peers_fall_back_to_system_ca_store() {
     require!(EtcdVersion::reference(), "openssl");
     let certificates = Certificates::new();
@@ -145,6 +149,7 @@ async fn peers_fall_back_to_system_ca_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn peer_auto_tls_works() {
     require!(EtcdVersion::reference());
     let cluster = FIXTURE

@@ -401,6 +401,7 @@ impl Fixture {
 
 /// [A1], [A2], [A3], [A5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_rpc_enforces_its_permissions() {
     let table = table();
     let in_table: BTreeSet<String> = table.iter().map(|row| row.0.to_owned()).collect();
@@ -479,6 +480,7 @@ fn covers(held: KeyRange, requested: KeyRange) -> bool {
 
 /// [A4]: includes the empty key, which is either rejected or stands for the first possible key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn key_range_is_denied_unless_a_role_permission_covers_all_of_it() {
     let mut fixture = Fixture::new(&[Product::Holdfast; 3]).await;
     let grants = [Some(SINGLE), Some(PREFIX), Some(FROM), Some(ALL), None];

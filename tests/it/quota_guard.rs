@@ -78,6 +78,7 @@ async fn cluster_and_follower(flags: &[&str]) -> (Cluster, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn only_the_filling_prefix_is_refused_until_its_keys_are_deleted() {
     let (mut cluster, follower) = cluster_and_follower(&[&GUARDED[..], &SMALL_LOG].concat()).await;
     // This member learns of the refusal from a snapshot.
@@ -138,6 +139,7 @@ async fn only_the_filling_prefix_is_refused_until_its_keys_are_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn prefix_that_fills_the_store_with_history_is_refused() {
     let flags = [&GUARDED[..2], &["--auto-compaction-retention=1h"]].concat();
     let (cluster, follower) = cluster_and_follower(&flags).await;

@@ -48,6 +48,7 @@ struct Divergence {
 /// `TEST_SEED` replays one run; `TEST_KEEP`, a list of numbers, restricts it to those requests. Runs rotate through the
 /// etcd releases; `TEST_ETCD` selects others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn random_requests_match_etcd() {
     const FIRST: u64 = 20_261_126;
     if EtcdVersion::selected().is_empty() {

@@ -83,6 +83,7 @@ async fn chunks_add_up_to_the_range_response() {
 ///
 /// [KV-18]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn chunk_sort_order_matches_etcd() {
     require!(EtcdVersion::V3_7);
     let mut results = Vec::new();

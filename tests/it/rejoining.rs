@@ -114,6 +114,7 @@ async fn member_starts_with_an_unapplied_deeply_nested_transaction() {
 }
 
 #[test]
+#[ignore = "needs root and unshare"]
 fn sigterm_ends_process_1_while_it_waits_for_another_member() {
     require!(Need::Root, "unshare");
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");

@@ -171,6 +171,7 @@ async fn compaction_follows_its_retention_despite_other_reloads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn guard_follows_its_switch_and_the_quota_on_a_follower() {
     let guard = ("ETCD_QUOTA_GUARD", "true");
     let cluster = start_cluster(&[(LOG_LEVEL, "info")]).await;

@@ -87,6 +87,7 @@ async fn write_something(client: &Client, rng: &mut Rng) {
 /// Replaying the log onto a backup up to any whole-second timestamp yields the revision and the history that the
 /// members had at that time. etcd can start on the result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn replay_restores_any_point_in_time() {
     require!(EtcdVersion::V3_7);
     let mut rng = random::generator(random::seed(20_261_222));
@@ -231,6 +232,7 @@ async fn raft_log_stream_is_refused_if_the_clients_last_entry_has_another_term()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn undo_reverts_keys_to_a_point_in_time() {
     require!(EtcdVersion::V3_7);
     let member = PRODUCTION.start(Product::Holdfast).await;

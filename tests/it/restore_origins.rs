@@ -90,6 +90,7 @@ async fn restored_member_waits_until_the_empty_ones_are_restored_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn another_bump_or_value_is_another_origin_but_another_tool_is_not() {
     require!(EtcdVersion::reference());
     let (mut cluster, backup) = lost_cluster().await;

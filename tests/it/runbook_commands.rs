@@ -165,6 +165,7 @@ fn shape(output: &str) -> Vec<Vec<&str>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn command_lines_have_the_output_and_effect_of_etcdctl() {
     require!(EtcdVersion::V3_7);
     let mut reference = Side::start().await;

@@ -11,6 +11,7 @@ use holdfast_tests::tools::{EtcdVersion, etcd_program, holdfast};
 use prerequisites::require;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn passwords_are_read_from_standard_input_in_the_order_of_etcdctl() {
     require!(EtcdVersion::V3_7);
     let fixture = PRODUCTION.plaintext("only the password must identify the user");

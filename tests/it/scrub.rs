@@ -68,6 +68,7 @@ fn check(member: &Member) -> offline_tool::CommandOutput {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn damaged_leader_or_follower_stops_and_the_others_continue() {
     for (text, bit, after_leader) in [
         ("value-042", Bit::InText, 0),
@@ -105,6 +106,7 @@ async fn compaction_reveals_damage_with_default_settings() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_or_two_members_only_report_damage() {
     for (size, text, flipped) in [(1, "key-042", "jey-042"), (2, "value-042", "walue-042")] {
         let cluster = filled(size, &FREQUENT).await;
@@ -138,6 +140,7 @@ async fn verdict_waits_for_the_third_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
     let mut cluster = filled(3, &[&SMALL_LOG[..], &FREQUENT].concat()).await;
     cluster.members[2].terminate();
@@ -161,6 +164,7 @@ async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn copy_is_confirmed_as_soon_as_an_absent_voter_returns() {
     let mut cluster = filled(3, &SMALL_LOG).await;
     cluster.members[2].terminate();
@@ -212,6 +216,7 @@ async fn scrub_starts_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn two_damaged_members_do_not_both_stop() {
     let mut cluster = filled(3, &FREQUENT).await;
     let client = cluster.members[2].client();

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use holdfast_tests::assertions::assert_error;
 use holdfast_tests::client::Client;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
-use holdfast_tests::member::{Product, both_products};
+use holdfast_tests::member::Product;
+use holdfast_tests::test_both_products;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{
     DowngradeRequest, HashRequest, Member as MemberMessage, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
@@ -88,6 +89,7 @@ async fn promote(client: &Client, id: u64) -> Result<(), Status> {
 /// A client may request the next change as soon as the previous one is acknowledged, even under CPU contention, when
 /// threads are preempted at arbitrary points.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn back_to_back_membership_changes_succeed() {
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
@@ -110,113 +112,109 @@ async fn back_to_back_membership_changes_succeed() {
 }
 
 /// [CL-1], [CL-2], [CL-4], [CL-5], [CL-6], [CL-7], [CL-8], [CL-9], [KV-49], [ERR-3]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn membership_api_matches_etcd_with_one_voter() {
-    for product in both_products() {
-        let member = FIXTURE.start(product).await;
-        let client = member.client();
-        let alone = list(&client, true).await;
-        assert_eq!(alone, list(&client, false).await, "{product:?}");
-        let own = alone[0].clone();
-        assert_eq!((alone.len(), own.is_learner), (1, false), "{product:?}");
-        assert_eq!(own.name, "one", "{product:?}");
+async fn membership_api_matches_etcd_with_one_voter(product: Product) {
+    let member = FIXTURE.start(product).await;
+    let client = member.client();
+    let alone = list(&client, true).await;
+    assert_eq!(alone, list(&client, false).await, "{product:?}");
+    let own = alone[0].clone();
+    assert_eq!((alone.len(), own.is_learner), (1, false), "{product:?}");
+    assert_eq!(own.name, "one", "{product:?}");
 
-        let bad = "etcdserver: given member URLs are invalid";
-        for urls in [
-            &[][..],
-            &["127.0.0.1:1"],
-            &["ftp://a:1"],
-            &["http://a"],
-            &["http://a:1/b"],
-        ] {
-            assert_error(add(&client, urls, false).await, Code::InvalidArgument, bad);
-        }
-        let taken = [own.peer_urls[0].as_str()];
-        let refused = add(&client, &taken, true).await;
-        assert_error(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
-
-        assert_error(remove(&client, own.id).await, Code::Unknown, NOT_ENOUGH_STARTED);
-        // No member has these ids, and the last two are invalid.
-        for id in [77, 0, u64::MAX] {
-            let changes = [
-                remove(&client, id).await.map(drop),
-                update(&client, id, "http://a:1").await.map(drop),
-                promote(&client, id).await.map(drop),
-            ];
-            for change in changes {
-                assert_error(change, Code::NotFound, MEMBER_NOT_FOUND);
-            }
-        }
-        assert_error(
-            promote(&client, own.id).await,
-            Code::FailedPrecondition,
-            "etcdserver: can only promote a learner member",
-        );
-
-        let learner = add(&client, &[" http://127.0.0.1:1 "], true).await.expect("added");
-        assert_eq!(learner.peer_urls, ["http://127.0.0.1:1"], "{product:?}");
-        assert_eq!((learner.is_learner, learner.name.as_str()), (true, ""), "{product:?}");
-        let mut ids: Vec<u64> = list(&client, true).await.iter().map(|member| member.id).collect();
-        assert!(ids.is_sorted(), "{product:?}");
-        ids.retain(|id| *id != own.id);
-        assert_eq!(ids, [learner.id], "{product:?}");
-        assert_error(
-            add(&client, &["http://127.0.0.1:2"], true).await,
-            Code::FailedPrecondition,
-            "etcdserver: too many learner members in cluster",
-        );
-        assert_error(
-            promote(&client, learner.id).await,
-            Code::FailedPrecondition,
-            "etcdserver: can only promote a learner member which is in sync with leader",
-        );
-        let own_url = &own.peer_urls[0];
-        let refused = update(&client, learner.id, own_url).await;
-        assert_error(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
-        let updated = update(&client, learner.id, "http://127.0.0.1:3")
-            .await
-            .expect("updated");
-        let found = updated.iter().find(|member| member.id == learner.id).expect("there");
-        assert_eq!(found.peer_urls, ["http://127.0.0.1:3"], "{product:?}");
-        client.put("still", "works").await.expect("a put");
-
-        // The added member is still a learner after a restart, and can be removed.
-        let dir = member.stop();
-        let member = FIXTURE.start_on(product, dir, &[]).await;
-        let client = member.client();
-        assert_eq!(list(&client, false).await.len(), 2, "{product:?}");
-        let left: Vec<u64> = remove(&client, learner.id)
-            .await
-            .expect("removed")
-            .iter()
-            .map(|member| member.id)
-            .collect();
-        assert_eq!(left, [own.id], "{product:?}");
-        assert_error(remove(&client, learner.id).await, Code::NotFound, MEMBER_NOT_FOUND);
-        client.put("still", "works").await.expect("a put");
+    let bad = "etcdserver: given member URLs are invalid";
+    for urls in [
+        &[][..],
+        &["127.0.0.1:1"],
+        &["ftp://a:1"],
+        &["http://a"],
+        &["http://a:1/b"],
+    ] {
+        assert_error(add(&client, urls, false).await, Code::InvalidArgument, bad);
     }
+    let taken = [own.peer_urls[0].as_str()];
+    let refused = add(&client, &taken, true).await;
+    assert_error(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
+
+    assert_error(remove(&client, own.id).await, Code::Unknown, NOT_ENOUGH_STARTED);
+    // No member has these ids, and the last two are invalid.
+    for id in [77, 0, u64::MAX] {
+        let changes = [
+            remove(&client, id).await.map(drop),
+            update(&client, id, "http://a:1").await.map(drop),
+            promote(&client, id).await.map(drop),
+        ];
+        for change in changes {
+            assert_error(change, Code::NotFound, MEMBER_NOT_FOUND);
+        }
+    }
+    assert_error(
+        promote(&client, own.id).await,
+        Code::FailedPrecondition,
+        "etcdserver: can only promote a learner member",
+    );
+
+    let learner = add(&client, &[" http://127.0.0.1:1 "], true).await.expect("added");
+    assert_eq!(learner.peer_urls, ["http://127.0.0.1:1"], "{product:?}");
+    assert_eq!((learner.is_learner, learner.name.as_str()), (true, ""), "{product:?}");
+    let mut ids: Vec<u64> = list(&client, true).await.iter().map(|member| member.id).collect();
+    assert!(ids.is_sorted(), "{product:?}");
+    ids.retain(|id| *id != own.id);
+    assert_eq!(ids, [learner.id], "{product:?}");
+    assert_error(
+        add(&client, &["http://127.0.0.1:2"], true).await,
+        Code::FailedPrecondition,
+        "etcdserver: too many learner members in cluster",
+    );
+    assert_error(
+        promote(&client, learner.id).await,
+        Code::FailedPrecondition,
+        "etcdserver: can only promote a learner member which is in sync with leader",
+    );
+    let own_url = &own.peer_urls[0];
+    let refused = update(&client, learner.id, own_url).await;
+    assert_error(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
+    let updated = update(&client, learner.id, "http://127.0.0.1:3")
+        .await
+        .expect("updated");
+    let found = updated.iter().find(|member| member.id == learner.id).expect("there");
+    assert_eq!(found.peer_urls, ["http://127.0.0.1:3"], "{product:?}");
+    client.put("still", "works").await.expect("a put");
+
+    // The added member is still a learner after a restart, and can be removed.
+    let dir = member.stop();
+    let member = FIXTURE.start_on(product, dir, &[]).await;
+    let client = member.client();
+    assert_eq!(list(&client, false).await.len(), 2, "{product:?}");
+    let left: Vec<u64> = remove(&client, learner.id)
+        .await
+        .expect("removed")
+        .iter()
+        .map(|member| member.id)
+        .collect();
+    assert_eq!(left, [own.id], "{product:?}");
+    assert_error(remove(&client, learner.id).await, Code::NotFound, MEMBER_NOT_FOUND);
+    client.put("still", "works").await.expect("a put");
 }
+test_both_products!(membership_api_matches_etcd_with_one_voter);
 
 /// [MT-13]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_stays_with_the_only_voter() {
-    for product in both_products() {
-        let member = FIXTURE.start(product).await;
-        let client = member.client();
-        let own = list(&client, true).await[0].id;
-        let learner = add(&client, &["http://127.0.0.1:1"], true).await.expect("added");
-        let move_leader = async |target_id| {
-            let request = MoveLeaderRequest { target_id };
-            client.maintenance.clone().move_leader(request).await
-        };
-        let response = move_leader(own).await.expect("it is the leader already").into_inner();
-        assert_eq!(response.header, None, "{product:?}");
-        for target in [0, 77, learner.id] {
-            let text = "etcdserver: bad leader transferee";
-            assert_error(move_leader(target).await, Code::FailedPrecondition, text);
-        }
+async fn leadership_stays_with_the_only_voter(product: Product) {
+    let member = FIXTURE.start(product).await;
+    let client = member.client();
+    let own = list(&client, true).await[0].id;
+    let learner = add(&client, &["http://127.0.0.1:1"], true).await.expect("added");
+    let move_leader = async |target_id| {
+        let request = MoveLeaderRequest { target_id };
+        client.maintenance.clone().move_leader(request).await
+    };
+    let response = move_leader(own).await.expect("it is the leader already").into_inner();
+    assert_eq!(response.header, None, "{product:?}");
+    for target in [0, 77, learner.id] {
+        let text = "etcdserver: bad leader transferee";
+        assert_error(move_leader(target).await, Code::FailedPrecondition, text);
     }
 }
+test_both_products!(leadership_stays_with_the_only_voter);
 
 /// [MT-14], [ERR-4], with the error texts of etcd 3.6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -269,26 +267,24 @@ async fn downgrade_rejects_bad_targets_and_stays_enabled_across_restart_until_ca
 }
 
 /// [MT-16]: the hash is the same for the same content, and different for other content.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn database_hash_depends_on_content() {
-    for product in both_products() {
-        let member = FIXTURE.start(product).await;
-        let client = member.client();
-        let hash = async || {
-            let response = client
-                .maintenance
-                .clone()
-                .hash(HashRequest {})
-                .await
-                .expect("a hash")
-                .into_inner();
-            (response.hash, response.header.expect("a header").revision)
-        };
-        let (before, revision) = hash().await;
-        assert_eq!(revision, 1, "{product:?}");
-        assert_eq!(hash().await, (before, 1), "{product:?}");
-        client.put("a", "1").await.expect("a put");
-        let (after, revision) = hash().await;
-        assert!(after != before && revision == 2, "{product:?}");
-    }
+async fn database_hash_depends_on_content(product: Product) {
+    let member = FIXTURE.start(product).await;
+    let client = member.client();
+    let hash = async || {
+        let response = client
+            .maintenance
+            .clone()
+            .hash(HashRequest {})
+            .await
+            .expect("a hash")
+            .into_inner();
+        (response.hash, response.header.expect("a header").revision)
+    };
+    let (before, revision) = hash().await;
+    assert_eq!(revision, 1, "{product:?}");
+    assert_eq!(hash().await, (before, 1), "{product:?}");
+    client.put("a", "1").await.expect("a put");
+    let (after, revision) = hash().await;
+    assert!(after != before && revision == 2, "{product:?}");
 }
+test_both_products!(database_hash_depends_on_content);

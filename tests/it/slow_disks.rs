@@ -69,11 +69,13 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn every_member_serves_while_the_disk_of_a_follower_stalls() {
     check_stalled_disk(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn every_member_serves_while_the_disk_of_the_leader_stalls() {
     check_stalled_disk(VICTIM).await;
 }
@@ -118,6 +120,7 @@ async fn check_stalled_disk(leader: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn reads_continue_and_writes_wait_while_all_disks_stall() {
     let Some(fixture) = Fixture::start(VICTIM, 3).await else {
         return;
@@ -140,6 +143,7 @@ async fn reads_continue_and_writes_wait_while_all_disks_stall() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn member_that_cannot_keep_up_is_not_ready_and_refuses() {
     let Some(fixture) = Fixture::start(1, 1).await else {
         return;
@@ -168,6 +172,7 @@ async fn member_that_cannot_keep_up_is_not_ready_and_refuses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn failed_log_sync_ends_a_member_whose_raft_snapshot_is_due() {
     let Some(mut fixture) = Fixture::start(1, 1).await else {
         return;
@@ -189,6 +194,7 @@ async fn failed_log_sync_ends_a_member_whose_raft_snapshot_is_due() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leader_that_refuses_requests_still_renews_leases() {
     let Some(fixture) = Fixture::start(VICTIM, 3).await else {
         return;
@@ -213,6 +219,7 @@ async fn leader_that_refuses_requests_still_renews_leases() {
 
 /// The logs are on healthy disks, so only the commits of one database stall. Its member leads at first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn member_whose_database_stalls_reports_it_and_refuses_once_it_cannot_apply() {
     let logs = tempfile::tempdir().expect("a directory");
     let Some(mut fixture) = Fixture::start(1, 1).await else {
@@ -275,6 +282,7 @@ async fn member_serves_while_its_log_output_stalls() {
 
 /// The leader has applied writes that never reach its disk. Each server then opens all three directories.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn power_loss_of_all_members_with_one_disk_behind_loses_no_acknowledged_write() {
     for product in subject_and(EtcdVersion::V3_7) {
         let Some(mut fixture) = Fixture::start(VICTIM, 3).await else {

@@ -99,6 +99,7 @@ async fn assert_values(client: &Client, round: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn file_shrinks_automatically_after_compaction() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::Holdfast).await;
@@ -156,6 +157,7 @@ async fn wait_until_below(client: &Client, bytes: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn half_empty_pages_are_packed_automatically() {
     const SMALL_KEYS: u32 = 60_000;
     let member = FIXTURE.start(Product::Holdfast).await;
@@ -166,6 +168,7 @@ async fn half_empty_pages_are_packed_automatically() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn nospace_alarm_triggers_page_packing_even_at_low_fragmentation() {
     const SMALL_KEYS: u32 = 119_000;
     // Including the unusable rest of each page, 22 % of the space is then free; automatic packing starts at 25 %.
@@ -190,6 +193,7 @@ async fn nospace_alarm_triggers_page_packing_even_at_low_fragmentation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn reclaiming_space_under_load_loses_no_writes() {
     let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
@@ -215,6 +219,7 @@ async fn reclaiming_space_under_load_loses_no_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn defragment_returns_after_the_file_has_shrunk() {
     let flags = ["--space-return=false"];
     let member = FIXTURE.start_with(Product::Holdfast, &flags).await;

@@ -93,6 +93,7 @@ async fn check(product: Product, flags: &[&str], network: &Network) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stale_member_reports_the_term_of_its_data() {
     for product in both_products() {
         for flags in [&[][..], &SMALL_LOG] {

@@ -31,6 +31,7 @@ fn browse(member: &Member, arguments: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn page_shows_cluster_sizes_and_key_history() {
     require!(EtcdVersion::reference(), Need::Clients, "node");
     let flags = ["--status-page", "--bcrypt-cost", "4"];
@@ -67,6 +68,7 @@ async fn page_shows_cluster_sizes_and_key_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
     require!(Need::Clients, "node");
     let cluster = FIXTURE.cluster(&[HOLDFAST; 3], &["--status-page"]).await;
@@ -82,6 +84,7 @@ async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn headline_reports_a_full_budget() {
     require!(Need::Clients, "node");
     let member = FIXTURE
@@ -92,6 +95,7 @@ async fn headline_reports_a_full_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn refusals_are_reported_while_they_last() {
     let flags = [
         "--status-page",
@@ -119,6 +123,7 @@ async fn refusals_are_reported_while_they_last() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn page_is_served_only_with_its_flag() {
     require!("curl");
     let member = FIXTURE.start(HOLDFAST).await;
@@ -143,6 +148,7 @@ async fn page_is_served_only_with_its_flag() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn certificate_identifies_the_user_only_for_the_members_own_origin() {
     require!("curl");
     let fixture = PRODUCTION.single_member("each member checks its own requests");

@@ -122,6 +122,7 @@ impl TlsMember {
 
 /// [GR-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, curl and openssl"]
 async fn https_serves_http_endpoints_gateway_and_grpc() {
     require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
@@ -153,6 +154,7 @@ async fn https_serves_http_endpoints_gateway_and_grpc() {
 
 /// [AU-12], [HT-10], [A6]: a client of the gateway never acts as the user in the server's own certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, curl and openssl"]
 async fn client_certificate_cn_is_the_user() {
     require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
@@ -234,6 +236,7 @@ async fn client_certificate_cn_is_the_user() {
 /// As in etcd, `--trusted-ca-file` alone requires certificates from all clients, including those that read metrics.
 /// With this flag alone, common names are not treated as user names.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd, curl and openssl"]
 async fn trusted_ca_file_alone_requires_client_certificates() {
     require!(EtcdVersion::reference(), "curl", "openssl");
     let certificates = Certificates::new();
@@ -293,6 +296,7 @@ async fn trusted_ca_file_alone_requires_client_certificates() {
 
 /// Without a CA file, the server requires certificates from the system's CAs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
 async fn client_auth_falls_back_to_system_cas() {
     require!("curl", "openssl");
     let certificates = Certificates::new();
@@ -324,6 +328,7 @@ async fn client_auth_falls_back_to_system_cas() {
 /// A renewed certificate takes effect without a restart, and so does a new CA file, which etcd reads only at startup.
 /// Unreadable files have no effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
 async fn certificates_and_cas_are_reloaded_on_change() {
     require!("curl", "openssl");
     let certificates = Certificates::new();
@@ -390,6 +395,7 @@ async fn certificates_and_cas_are_reloaded_on_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn auto_tls_generates_a_certificate() {
     require!("curl");
     for product in both_products() {
@@ -406,6 +412,7 @@ async fn auto_tls_generates_a_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs openssl"]
 async fn invalid_tls_files_fail_at_startup() {
     require!("openssl");
     let certificates = Certificates::new();
@@ -462,6 +469,7 @@ async fn invalid_tls_files_fail_at_startup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
 async fn metrics_listener_hides_key_prefixes_if_client_certs_are_required() {
     require!("curl", "openssl");
     let certificates = Certificates::new();

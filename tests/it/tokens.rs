@@ -80,6 +80,7 @@ fn get(serializable: bool) -> RangeRequest {
 
 /// [AU-19] In the first round, the paused member has not even seen authentication being enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn new_token_works_on_a_lagging_member() {
     require!(EtcdVersion::V3_7);
     let (_secret, [simple, jwt]) = token_flags(600);
@@ -251,6 +252,7 @@ async fn logs_and_pages_have_no_token_or_password() {
 
 /// [AU-19]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn tokens_are_interchangeable_with_etcd() {
     for release in EtcdVersion::selected() {
         let products = [Product::Holdfast, Product::Etcd(release), Product::Holdfast];
@@ -283,6 +285,7 @@ async fn write_without_a_user_does_not_reach_the_log() {
 
 /// [AU-20]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn streams_end_with_their_user() {
     require!(EtcdVersion::V3_7);
     let member = PRODUCTION.start_with(Product::Holdfast, &["--bcrypt-cost=4"]).await;

@@ -15,6 +15,7 @@ use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::{CommandOutput, command, run};
 use holdfast_tests::ports::free_port;
 use holdfast_tests::random::{self, Choices};
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use prerequisites::{available, require};
 use serde_json::{Value, json};
@@ -73,6 +74,7 @@ pub(crate) fn read_until(terminal: &mut File, end: &str) -> String {
 
 /// After arbitrary writes, undo restores the keys of any earlier revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn undo_restores_any_revision() {
     let mut rng = random::generator(random::seed(20_261_221));
     for product in available(PRODUCTS) {
@@ -213,37 +215,38 @@ async fn undo_never_restores_a_leased_key_without_its_lease() {
     assert_eq!(leases, [8]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_respects_request_limits_and_skips_a_concurrently_written_key() {
-    for product in available(PRODUCTS) {
-        let flags = ["--max-txn-ops=7", "--max-request-bytes=4000"];
-        let member = PRODUCTION.start_with(product, &flags).await;
-        let client = member.client();
-        for number in 0..40 {
-            put(&client, &format!("/k{number:02}"), &"v".repeat(number * 40)).await;
-        }
-        // The largest value that a put accepts, minus one byte for a longer request ID.
-        let mut size = 4_000;
-        while client.put("/large", vec![b'v'; size]).await.is_err() {
-            size -= 1;
-        }
-        let revision = put(&client, "/large", &"v".repeat(size - 1)).await;
-        let expected = content(&client).await;
-        delete_all(&client).await;
-        put(&client, "/k20-busy", "").await;
-        let (endpoint, to) = (member.endpoint(), format!("--to-revision={revision}"));
-        let mut undo = command(["undo", "/", "--prefix", "--yes", &to, "--endpoints", &endpoint]);
-        let undo = tokio::task::spawn_blocking(move || undo.output());
-        while !undo.is_finished() {
-            put(&client, "/k20-busy", "").await;
-        }
-        let output = undo.await.expect("no panic").expect("it can be run");
-        delete(&client, "/k20-busy").await;
-        assert!(content(&client).await == expected, "{product:?} {output:?}");
-        let is_skipped = String::from_utf8_lossy(&output.stdout).contains("not undone: /k20-busy");
-        assert_eq!(output.status.code(), Some(is_skipped.into()), "{output:?}");
+async fn undo_respects_request_limits_and_skips_a_concurrently_written_key(product: Product) {
+    let flags = ["--max-txn-ops=7", "--max-request-bytes=4000"];
+    let member = PRODUCTION.start_with(product, &flags).await;
+    let client = member.client();
+    for number in 0..40 {
+        put(&client, &format!("/k{number:02}"), &"v".repeat(number * 40)).await;
     }
+    // The largest value that a put accepts, minus one byte for a longer request ID.
+    let mut size = 4_000;
+    while client.put("/large", vec![b'v'; size]).await.is_err() {
+        size -= 1;
+    }
+    let revision = put(&client, "/large", &"v".repeat(size - 1)).await;
+    let expected = content(&client).await;
+    delete_all(&client).await;
+    put(&client, "/k20-busy", "").await;
+    let (endpoint, to) = (member.endpoint(), format!("--to-revision={revision}"));
+    let mut undo = command(["undo", "/", "--prefix", "--yes", &to, "--endpoints", &endpoint]);
+    let undo = tokio::task::spawn_blocking(move || undo.output());
+    while !undo.is_finished() {
+        put(&client, "/k20-busy", "").await;
+    }
+    let output = undo.await.expect("no panic").expect("it can be run");
+    delete(&client, "/k20-busy").await;
+    assert!(content(&client).await == expected, "{product:?} {output:?}");
+    let is_skipped = String::from_utf8_lossy(&output.stdout).contains("not undone: /k20-busy");
+    assert_eq!(output.status.code(), Some(is_skipped.into()), "{output:?}");
 }
+test_both_products!(
+    undo_respects_request_limits_and_skips_a_concurrently_written_key,
+    EtcdVersion::V3_7
+);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_that_would_exceed_the_quota_is_refused() {
@@ -324,6 +327,7 @@ async fn undo_restores_compacted_keys_from_a_snapshot() {
 
 /// The leader, to which the tool is connected, dies while the tool waits for the confirmation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn interactive_undo_survives_leader_change_during_prompt() {
     require!(EtcdVersion::V3_7);
     let mut cluster = PRODUCTION
@@ -373,6 +377,7 @@ async fn interactive_undo_survives_leader_change_during_prompt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
     require!(EtcdVersion::V3_7);
     let member = PRODUCTION

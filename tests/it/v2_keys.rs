@@ -26,6 +26,7 @@ fn assert_refuses(member: &mut Member) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn start_refuses_v2_keys_in_the_log_or_the_snapshot() {
     require!(EtcdVersion::V3_4);
     for snapshots in ["--snapshot-count=1000", "--snapshot-count=2"] {
@@ -57,6 +58,7 @@ async fn start_refuses_v2_keys_in_the_log_or_the_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn join_refuses_v2_keys_at_each_attempt() {
     require!(EtcdVersion::V3_4);
     let mut cluster = FIXTURE
@@ -78,6 +80,7 @@ async fn join_refuses_v2_keys_at_each_attempt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn v2_write_in_a_mixed_cluster_keeps_the_quorum_also_after_a_crash() {
     require!(EtcdVersion::V3_4);
     let mut cluster = FIXTURE.cluster(&[ETCD; 3], &["--enable-v2"]).await;

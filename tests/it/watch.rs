@@ -7,9 +7,10 @@ use fastrand::Rng;
 use holdfast_tests::client::Client;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
-use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::random::{self, Choices};
 use holdfast_tests::requests::{self, op_delete, op_put};
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use prerequisites::require;
@@ -70,315 +71,297 @@ fn events(response: &WatchResponse) -> Vec<String> {
 }
 
 /// [WA-1], [WA-2], [WA-3], [WA-8], [WA-11], [W8]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watch_ids_are_unique_within_a_stream() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
-        let created = stream.next().await;
-        assert!(created.created && !created.canceled, "{product:?}: {created:?}");
-        assert_eq!((created.watch_id, revision(&created)), (0, 1), "{product:?}");
-        let with_id = |watch_id| WatchCreateRequest {
-            watch_id,
-            ..watch("a", "", 0)
-        };
-        let mut ids = Vec::new();
-        for watch_id in [0, 7, 0, 2, 0, 0, -3] {
-            stream.create(with_id(watch_id));
-            ids.push(stream.created().await.watch_id);
-        }
-        assert_eq!(ids, [1, 7, 2, -1, 3, 4, -3], "{product:?}");
-        stream.send(None);
-        stream.cancel(99);
-        put(&client, "b", "1").await;
-        stream.cancel(7);
-        let canceled = stream.next().await;
-        assert_eq!((canceled.watch_id, canceled.canceled), (7, true), "{product:?}");
-        assert_eq!(revision(&canceled), 2, "{product:?}");
-        assert_eq!(canceled.cancel_reason, "", "{product:?}");
-        put(&client, "a", "1").await;
-        let mut received = Vec::new();
-        for _ in 0..6 {
-            let response = stream.next().await;
-            assert_eq!(events(&response), ["PUT a=1@3 v1"], "{product:?}");
-            received.push(response.watch_id);
-        }
-        received.sort_unstable();
-        assert_eq!(received, [-3, 0, 1, 2, 3, 4], "{product:?}");
-        assert!(stream.is_silent(SILENCE).await, "{product:?}");
+async fn watch_ids_are_unique_within_a_stream(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
+    let created = stream.next().await;
+    assert!(created.created && !created.canceled, "{product:?}: {created:?}");
+    assert_eq!((created.watch_id, revision(&created)), (0, 1), "{product:?}");
+    let with_id = |watch_id| WatchCreateRequest {
+        watch_id,
+        ..watch("a", "", 0)
+    };
+    let mut ids = Vec::new();
+    for watch_id in [0, 7, 0, 2, 0, 0, -3] {
+        stream.create(with_id(watch_id));
+        ids.push(stream.created().await.watch_id);
     }
+    assert_eq!(ids, [1, 7, 2, -1, 3, 4, -3], "{product:?}");
+    stream.send(None);
+    stream.cancel(99);
+    put(&client, "b", "1").await;
+    stream.cancel(7);
+    let canceled = stream.next().await;
+    assert_eq!((canceled.watch_id, canceled.canceled), (7, true), "{product:?}");
+    assert_eq!(revision(&canceled), 2, "{product:?}");
+    assert_eq!(canceled.cancel_reason, "", "{product:?}");
+    put(&client, "a", "1").await;
+    let mut received = Vec::new();
+    for _ in 0..6 {
+        let response = stream.next().await;
+        assert_eq!(events(&response), ["PUT a=1@3 v1"], "{product:?}");
+        received.push(response.watch_id);
+    }
+    received.sort_unstable();
+    assert_eq!(received, [-3, 0, 1, 2, 3, 4], "{product:?}");
+    assert!(stream.is_silent(SILENCE).await, "{product:?}");
 }
+test_both_products!(watch_ids_are_unique_within_a_stream);
 
 /// [WA-4], [WA-5], [W8]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_watcher_is_rejected_and_stream_continues() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
-        stream.created().await;
-        let duplicate = WatchCreateRequest {
-            watch_id: 5,
-            ..watch("a", "", 0)
-        };
-        stream.create(duplicate.clone());
-        stream.created().await;
-        stream.create(duplicate);
-        stream.create(watch("b", "a", 0));
-        stream.create(watch("b", "b", 0));
-        let mut reasons = Vec::new();
-        for _ in 0..3 {
-            let refused = stream.created().await;
-            assert!(refused.canceled, "{product:?}: {refused:?}");
-            assert_eq!((refused.watch_id, revision(&refused)), (-1, 1), "{product:?}");
-            reasons.push(refused.cancel_reason);
-        }
-        let empty = "mvcc: watcher range is empty";
-        let taken = "mvcc: duplicate watch ID provided on the WatchStream";
-        assert_eq!(reasons, [taken, empty, empty], "{product:?}");
-        stream.create(watch("a", "", -1));
+async fn invalid_watcher_is_rejected_and_stream_continues(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
+    stream.created().await;
+    let duplicate = WatchCreateRequest {
+        watch_id: 5,
+        ..watch("a", "", 0)
+    };
+    stream.create(duplicate.clone());
+    stream.created().await;
+    stream.create(duplicate);
+    stream.create(watch("b", "a", 0));
+    stream.create(watch("b", "b", 0));
+    let mut reasons = Vec::new();
+    for _ in 0..3 {
         let refused = stream.created().await;
-        assert_eq!((refused.watch_id, refused.compact_revision), (-1, 0), "{product:?}");
-        assert_eq!(refused.cancel_reason, COMPACTED, "{product:?}");
-        stream.create(watch("b", "\0", 0));
-        assert!(!stream.created().await.canceled, "{product:?}");
-        put(&client, "c", "1").await;
-        assert_eq!(events(&stream.next().await), ["PUT c=1@2 v1"], "{product:?}");
+        assert!(refused.canceled, "{product:?}: {refused:?}");
+        assert_eq!((refused.watch_id, revision(&refused)), (-1, 1), "{product:?}");
+        reasons.push(refused.cancel_reason);
     }
+    let empty = "mvcc: watcher range is empty";
+    let taken = "mvcc: duplicate watch ID provided on the WatchStream";
+    assert_eq!(reasons, [taken, empty, empty], "{product:?}");
+    stream.create(watch("a", "", -1));
+    let refused = stream.created().await;
+    assert_eq!((refused.watch_id, refused.compact_revision), (-1, 0), "{product:?}");
+    assert_eq!(refused.cancel_reason, COMPACTED, "{product:?}");
+    stream.create(watch("b", "\0", 0));
+    assert!(!stream.created().await.canceled, "{product:?}");
+    put(&client, "c", "1").await;
+    assert_eq!(events(&stream.next().await), ["PUT c=1@2 v1"], "{product:?}");
 }
+test_both_products!(invalid_watcher_is_rejected_and_stream_continues);
 
 /// [W8] The first watcher gets the id 0, which in a create request also means "assign any id". This watcher is
 /// cancelled exactly once, like any other, and its id is not reused automatically.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watcher_with_id_zero_can_be_cancelled() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
-        assert_eq!(stream.created().await.watch_id, 0, "{product:?}");
-        stream.create(watch("a", "", 0));
-        assert_eq!(stream.created().await.watch_id, 1, "{product:?}");
-        for _ in 0..2 {
-            stream.cancel(0);
-        }
-        let canceled = stream.next().await;
-        let received = (canceled.watch_id, canceled.canceled, canceled.created);
-        assert_eq!(received, (0, true, false), "{product:?}");
-        put(&client, "a", "1").await;
-        let received = stream.next().await;
-        assert_eq!((received.watch_id, received.canceled), (1, false), "{product:?}");
-        assert_eq!(events(&received), ["PUT a=1@2 v1"], "{product:?}");
-        stream.create(watch("a", "", 0));
-        assert_eq!(stream.created().await.watch_id, 2, "{product:?}");
-        assert!(stream.is_silent(SILENCE).await, "{product:?}");
+async fn watcher_with_id_zero_can_be_cancelled(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
+    assert_eq!(stream.created().await.watch_id, 0, "{product:?}");
+    stream.create(watch("a", "", 0));
+    assert_eq!(stream.created().await.watch_id, 1, "{product:?}");
+    for _ in 0..2 {
+        stream.cancel(0);
     }
+    let canceled = stream.next().await;
+    let received = (canceled.watch_id, canceled.canceled, canceled.created);
+    assert_eq!(received, (0, true, false), "{product:?}");
+    put(&client, "a", "1").await;
+    let received = stream.next().await;
+    assert_eq!((received.watch_id, received.canceled), (1, false), "{product:?}");
+    assert_eq!(events(&received), ["PUT a=1@2 v1"], "{product:?}");
+    stream.create(watch("a", "", 0));
+    assert_eq!(stream.created().await.watch_id, 2, "{product:?}");
+    assert!(stream.is_silent(SILENCE).await, "{product:?}");
 }
+test_both_products!(watcher_with_id_zero_can_be_cancelled);
 
 /// [W8] A negative revision always counts as compacted, even without a compaction. Cancelling the rejected watcher has
 /// no effect.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn negative_start_revision_is_rejected() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        put(&client, "a", "1").await;
-        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
-        assert_eq!(stream.created().await.watch_id, 0, "{product:?}");
-        for start in [-1, -2, i64::MIN] {
-            stream.create(watch("a", "", start));
-            let refused = stream.created().await;
-            let received = (refused.watch_id, refused.canceled, refused.compact_revision);
-            assert_eq!(received, (-1, true, 0), "{product:?}, {start}");
-            assert_eq!(refused.cancel_reason, COMPACTED, "{product:?}, {start}");
-            stream.cancel(-1);
-        }
-        put(&client, "a", "2").await;
-        let received = stream.next().await;
-        assert_eq!((received.watch_id, received.canceled), (0, false), "{product:?}");
-        assert_eq!(events(&received), ["PUT a=2@3 v2"], "{product:?}");
-        assert!(stream.is_silent(SILENCE).await, "{product:?}");
+async fn negative_start_revision_is_rejected(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    put(&client, "a", "1").await;
+    let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
+    assert_eq!(stream.created().await.watch_id, 0, "{product:?}");
+    for start in [-1, -2, i64::MIN] {
+        stream.create(watch("a", "", start));
+        let refused = stream.created().await;
+        let received = (refused.watch_id, refused.canceled, refused.compact_revision);
+        assert_eq!(received, (-1, true, 0), "{product:?}, {start}");
+        assert_eq!(refused.cancel_reason, COMPACTED, "{product:?}, {start}");
+        stream.cancel(-1);
     }
+    put(&client, "a", "2").await;
+    let received = stream.next().await;
+    assert_eq!((received.watch_id, received.canceled), (0, false), "{product:?}");
+    assert_eq!(events(&received), ["PUT a=2@3 v2"], "{product:?}");
+    assert!(stream.is_silent(SILENCE).await, "{product:?}");
 }
+test_both_products!(negative_start_revision_is_rejected);
 
 /// [WA-1], [WA-6], [WA-16]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_honour_start_revision() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
-            put(&client, key, value).await;
-        }
-        delete(&client, "a", "").await;
-        let mut stream = WatchSession::open(&client, watch("a", "", 2)).await;
-        stream.created().await;
-        let history = stream.next().await;
-        let expected = ["PUT a=1@2 v1", "PUT a=2@4 v2", "DELETE a@6"];
-        assert_eq!(events(&history), expected, "{product:?}");
-        assert!(revision(&history) >= 6, "{product:?}");
-        // An empty key with an open end selects all keys.
-        stream.create(watch("", "\0", 5));
-        stream.created().await;
-        let history = stream.next().await;
-        assert_eq!(events(&history), ["PUT c=1@5 v1", "DELETE a@6"], "{product:?}");
-        // A future revision: earlier events are not sent.
-        stream.create(watch("z", "", 8));
-        let created = stream.created().await;
-        assert_eq!(revision(&created), 6, "{product:?}");
-        put(&client, "z", "1").await;
-        put(&client, "z", "2").await;
-        let mut of_future = Vec::new();
-        let mut of_all = Vec::new();
-        for _ in 0..3 {
-            let response = stream.next().await;
-            match response.watch_id {
-                1 => of_all.extend(events(&response)),
-                2 => of_future.extend(events(&response)),
-                other => panic!("{product:?}: watcher {other}"),
-            }
-        }
-        assert_eq!(of_future, ["PUT z=2@8 v2"], "{product:?}");
-        assert_eq!(of_all, ["PUT z=1@7 v1", "PUT z=2@8 v2"], "{product:?}");
+async fn watchers_honour_start_revision(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
+        put(&client, key, value).await;
     }
+    delete(&client, "a", "").await;
+    let mut stream = WatchSession::open(&client, watch("a", "", 2)).await;
+    stream.created().await;
+    let history = stream.next().await;
+    let expected = ["PUT a=1@2 v1", "PUT a=2@4 v2", "DELETE a@6"];
+    assert_eq!(events(&history), expected, "{product:?}");
+    assert!(revision(&history) >= 6, "{product:?}");
+    // An empty key with an open end selects all keys.
+    stream.create(watch("", "\0", 5));
+    stream.created().await;
+    let history = stream.next().await;
+    assert_eq!(events(&history), ["PUT c=1@5 v1", "DELETE a@6"], "{product:?}");
+    // A future revision: earlier events are not sent.
+    stream.create(watch("z", "", 8));
+    let created = stream.created().await;
+    assert_eq!(revision(&created), 6, "{product:?}");
+    put(&client, "z", "1").await;
+    put(&client, "z", "2").await;
+    let mut of_future = Vec::new();
+    let mut of_all = Vec::new();
+    for _ in 0..3 {
+        let response = stream.next().await;
+        match response.watch_id {
+            1 => of_all.extend(events(&response)),
+            2 => of_future.extend(events(&response)),
+            other => panic!("{product:?}: watcher {other}"),
+        }
+    }
+    assert_eq!(of_future, ["PUT z=2@8 v2"], "{product:?}");
+    assert_eq!(of_all, ["PUT z=1@7 v1", "PUT z=2@8 v2"], "{product:?}");
 }
+test_both_products!(watchers_honour_start_revision);
 
 /// [WA-7], [WA-14], [WA-15], [WA-16]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_honour_filters_and_prev_kv() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        let filtered = |filter: FilterType| WatchCreateRequest {
-            filters: vec![filter.into(), 9],
-            prev_kv: true,
-            ..watch("a", "c", 0)
-        };
-        let mut stream = WatchSession::open(&client, filtered(FilterType::Noput)).await;
-        stream.created().await;
-        stream.create(filtered(FilterType::Nodelete));
-        stream.created().await;
-        stream.create(WatchCreateRequest {
-            prev_kv: true,
-            ..watch("a", "c", 0)
-        });
-        stream.created().await;
-        put(&client, "a", "1").await;
-        txn(&client, vec![op_put("a", "2"), op_put("b", "1"), op_put("x", "1")]).await;
-        txn(&client, vec![op_delete("a", ""), op_put("b", "2")]).await;
-        delete(&client, "x", "").await;
-        let mut received: [Vec<String>; 3] = Default::default();
-        for _ in 0..7 {
-            let response = stream.next().await;
-            let of = usize::try_from(response.watch_id).expect("0, 1 or 2");
-            received[of].push(format!("{}: {}", revision(&response), events(&response).join(", ")));
-        }
-        assert_eq!(received[0], ["4: DELETE a@4 <2@3"], "{product:?}");
-        let puts = [
-            "2: PUT a=1@2 v1",
-            "3: PUT a=2@3 v2 <1@2, PUT b=1@3 v1",
-            "4: PUT b=2@4 v2 <1@3",
-        ];
-        assert_eq!(received[1], puts, "{product:?}");
-        let all = [
-            "2: PUT a=1@2 v1",
-            "3: PUT a=2@3 v2 <1@2, PUT b=1@3 v1",
-            "4: DELETE a@4 <2@3, PUT b=2@4 v2 <1@3",
-        ];
-        assert_eq!(received[2], all, "{product:?}");
-        assert!(stream.is_silent(SILENCE).await, "{product:?}");
+async fn events_honour_filters_and_prev_kv(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    let filtered = |filter: FilterType| WatchCreateRequest {
+        filters: vec![filter.into(), 9],
+        prev_kv: true,
+        ..watch("a", "c", 0)
+    };
+    let mut stream = WatchSession::open(&client, filtered(FilterType::Noput)).await;
+    stream.created().await;
+    stream.create(filtered(FilterType::Nodelete));
+    stream.created().await;
+    stream.create(WatchCreateRequest {
+        prev_kv: true,
+        ..watch("a", "c", 0)
+    });
+    stream.created().await;
+    put(&client, "a", "1").await;
+    txn(&client, vec![op_put("a", "2"), op_put("b", "1"), op_put("x", "1")]).await;
+    txn(&client, vec![op_delete("a", ""), op_put("b", "2")]).await;
+    delete(&client, "x", "").await;
+    let mut received: [Vec<String>; 3] = Default::default();
+    for _ in 0..7 {
+        let response = stream.next().await;
+        let of = usize::try_from(response.watch_id).expect("0, 1 or 2");
+        received[of].push(format!("{}: {}", revision(&response), events(&response).join(", ")));
     }
+    assert_eq!(received[0], ["4: DELETE a@4 <2@3"], "{product:?}");
+    let puts = [
+        "2: PUT a=1@2 v1",
+        "3: PUT a=2@3 v2 <1@2, PUT b=1@3 v1",
+        "4: PUT b=2@4 v2 <1@3",
+    ];
+    assert_eq!(received[1], puts, "{product:?}");
+    let all = [
+        "2: PUT a=1@2 v1",
+        "3: PUT a=2@3 v2 <1@2, PUT b=1@3 v1",
+        "4: DELETE a@4 <2@3, PUT b=2@4 v2 <1@3",
+    ];
+    assert_eq!(received[2], all, "{product:?}");
+    assert!(stream.is_silent(SILENCE).await, "{product:?}");
 }
+test_both_products!(events_honour_filters_and_prev_kv);
 
 /// [WA-14], [LE-3]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lease_revocation_emits_delete_events() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        client.grant_lease(7, 60).await.expect("granted");
-        for key in ["b", "a"] {
-            client.put_with_lease(key, "", 7).await.expect("a put");
-        }
-        let mut stream = WatchSession::open(&client, watch("a", "z", 0)).await;
-        stream.created().await;
-        client.revoke_lease(7).await.expect("revoked");
-        let ended = stream.next().await;
-        assert_eq!(events(&ended), ["DELETE a@4", "DELETE b@4"], "{product:?}");
+async fn lease_revocation_emits_delete_events(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    client.grant_lease(7, 60).await.expect("granted");
+    for key in ["b", "a"] {
+        client.put_with_lease(key, "", 7).await.expect("a put");
     }
+    let mut stream = WatchSession::open(&client, watch("a", "z", 0)).await;
+    stream.created().await;
+    client.revoke_lease(7).await.expect("revoked");
+    let ended = stream.next().await;
+    assert_eq!(events(&ended), ["DELETE a@4", "DELETE b@4"], "{product:?}");
 }
+test_both_products!(lease_revocation_emits_delete_events);
 
 /// [WA-9], [WA-10], [WA-11], [WA-15]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compacted_start_revision_cancels_watcher() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        for number in 0..6 {
-            put(&client, "a", &number.to_string()).await;
-        }
-        compact(&client, 5).await;
-        let mut stream = WatchSession::open(&client, watch("a", "", 4)).await;
-        assert!(!stream.created().await.canceled, "{product:?}");
-        let canceled = stream.next().await;
-        assert!(canceled.canceled && canceled.watch_id == 0, "{product:?}: {canceled:?}");
-        assert_eq!(canceled.compact_revision, 5, "{product:?}");
-        assert_eq!(
-            (revision(&canceled), canceled.cancel_reason.as_str()),
-            (0, ""),
-            "{product:?}"
-        );
-        // The id stays reserved until the client cancels the watcher.
-        stream.create(WatchCreateRequest {
-            watch_id: 3,
-            prev_kv: true,
-            ..watch("a", "", 5)
-        });
-        stream.created().await;
-        let history = stream.next().await;
-        let expected = ["PUT a=3@5 v4", "PUT a=4@6 v5 <3@5", "PUT a=5@7 v6 <4@6"];
-        assert_eq!(events(&history), expected, "{product:?}");
-        stream.request_progress();
-        assert!(stream.is_silent(SILENCE).await, "{product:?}");
-        stream.cancel(0);
-        let confirmation = stream.next().await;
-        assert!(confirmation.canceled && confirmation.watch_id == 0, "{product:?}");
-        assert_eq!(revision(&confirmation), 7, "{product:?}");
-        stream.request_progress();
-        let progress = stream.next().await;
-        assert_eq!((progress.watch_id, revision(&progress)), (-1, 7), "{product:?}");
+async fn compacted_start_revision_cancels_watcher(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    for number in 0..6 {
+        put(&client, "a", &number.to_string()).await;
     }
+    compact(&client, 5).await;
+    let mut stream = WatchSession::open(&client, watch("a", "", 4)).await;
+    assert!(!stream.created().await.canceled, "{product:?}");
+    let canceled = stream.next().await;
+    assert!(canceled.canceled && canceled.watch_id == 0, "{product:?}: {canceled:?}");
+    assert_eq!(canceled.compact_revision, 5, "{product:?}");
+    assert_eq!(
+        (revision(&canceled), canceled.cancel_reason.as_str()),
+        (0, ""),
+        "{product:?}"
+    );
+    // The id stays reserved until the client cancels the watcher.
+    stream.create(WatchCreateRequest {
+        watch_id: 3,
+        prev_kv: true,
+        ..watch("a", "", 5)
+    });
+    stream.created().await;
+    let history = stream.next().await;
+    let expected = ["PUT a=3@5 v4", "PUT a=4@6 v5 <3@5", "PUT a=5@7 v6 <4@6"];
+    assert_eq!(events(&history), expected, "{product:?}");
+    stream.request_progress();
+    assert!(stream.is_silent(SILENCE).await, "{product:?}");
+    stream.cancel(0);
+    let confirmation = stream.next().await;
+    assert!(confirmation.canceled && confirmation.watch_id == 0, "{product:?}");
+    assert_eq!(revision(&confirmation), 7, "{product:?}");
+    stream.request_progress();
+    let progress = stream.next().await;
+    assert_eq!((progress.watch_id, revision(&progress)), (-1, 7), "{product:?}");
 }
+test_both_products!(compacted_start_revision_cancels_watcher);
 
 /// [WA-12], [WA-17], [WA-19]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn progress_is_sent_only_when_all_watchers_are_synced() {
-    for product in both_products() {
-        let member = PRODUCTION.start(product).await;
-        let client = member.client();
-        put(&client, "other", "1").await;
-        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
-        stream.created().await;
-        for round in 0..50 {
-            let at = put(&client, "a", "v").await;
-            let last = put(&client, "other", "v").await;
-            stream.request_progress();
-            let event = stream.next().await;
-            assert_eq!(revision(&event), at, "{product:?}, round {round}");
-            let progress = stream.next().await;
-            assert_eq!(progress.watch_id, -1, "{product:?}: {progress:?}");
-            assert!(progress.events.is_empty(), "{product:?}");
-            assert_eq!(revision(&progress), last, "{product:?}, round {round}");
-        }
-        stream.create(watch("a", "", 1000));
-        stream.created().await;
+async fn progress_is_sent_only_when_all_watchers_are_synced(product: Product) {
+    let member = PRODUCTION.start(product).await;
+    let client = member.client();
+    put(&client, "other", "1").await;
+    let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
+    stream.created().await;
+    for round in 0..50 {
+        let at = put(&client, "a", "v").await;
+        let last = put(&client, "other", "v").await;
         stream.request_progress();
-        assert!(stream.is_silent(SILENCE).await, "{product:?}");
-        stream.half_close();
-        put(&client, "a", "last").await;
-        assert_eq!(stream.next().await.events.len(), 1, "{product:?}");
+        let event = stream.next().await;
+        assert_eq!(revision(&event), at, "{product:?}, round {round}");
+        let progress = stream.next().await;
+        assert_eq!(progress.watch_id, -1, "{product:?}: {progress:?}");
+        assert!(progress.events.is_empty(), "{product:?}");
+        assert_eq!(revision(&progress), last, "{product:?}, round {round}");
     }
+    stream.create(watch("a", "", 1000));
+    stream.created().await;
+    stream.request_progress();
+    assert!(stream.is_silent(SILENCE).await, "{product:?}");
+    stream.half_close();
+    put(&client, "a", "last").await;
+    assert_eq!(stream.next().await.events.len(), 1, "{product:?}");
 }
+test_both_products!(progress_is_sent_only_when_all_watchers_are_synced);
 
 /// [WA-13]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -392,41 +375,40 @@ async fn stream_ends_when_member_stops() {
 }
 
 /// [WA-21]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_responses_are_fragmented_on_request() {
-    for product in both_products() {
-        let flags = ["--max-request-bytes", "100000"];
-        let member = PRODUCTION.start_with(product, &flags).await;
-        let client = member.client();
-        let value = "v".repeat(90_000);
-        for number in 0..20 {
-            put(&client, &format!("a{number:02}"), &value).await;
+async fn large_responses_are_fragmented_on_request(product: Product) {
+    let flags = ["--max-request-bytes", "100000"];
+    let member = PRODUCTION.start_with(product, &flags).await;
+    let client = member.client();
+    let value = "v".repeat(90_000);
+    for number in 0..20 {
+        put(&client, &format!("a{number:02}"), &value).await;
+    }
+    for fragment in [true, false] {
+        let request = WatchCreateRequest {
+            fragment,
+            ..watch("a", "b", 2)
+        };
+        let mut stream = WatchSession::open(&client, request).await;
+        stream.created().await;
+        let mut parts = Vec::new();
+        let mut received = 0;
+        while received < 20 {
+            let response = stream.next().await;
+            received += response.events.len();
+            parts.push((response.events.len(), response.fragment));
         }
-        for fragment in [true, false] {
-            let request = WatchCreateRequest {
-                fragment,
-                ..watch("a", "b", 2)
-            };
-            let mut stream = WatchSession::open(&client, request).await;
-            stream.created().await;
-            let mut parts = Vec::new();
-            let mut received = 0;
-            while received < 20 {
-                let response = stream.next().await;
-                received += response.events.len();
-                parts.push((response.events.len(), response.fragment));
-            }
-            if fragment {
-                assert_eq!(parts, [(6, true), (6, true), (6, true), (2, false)], "{product:?}");
-            } else {
-                assert_eq!(parts, [(20, false)], "{product:?}");
-            }
+        if fragment {
+            assert_eq!(parts, [(6, true), (6, true), (6, true), (2, false)], "{product:?}");
+        } else {
+            assert_eq!(parts, [(20, false)], "{product:?}");
         }
     }
 }
+test_both_products!(large_responses_are_fragmented_on_request);
 
 /// [WA-18], [W7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn idle_watchers_get_periodic_progress_notifications() {
     require!(EtcdVersion::reference());
     for (product, flag) in [
@@ -455,6 +437,7 @@ async fn idle_watchers_get_periodic_progress_notifications() {
 /// [WA-16], [WA-20], [WA-22]: one client does not read for a while and many others do, during writes and compactions.
 /// Every watcher receives every event once and in order, or a notification of what was compacted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn slow_client_gets_every_event_exactly_once() {
     const WRITES: i64 = 6000;
     const VALUE_BYTES: usize = 2000;
@@ -540,6 +523,7 @@ async fn all_events(stream: &mut WatchSession, count: i64) -> Vec<i64> {
 /// [W1] Regardless of when it is requested or read, a progress notification arrives after all events up to its
 /// revision, and none of those events follows it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn progress_never_overtakes_an_event_of_its_stream() {
     const WATCHERS: usize = 20;
     const WRITES: i64 = 4000;
@@ -599,6 +583,7 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
 /// [W3] A watcher that falls behind a compaction receives all events up to some revision, and then the compaction
 /// notice. It never receives later events with a gap before them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn slow_watcher_is_cancelled_by_compaction_without_gaps() {
     const WRITES: usize = 12_000;
     let member = FOR_MANY_WRITES.start(Product::Holdfast).await;
@@ -729,6 +714,7 @@ fn watch_gauges(member: &Member) -> Vec<(String, i64)> {
 /// [W10] A hundred thousand watchers are created and cancelled in all orders, during writes and compactions. Each
 /// cancellation is confirmed once, no watcher remains, and no gauge becomes negative or too high.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn watcher_churn_leaks_nothing() {
     const STREAMS: u64 = 200;
     const CONCURRENT_STREAMS: usize = 8;

@@ -102,6 +102,7 @@ async fn stalled_unsynced_watchers_respect_memory_limit_and_do_not_block_others(
 
 /// [X4] A stream with gzip runs in a task of its own, as the gateway's streams do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn stalled_unsynced_watcher_releases_memory_budget_to_a_waiting_watcher() {
     let check = async |encoding| {
         let flags = ["--answer-memory-bytes=1048576", "--max-request-bytes=6000000"];

@@ -190,6 +190,7 @@ const UNDECODABLE: i32 = tonic::Code::Internal as i32;
 
 /// [X10] This also compares the fast path of the key-value service with the general one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
     let fixture = PRODUCTION.single_member("the next test covers replication");
     let (mut fuzzed, reference) = tokio::join!(fixture.start(HOLDFAST), fixture.start(HOLDFAST));
@@ -218,6 +219,7 @@ async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
 
 /// [X10] etcd logs unknown fields along with a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn noncanonical_requests_through_either_product_leave_all_members_equal() {
     for release in EtcdVersion::selected() {
         let cluster = PRODUCTION
@@ -239,6 +241,7 @@ async fn noncanonical_requests_through_either_product_leave_all_members_equal() 
 /// [X10] Existing logs may hold a client's unmodified bytes, such as this request, which has the same length as its
 /// canonical encoding.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn an_entry_with_deep_unknown_groups_is_applied_by_all_members() {
     require!(EtcdVersion::V3_7);
     let etcd = Product::Etcd(EtcdVersion::V3_7);

@@ -84,11 +84,13 @@ fn invariants_hold_under_random_faults() {
 }
 
 #[test]
+#[ignore = "release tier"]
 fn invariants_hold_for_more_seeds() {
     check_seeds(MORE_SEEDS);
 }
 
 #[test]
+#[ignore = "release tier"]
 fn watcher_with_the_smallest_step_catches_up_with_a_long_history() {
     let scenario = Scenario {
         watch_step: 1,
@@ -153,6 +155,7 @@ fn prints_simulation_trace_if_sim_seed_is_set() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn same_seed_gives_identical_run() {
     for seed in 1..=10 {
         let scenario = Scenario::from_seed(seed, None);
@@ -165,6 +168,7 @@ fn same_seed_gives_identical_run() {
 }
 
 #[test]
+#[ignore = "release tier"]
 #[expect(clippy::print_stdout, reason = "reports when each bug was found")]
 fn planted_bugs_are_found() {
     if env_number("SIM_SEED").is_some() {

@@ -90,6 +90,33 @@ pub fn subject_and(release: EtcdVersion) -> Vec<Product> {
     available([Product::subject(), Product::Etcd(release)])
 }
 
+/// Makes two tests of `async fn NAME(product: Product)`: the quick `NAME::holdfast`, and `NAME::etcd`, which shows that
+/// etcd does the same. A second argument selects another release than the reference.
+#[macro_export]
+macro_rules! test_both_products {
+    ($name:ident) => {
+        $crate::test_both_products!($name, EtcdVersion::reference());
+    };
+    ($name:ident, $release:expr) => {
+        mod $name {
+            use $crate::member::Product;
+            use $crate::tools::EtcdVersion;
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn holdfast() {
+                super::$name(Product::subject()).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs etcd"]
+            async fn etcd() {
+                prerequisites::require!($release);
+                super::$name(Product::Etcd($release)).await;
+            }
+        }
+    };
+}
+
 /// A running server with its own data directory. Dropping the value kills it; in a failing test this also prints its
 /// log.
 #[derive(Debug)]

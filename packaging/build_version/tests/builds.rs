@@ -81,6 +81,7 @@ fn recompiled(dir: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs git"]
 fn new_commit_recompiles_only_the_binary() {
     prerequisites::require!("git");
     let (_top, dir) = project();
@@ -101,6 +102,7 @@ fn new_commit_recompiles_only_the_binary() {
 }
 
 #[test]
+#[ignore = "needs git"]
 fn version_follows_head_in_worktrees_and_copies_and_without_a_reflog() {
     prerequisites::require!("git");
     let (top, dir) = project();
@@ -124,6 +126,7 @@ fn version_follows_head_in_worktrees_and_copies_and_without_a_reflog() {
 }
 
 #[test]
+#[ignore = "needs git"]
 fn archive_keeps_its_commit_inside_another_repository() {
     prerequisites::require!("git");
     let (top, dir) = project();
@@ -136,6 +139,7 @@ fn archive_keeps_its_commit_inside_another_repository() {
 }
 
 #[test]
+#[ignore = "needs git"]
 fn build_without_git_has_only_the_release() {
     prerequisites::require!("git");
     let (_top, dir) = project();
@@ -146,6 +150,7 @@ fn build_without_git_has_only_the_release() {
 }
 
 #[test]
+#[ignore = "needs git"]
 fn checkout_of_another_user_keeps_its_commit() {
     prerequisites::require!("git");
     let (_top, dir) = project();
@@ -156,6 +161,7 @@ fn checkout_of_another_user_keeps_its_commit() {
 }
 
 #[test]
+#[ignore = "needs git"]
 fn cargo_install_from_git_keeps_the_commit() {
     prerequisites::require!("git");
     let (top, dir) = project();

@@ -284,6 +284,7 @@ mod tests {
     use crate::client::test_server::{spec_of, wait_until_healthy};
 
     #[test]
+    #[ignore = "needs etcd"]
     fn search_for_holdfast_member_finds_it_among_etcd_and_fails_if_it_is_down() {
         prerequisites::require!(EtcdVersion::reference());
         let etcd = Product::reference();

@@ -111,6 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs etcd"]
     fn certificates_are_tried_in_turn_and_named_in_the_error() {
         prerequisites::require!(EtcdVersion::reference());
         let fixture = PRODUCTION.single_member("logins do not depend on the other members");

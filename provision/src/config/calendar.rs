@@ -210,6 +210,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs systemd-analyze"]
     fn validation_matches_systemd_analyze() {
         prerequisites::require!("systemd-analyze");
         let number = || prop_oneof![0..70u32, Just(1999), Just(2199), Just(2200)];

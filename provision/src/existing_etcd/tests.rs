@@ -309,6 +309,7 @@ fn values_that_only_etcd_accepts_are_translated() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn settings_that_etcd_ignores_do_not_take_effect() {
     prerequisites::require!(EtcdVersion::reference());
     let etcd = etcd_program(EtcdVersion::reference(), "etcd");

@@ -261,6 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs blkid and mkfs.ext4"]
     fn only_a_zeroed_disk_is_blank() {
         prerequisites::require!("blkid", "mkfs.ext4");
         let dir = tempfile::tempdir().expect("temporary directory");

@@ -520,6 +520,7 @@ fn join_reuses_manually_added_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replace_resumes_after_any_interruption() {
     // 1. The host has lost both its data and its membership record.
     check_resumable(&FakeEnvironment::new(three_members()), JoinMode::Replace, 0);

@@ -325,6 +325,7 @@ fn fingerprint_of(node: &Node, role: LeafRole) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn renewal_and_ca_rotation_cause_no_client_errors() {
     let root = temp_dir();
     let nodes = nodes(root.path());

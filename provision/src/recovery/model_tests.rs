@@ -755,6 +755,7 @@ fn run_seeds(planted: Option<Planted>) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn named_command_gives_one_healthy_cluster_with_every_readable_write() {
     let seen = run_seeds(None);
     for case in [

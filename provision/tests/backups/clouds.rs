@@ -221,6 +221,7 @@ fn check_backup_lifecycle(host: &Host) {
 }
 
 #[test]
+#[ignore = "release tier"]
 fn backups_work_with_azure_blob_storage() {
     prerequisites::require!(prerequisites::Need::Clients, "node");
     let azurite = Azurite::start();
@@ -248,6 +249,7 @@ fn backups_work_with_azure_blob_storage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_work_with_google_cloud_storage() {
     let (dir, member) = single_member(20, 1 << 20);
     let account = KeyPair::generate(KeySize::Rsa2048).expect("a key");

@@ -113,6 +113,7 @@ impl Store {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nospace_costs_the_history_only_where_that_helps() {
     let store = Store::start(Product::Holdfast, &[]);
     store.fill(|number| format!("/ci/{number}"));
@@ -120,6 +121,7 @@ fn nospace_costs_the_history_only_where_that_helps() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn nospace_of_etcd_costs_the_history_only_where_that_helps() {
     prerequisites::require!(EtcdVersion::reference());
     let store = Store::start(Product::reference(), &[]);
@@ -134,6 +136,7 @@ fn nospace_of_etcd_costs_the_history_only_where_that_helps() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn guard_accepts_writes_right_after_the_runaway_is_deleted() {
     let store = Store::start(Product::Holdfast, &["--quota-guard"]);
     store.put_many("/app/", 250);
@@ -142,6 +145,7 @@ fn guard_accepts_writes_right_after_the_runaway_is_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_of_a_hot_key_is_discarded_unless_compaction_is_off() {
     let store = Store::start(Product::Holdfast, &["--quota-guard"]);
     store.run_away(|_| "/loop/status".to_owned());
@@ -155,6 +159,7 @@ fn history_of_a_hot_key_is_discarded_unless_compaction_is_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nospace_ends_while_the_member_that_raised_it_is_down() {
     let mut store = Store::start(Product::Holdfast, &[]);
     store.members.swap(0, 1);

@@ -227,16 +227,19 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_gives_the_intended_data_or_refuses() {
     run_model(1);
 }
 
 #[test]
+#[ignore = "release tier"]
 fn restore_gives_the_intended_data_or_refuses_with_second_seed() {
     run_model(2);
 }
 
 #[test]
+#[ignore = "release tier"]
 fn restore_gives_the_intended_data_or_refuses_with_third_seed() {
     run_model(3);
 }

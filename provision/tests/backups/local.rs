@@ -134,6 +134,7 @@ fn prune_is_refused_after_a_failed_backup() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn full_disk_is_reported_without_leftovers() {
     prerequisites::require!(prerequisites::Need::Root);
     let (_dir, member) = single_member(0, 0);
@@ -157,6 +158,7 @@ fn full_disk_is_reported_without_leftovers() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn progress_bar_is_shown_only_on_a_terminal() {
     prerequisites::require!("script");
     let (_dir, member) = follower(50, 1000);

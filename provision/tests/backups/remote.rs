@@ -88,6 +88,7 @@ fn upload_with_wrong_secret_key_or_bucket_fails_but_keeps_local_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn interrupted_upload_leaves_no_valid_backup() {
     let (dir, member) = single_member(40, 1 << 20);
     let store = S3Server::plain();
@@ -136,6 +137,7 @@ fn truncated_or_modified_remote_backups_are_invalid() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn full_object_store_is_reported() {
     prerequisites::require!(prerequisites::Need::Root);
     let (dir, member) = single_member(40, 1 << 20);
@@ -152,6 +154,7 @@ fn full_object_store_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_backup_needs_little_memory() {
     let (dir, member) = single_member(120, 1 << 20);
     let store = S3Server::plain();
@@ -217,6 +220,7 @@ fn server_config(certificate: &rcgen::Certificate, key: &rcgen::KeyPair) -> Arc<
 }
 
 #[test]
+#[ignore = "needs age and age-keygen"]
 fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
     prerequisites::require!("age", "age-keygen");
     let (dir, member) = follower(20, 1000);

@@ -97,6 +97,7 @@ fn back_up_and_prune(host: &Host) {
 }
 
 #[test]
+#[ignore = "release tier"]
 fn archived_writes_come_back_after_the_cluster_has_passed_them() {
     let (dir, member) = single_member(1, 1);
     let store = S3Server::plain();
@@ -152,6 +153,7 @@ fn serving_cluster_is_compared_with_the_archive_before_any_archiver_has_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn next_backup_finds_and_keeps_a_backup_that_the_cluster_has_passed() {
     let (_dir, member) = single_member(1, 1);
     let host = Host::for_member(&member, KEEP_ONE);
@@ -184,6 +186,7 @@ fn next_backup_finds_and_keeps_a_backup_that_the_cluster_has_passed() {
 }
 
 #[test]
+#[ignore = "release tier"]
 fn decision_on_one_host_holds_for_the_others_and_for_later_restores() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &[]);
@@ -212,6 +215,7 @@ fn decision_on_one_host_holds_for_the_others_and_for_later_restores() {
 }
 
 #[test]
+#[ignore = "release tier"]
 fn empty_store_beside_backups_is_a_finding_but_a_restore_is_not() {
     let (_dir, mut member) = single_member(1, 1);
     let host = Host::for_member(&member, "");

@@ -232,6 +232,7 @@ fn key_value_calls() -> Vec<(&'static str, Value, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn reads_writes_and_transactions() {
     let scenario = Scenario {
         moves: &[
@@ -260,6 +261,7 @@ async fn reads_writes_and_transactions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn json_calls_and_health_checks() {
     let scenario = Scenario {
         moves: &[
@@ -283,6 +285,7 @@ async fn json_calls_and_health_checks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn watches() {
     let scenario = Scenario {
         moves: &[
@@ -316,6 +319,7 @@ async fn watches() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn leases() {
     let scenario = Scenario {
         moves: &[
@@ -361,6 +365,7 @@ async fn leases() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn compaction_and_maintenance() {
     let scenario = Scenario {
         moves: &[
@@ -400,6 +405,7 @@ async fn compaction_and_maintenance() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn users_and_roles() {
     let scenario = Scenario {
         flags: &["--bcrypt-cost=4"],
@@ -444,6 +450,7 @@ async fn users_and_roles() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn exceeded_quota() {
     let scenario = Scenario {
         flags: &["--quota-backend-bytes=1000000"],
@@ -469,6 +476,7 @@ async fn exceeded_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn paused_leader_and_leadership_transfer() {
     let scenario = Scenario {
         moves: &[
@@ -495,6 +503,7 @@ async fn paused_leader_and_leadership_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn lost_quorum() {
     let scenario = Scenario {
         moves: &[
@@ -538,6 +547,7 @@ async fn lost_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn snapshot_transfer() {
     let scenario = Scenario {
         flags: &SMALL_LOG,
@@ -574,6 +584,7 @@ async fn snapshot_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release tier"]
 async fn learner_joins_and_is_promoted() {
     let failed_promotions = ["etcd_server_learner_promote_failures"];
     let scenario = Scenario {

@@ -16,6 +16,7 @@ use prerequisites::require;
 use super::{FIXTURE, path_str, size, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn check_accepts_data_dirs_of_all_products() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     for product in [
@@ -53,6 +54,7 @@ async fn check_accepts_data_dirs_of_all_products() {
 
 /// Every corruption must be detected and reported with its file, its page or offset, and its key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn check_reports_file_and_location_of_corruption() {
     let flags = ["--snapshot-count", "150"];
     let member = FIXTURE.start_with(Product::subject(), &flags).await;

@@ -11,6 +11,7 @@ use prerequisites::available;
 use super::{FIXTURE, path_str, size, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn defrag_shrinks_database_and_keeps_content() {
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();

@@ -14,6 +14,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{command, run};
 use holdfast_tests::ports::free_port;
+use holdfast_tests::test_both_products;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use holdfast_tests::watch_session::{WatchSession, watch};
 use prerequisites::{available, require};
@@ -26,6 +27,7 @@ use super::{FIXTURE, mode, path_str, restore, save, size, try_restore, write};
 const BUMP: i64 = 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn backup_taken_under_load_restores_with_etcdutl() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
@@ -44,6 +46,7 @@ async fn backup_taken_under_load_restores_with_etcdutl() {
 
 /// etcd's tools leave the members of the old cluster in the database, or in its record of the voting members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn data_restored_by_etcd_tools_survives_restarts() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     for (version, tool) in [(EtcdVersion::reference(), "etcdutl"), (EtcdVersion::V3_4, "etcdctl")] {
@@ -74,6 +77,7 @@ async fn data_restored_by_etcd_tools_survives_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn restored_etcd_backup_is_served_by_both_products() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     for version in [EtcdVersion::reference(), EtcdVersion::V3_4] {
@@ -107,6 +111,7 @@ async fn backup_of_etcd(etcd: Product) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn restore_output_matches_etcdutl() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
@@ -174,6 +179,7 @@ async fn restore_output_matches_etcdutl() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn etcd_cluster_starts_from_our_restore() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;
@@ -223,6 +229,7 @@ async fn etcd_cluster_starts_from_our_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
@@ -277,25 +284,23 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_supports_separate_wal_dir() {
+async fn restore_supports_separate_wal_dir(product: Product) {
     let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 6).await;
     let before = member.client().all_keys().await;
     let backup = save(&member).await;
-    for product in available([Product::subject(), Product::reference()]) {
-        let dir = MemberDir::new();
-        let wal = dir.sibling_path("logs/of/this");
-        let flags = ["--wal-dir", path_str(&wal)];
-        try_restore(&backup, &dir.data(), &flags).success();
-        let data = dir.data();
-        assert!(!data.join("member/wal").exists());
-        run(["check", "--data-dir", path_str(&data), "--wal-dir", path_str(&wal)]).success();
-        let wal = path_str(&wal).to_owned();
-        let served = FIXTURE.start_on(product, dir, &["--wal-dir", &wal]).await;
-        assert_eq!(served.client().all_keys().await.kvs, before.kvs, "{product:?}");
-    }
+    let dir = MemberDir::new();
+    let wal = dir.sibling_path("logs/of/this");
+    let flags = ["--wal-dir", path_str(&wal)];
+    try_restore(&backup, &dir.data(), &flags).success();
+    let data = dir.data();
+    assert!(!data.join("member/wal").exists());
+    run(["check", "--data-dir", path_str(&data), "--wal-dir", path_str(&wal)]).success();
+    let wal = path_str(&wal).to_owned();
+    let served = FIXTURE.start_on(product, dir, &["--wal-dir", &wal]).await;
+    assert_eq!(served.client().all_keys().await.kvs, before.kvs, "{product:?}");
 }
+test_both_products!(restore_supports_separate_wal_dir);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_backup_is_rejected_without_leftovers() {
@@ -390,6 +395,7 @@ async fn restore_never_overwrites_existing_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn save_and_restore_are_atomic_when_killed() {
     let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();

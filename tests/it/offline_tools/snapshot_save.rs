@@ -16,6 +16,7 @@ use super::{FIXTURE, mode, path_str, save, status_like_etcdutl, write};
 use crate::tls::Certificates;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and openssl"]
 async fn snapshot_save_supports_tls_and_password() {
     require!(EtcdVersion::reference(), "openssl");
     let certificates = Certificates::new();
@@ -77,6 +78,7 @@ async fn snapshot_save_supports_tls_and_password() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn offline_backup_matches_online_backup() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;

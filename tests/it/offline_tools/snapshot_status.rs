@@ -9,6 +9,7 @@ use prerequisites::require;
 use super::{FIXTURE, path_str, restore, save, status_like_etcdutl, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn snapshot_status_matches_etcdutl_in_all_formats() {
     require!(EtcdVersion::reference());
     let member = FIXTURE.start(Product::subject()).await;

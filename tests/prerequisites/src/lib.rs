@@ -4,8 +4,8 @@
 //! without the code under test, so a bug cannot cause a skip. Each skip is printed, or appended to the file that
 //! `TEST_SKIPS` names, which the test runner summarises.
 //!
-//! `make test` sets `TEST_QUICK`. Then every prerequisite counts as missing, so that the same tests run on every
-//! machine; `make test-all` runs the others.
+//! A test with prerequisites has `#[ignore]`, so that the quick tier is the same on every machine. The test runner sets
+//! `TEST_QUICK` for all other tests, which fail if they ask for a prerequisite.
 
 use std::env;
 use std::fs::File;
@@ -52,9 +52,7 @@ pub enum Need<'a> {
 
 impl Prerequisite for &str {
     fn check(self) -> bool {
-        if defer() {
-            return false;
-        }
+        assert_not_quick();
         let path = env::var_os("PATH").unwrap_or_default();
         env::split_paths(&path).any(|dir| dir.join(self).is_file()) || skip(self, "make deps")
     }
@@ -62,9 +60,7 @@ impl Prerequisite for &str {
 
 impl Prerequisite for Need<'_> {
     fn check(self) -> bool {
-        if defer() {
-            return false;
-        }
+        assert_not_quick();
         let is_installed = |name: &str| target_dir().join(name).join("installed").is_file();
         match self {
             Need::Flag(program, flag) => {
@@ -123,13 +119,11 @@ pub fn skip(missing: &str, remedy: &str) -> bool {
     false
 }
 
-/// Whether the current test's prerequisites are left to `make test-all`; if so, reports that.
-fn defer() -> bool {
-    let is_quick = is_set("TEST_QUICK");
-    if is_quick {
-        report("etcd, root or other programs", "make test-all");
-    }
-    is_quick
+fn assert_not_quick() {
+    assert!(
+        !is_set("TEST_QUICK"),
+        "a test with prerequisites needs #[ignore = \"needs ...\"]"
+    );
 }
 
 fn is_set(variable: &str) -> bool {
@@ -172,6 +166,7 @@ mod tests {
 
     /// Run by the test below, with a `PATH` that has no programs.
     #[test]
+    #[ignore = "needs sh"]
     fn body_runs_only_with_its_program() {
         require!("sh");
         assert!(Command::new("sh").args(["-c", ":"]).status().is_ok());
@@ -182,7 +177,7 @@ mod tests {
         let run = |ci: &str, quick: &str| {
             let mut child = Command::new(env::current_exe().expect("a test is a program"));
             child
-                .args(["--exact", CHILD])
+                .args(["--ignored", "--exact", CHILD])
                 .env_remove("TEST_SKIPS")
                 .env("TEST_QUICK", quick);
             let output = child.env("PATH", "/nonexistent").env("CI", ci).output();
@@ -197,8 +192,8 @@ mod tests {
         let failed = run("true", "");
         assert!(!failed.status.success(), "{failed:?}");
         assert!(String::from_utf8_lossy(&failed.stdout).contains("needs sh: make deps"));
-        let deferred = run("true", "yes");
-        assert!(deferred.status.success(), "{deferred:?}");
-        assert!(String::from_utf8_lossy(&deferred.stderr).contains("(make test-all)"));
+        let quick = run("", "yes");
+        assert!(!quick.status.success(), "{quick:?}");
+        assert!(String::from_utf8_lossy(&quick.stdout).contains("needs #[ignore"));
     }
 }

@@ -105,8 +105,8 @@ struct RustGroup {
     tests: Vec<String>,
 }
 
-/// Returns the jobs, each after the setups that it needs. `tier` is that of the run.
-pub(crate) fn load(artifacts: &Path, estimates: &Estimates, tier: Tier) -> Result<Vec<Job>> {
+/// Returns the jobs, each after the setups that it needs.
+pub(crate) fn load(artifacts: &Path, estimates: &Estimates) -> Result<Vec<Job>> {
     let tests = rust_tests::list(artifacts)?;
     let mut jobs = parse_file(|text| parse(text, tests))?;
     for job in &mut jobs {
@@ -119,11 +119,6 @@ pub(crate) fn load(artifacts: &Path, estimates: &Estimates, tier: Tier) -> Resul
             } else {
                 measured
             };
-        }
-
-        // `make test` installs nothing: its tests leave out the parts that have prerequisites.
-        if tier == Tier::Quick && job.is_rust_test() {
-            job.needs.clear();
         }
     }
     Ok(jobs)
@@ -197,8 +192,12 @@ impl RustSettings {
     fn job_for(&self, test: RustTest) -> Result<Job> {
         let entries = self.entries().filter(|(entry, _)| covers(entry, &test.name));
         let (tier, needs) = match entries.max_by_key(|(entry, _)| entry.len()) {
+            Some(_) if !test.is_ignored => {
+                return Err(format!("{} is in a group, so it needs #[ignore]", test.name).into());
+            }
             Some((_, group)) => (group.tier, [&self.needs[..], &group.needs].concat()),
-            None => (Tier::Quick, self.needs.clone()),
+            None if test.is_ignored => (Tier::All, self.needs.clone()),
+            None => (Tier::Quick, Vec::new()),
         };
         let timeout = timeout("a Rust test", self.timeout_minutes)?;
         Ok(Job {
@@ -207,7 +206,12 @@ impl RustSettings {
             kind: Kind::RustTest(tier),
             program: test.executable,
             // Captured output would be lost at a timeout.
-            arguments: vec!["--exact".into(), test.path, "--nocapture".into()],
+            arguments: vec![
+                "--exact".into(),
+                test.path,
+                "--include-ignored".into(),
+                "--nocapture".into(),
+            ],
             directory: test.directory,
             needs,
             is_exclusive: false,
@@ -258,6 +262,7 @@ mod tests {
         let tests = ["it::chaos::long", "it::chaos::short", "it::chaos_free"].map(|name| RustTest {
             name: name.to_owned(),
             path: String::new(),
+            is_ignored: name != "it::chaos_free",
             executable: PathBuf::new(),
             directory: PathBuf::new(),
         });
@@ -265,11 +270,8 @@ mod tests {
     }
 
     #[test]
-    fn most_specific_entry_gives_the_tier_and_other_tests_are_quick() {
-        let jobs = parse_groups(
-            "group = [{ tier = 'release', tests = ['it::chaos::long'], needs = ['etcd'] }, \
-                      { tier = 'all', tests = ['it::chaos::'] }]",
-        );
+    fn group_or_ignore_gives_the_tier_and_other_tests_are_quick() {
+        let jobs = parse_groups("group = [{ tier = 'release', tests = ['it::chaos::long'], needs = ['etcd'] }]");
         let jobs = jobs.expect("valid");
         let found: Vec<_> = jobs[1..].iter().map(|job| (job.tier(), job.needs.len())).collect();
         assert_eq!(
@@ -283,6 +285,10 @@ mod tests {
     #[test]
     fn entry_must_name_a_test_once() {
         for (tests, expected) in [
+            (
+                "'it::chaos_free'",
+                "it::chaos_free is in a group, so it needs #[ignore]",
+            ),
             ("'it::chaos'", "there is no test it::chaos"),
             ("'it::chaos::', 'it::chaos::'", "it::chaos:: is listed twice"),
         ] {

@@ -84,7 +84,7 @@ async fn run(options: &Options) -> Result<ExitCode> {
 
     let tier = options.selection.tier;
     let (estimates, history, sources) = (Estimates::load()?, History::read(tier)?, sources::hash(tier)?);
-    let mut catalog = catalog::load(&options.artifacts, &estimates, tier)?;
+    let mut catalog = catalog::load(&options.artifacts, &estimates)?;
     if options.update_table {
         estimates.update(&catalog)?;
         return Ok(ExitCode::SUCCESS);

@@ -48,7 +48,7 @@ impl<'a> Process<'a> {
             .args(&job.arguments)
             .current_dir(&job.directory)
             .env("TEST_SKIPS", &skips)
-            .env("TEST_QUICK", if tier == Tier::Quick { "yes" } else { "" })
+            .env("TEST_QUICK", if job.tier() == Some(Tier::Quick) { "yes" } else { "" })
             // The variables of the outer `make`, such as TESTS, are not meant for a job's own.
             .env_remove("MAKEFLAGS")
             .env_remove("TESTS")

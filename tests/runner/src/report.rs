@@ -16,6 +16,7 @@ const LOG_LINES: usize = 300;
 const EXCERPT_LINES: usize = 8;
 /// How the container tests and the Rust tests report a failure. Journals or server logs follow it.
 const FAILURE_MARKERS: [&str; 2] = ["FAIL: ", " panicked at "];
+const PROGRESS_STEP: usize = 50;
 const SLOWEST_COUNT: usize = 10;
 
 pub(crate) fn run_started(tests: usize, cpus: usize, time_limit: Option<Duration>) {
@@ -28,6 +29,16 @@ pub(crate) fn run_started(tests: usize, cpus: usize, time_limit: Option<Duration
 pub(crate) fn started(job: &Job) {
     if !job.is_rust_test() {
         println!("Started {}: {}", job.name, log_path(&job.name).display());
+    }
+}
+
+/// The quick tests are too many for a line each.
+pub(crate) fn test_finished(job: &Job, record: &Record, done: usize, all: usize) {
+    let progress = format!("{done}/{all}");
+    if job.tier() != Some(Tier::Quick) || record.outcome.is_failure() {
+        finished(record, &progress);
+    } else if done.is_multiple_of(PROGRESS_STEP) {
+        println!("{progress:>9} done");
     }
 }
 

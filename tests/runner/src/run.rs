@@ -93,7 +93,7 @@ impl<'a> Run<'a> {
                     report::finished(&record, "setup");
                     summary.setups.push(record);
                 } else {
-                    report::finished(&record, &format!("{}/{test_count}", summary.tests.len() + 1));
+                    report::test_finished(process.job, &record, summary.tests.len() + 1, test_count);
                     summary.tests.push(record);
                 }
             }

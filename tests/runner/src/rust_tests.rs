@@ -15,6 +15,8 @@ pub(crate) struct RustTest {
     /// The name within the executable.
     pub(crate) path: String,
     pub(crate) executable: PathBuf,
+    /// Whether it has `#[ignore]`, which keeps it out of the quick tier.
+    pub(crate) is_ignored: bool,
     /// The package's directory, in which Cargo would run the test.
     pub(crate) directory: PathBuf,
 }
@@ -63,13 +65,10 @@ pub(crate) fn list(artifacts: &Path) -> Result<Vec<RustTest>> {
         } else {
             package.to_string()
         };
-        // The harness would report an ignored test as a success.
-        if let Some(path) = paths(&executable, &["--ignored"])?.first() {
-            let remedy = "use `require!`, or give it a tier in tests/jobs.toml";
-            return Err(format!("{prefix}::{path} has #[ignore]: {remedy}").into());
-        }
+        let ignored = paths(&executable, &["--ignored"])?;
         tests.extend(paths(&executable, &[])?.into_iter().map(|path| RustTest {
             name: format!("{prefix}::{path}"),
+            is_ignored: ignored.contains(&path),
             path,
             executable: executable.clone(),
             directory: directory.clone(),

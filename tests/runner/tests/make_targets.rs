@@ -116,6 +116,7 @@ const BUILT_DIST: &str = r#"
 "#;
 
 #[test]
+#[ignore = "needs git"]
 fn published_build_is_kept_until_the_product_changes() {
     prerequisites::require!("git");
     for (change, expected) in [

@@ -12,7 +12,7 @@ fn run(names: &[&str]) -> Output {
     fs::write(dir.path().join("Cargo.toml"), manifest).unwrap();
     fs::write(
         dir.path().join("lib.rs"),
-        "#[test] fn passes() {} #[test] fn fails() { panic!() }",
+        "#[test] fn passes() {} #[test] #[ignore] fn fails() { panic!() }",
     )
     .unwrap();
     Command::new(TOOL)

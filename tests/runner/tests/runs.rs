@@ -166,7 +166,7 @@ fn failure_blocks_only_dependent_jobs() {
 
 #[test]
 fn second_tier_repeats_only_what_the_first_did_not_complete() {
-    let skip = "[ -z $TEST_QUICK ] || echo etcd >>$TEST_SKIPS";
+    let skip = "echo etcd >>$TEST_SKIPS";
     let checkout = Checkout::new(&[
         job("unit", "quick", "true"),
         job("compare", "quick", skip),

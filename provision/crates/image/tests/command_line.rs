@@ -72,6 +72,7 @@ fn builder_names_all_missing_tools_at_once() {
 /// The stand-in for mmdebstrap packs a tree with the files of an amd64 system that the disk's assembly reads.
 #[cfg(target_arch = "x86_64")]
 #[test]
+#[ignore = "needs root, qemu-img and other programs"]
 fn build_under_sudo_changes_the_owner_only_of_its_own_files() {
     use std::fs;
     use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};

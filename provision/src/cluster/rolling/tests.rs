@@ -531,6 +531,7 @@ mod real {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn rolling_defrag_runs_under_cluster_lock() {
         prerequisites::require!(EtcdVersion::reference());
         let cluster = Cluster::start(&[]);
@@ -602,6 +603,7 @@ mod real {
     }
 
     #[test]
+    #[ignore = "needs etcd"]
     fn lock_is_acquired_during_leader_change() {
         prerequisites::require!(EtcdVersion::reference());
         let cluster = Cluster::start(&["--election-timeout=1000"]);
@@ -620,6 +622,7 @@ mod real {
     }
 
     #[test]
+    #[ignore = "needs etcd"]
     fn recover_space_clears_nospace_alarm() {
         prerequisites::require!(EtcdVersion::reference());
         let cluster = Cluster::start(&["--quota-backend-bytes=16777216"]);

@@ -143,6 +143,7 @@ impl Drop for Prometheus {
 
 /// One member with TLS stands for three hosts, which differ in the listener that is scraped.
 #[test]
+#[ignore = "slow"]
 fn prometheus_scrapes_members_and_follows_the_hosts() {
     prerequisites::require!("prometheus", "curl");
     let dir = tempfile::tempdir().expect("temporary directory");

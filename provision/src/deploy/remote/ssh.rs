@@ -470,6 +470,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs ssh"]
     fn failure_of_a_jump_host_is_not_that_of_the_host() {
         prerequisites::require!("ssh");
         let check = |message: &str, is_unreachable: bool| {

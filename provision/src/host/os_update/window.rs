@@ -57,6 +57,7 @@ mod tests {
     const START: u64 = 1_800_151_200;
 
     #[test]
+    #[ignore = "needs systemd-analyze"]
     fn window_is_open_from_its_start_until_its_end() {
         prerequisites::require!("systemd-analyze");
         let check = |on_calendar: &str, now: u64, expected: u64| {

@@ -227,6 +227,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
 }
 
 #[test]
+#[ignore = "needs systemd-analyze"]
 fn units_pass_systemd_analyze_verify() {
     prerequisites::require!(prerequisites::Need::Flag("systemd-analyze", "--recursive-errors"));
     for case in all_cases() {
@@ -245,6 +246,7 @@ fn units_pass_systemd_analyze_verify() {
 }
 
 #[test]
+#[ignore = "needs systemd-analyze"]
 fn services_stay_within_systemd_analyze_security_exposure_limit() {
     prerequisites::require!(prerequisites::Need::Flag("systemd-analyze", "--offline"));
     for case in CASES {

@@ -81,6 +81,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn renewal_keeps_private_key_and_subject_names_and_file_mode() {
     prerequisites::require!("openssl");
     let host = Fixture::adopted();
@@ -119,6 +120,7 @@ fn renewal_keeps_private_key_and_subject_names_and_file_mode() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn certificates_are_copied_only_if_trusted_and_renewed_only_with_ca_key() {
     prerequisites::require!("openssl");
     let host = Fixture::adopted();

@@ -34,6 +34,7 @@ fn apply(root: &Path, config: &str) -> Plan {
 }
 
 #[test]
+#[ignore = "needs systemctl and systemd-sysusers"]
 fn apply_to_offline_root_dir_installs_everything_and_is_idempotent() {
     prerequisites::require!("systemctl", "systemd-sysusers");
     let tree = tree();
@@ -64,6 +65,7 @@ fn apply_to_offline_root_dir_installs_everything_and_is_idempotent() {
 }
 
 #[test]
+#[ignore = "needs systemctl and systemd-sysusers"]
 fn apply_to_offline_root_dir_reports_edited_file_as_conflict_and_keeps_it() {
     prerequisites::require!("systemctl", "systemd-sysusers");
     let tree = tree();
@@ -95,6 +97,7 @@ fn write_through_symlink_that_leaves_offline_root_dir_is_refused() {
 }
 
 #[test]
+#[ignore = "needs systemctl and systemd-sysusers"]
 fn unit_can_be_disabled_in_offline_root_dir() {
     prerequisites::require!("systemctl", "systemd-sysusers");
     let tree = tree();

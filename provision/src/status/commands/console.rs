@@ -131,6 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs ssh-keygen"]
     fn fingerprint_is_that_of_openssh() {
         prerequisites::require!("ssh-keygen");
         let dir = tempfile::tempdir().expect("a temporary directory");

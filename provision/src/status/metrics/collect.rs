@@ -641,6 +641,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs promtool"]
     fn promtool_accepts_metrics() {
         prerequisites::require!("promtool");
         let fixture = Fixture::full();

@@ -34,6 +34,7 @@ const MEMORY_BYTES_BASE: usize = (1 << 20) + (64 << 10);
 
 /// [X7]
 #[test]
+#[ignore = "slow"]
 #[expect(clippy::print_stdout, reason = "reports how much was tested")]
 #[expect(clippy::disallowed_methods, reason = "the given time decides how much is tested")]
 fn decoders_survive_mutated_input() {

@@ -688,6 +688,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(3_000))]
         #[test]
+        #[ignore = "slow"]
         fn no_sequence_of_messages_causes_a_panic(
             messages in prop::collection::vec(any_message(), 1..30),
             action in prop::collection::vec(0..4u8, 30),

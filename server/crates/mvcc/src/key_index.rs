@@ -1110,6 +1110,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
+        #[ignore = "slow"]
         fn index_matches_map_per_revision_model(
             steps in prop::collection::vec(step(), 1..400),
             ranges in prop::collection::vec(range(), 3),
@@ -1175,6 +1176,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
             #[test]
+            #[ignore = "slow"]
             fn bulk_loaded_index_equals_incremental_index(
                 puts in prop::collection::vec((key(), any::<bool>()), 1..300),
                 run_length in 1..200_usize,

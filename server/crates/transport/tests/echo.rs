@@ -128,6 +128,7 @@ proptest! {
 
     /// Bodies are echoed intact for any window size, body size and number of bodies.
     #[test]
+    #[ignore = "slow"]
     fn h2_client_receives_echoed_bodies(
         bodies in bodies(),
         window in prop_oneof![Just(0u32), 1..100u32, Just(65_535), Just(1 << 20)],

@@ -161,6 +161,7 @@ mod tests {
     use crate::artifacts::offline_image::make_test_image;
 
     #[test]
+    #[ignore = "needs mke2fs, debugfs and other programs"]
     fn image_without_its_additions_is_refused() {
         prerequisites::require!("mke2fs", "debugfs", "sfdisk", "qemu-img");
         let dir = tempfile::tempdir().expect("a directory can be made");

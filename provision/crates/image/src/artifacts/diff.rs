@@ -201,6 +201,7 @@ mod tests {
 
     /// Reading the ext4 file system returns what was written into it.
     #[test]
+    #[ignore = "needs mke2fs, debugfs and other programs"]
     fn image_content_matches_its_source_tree() {
         prerequisites::require!("mke2fs", "debugfs", "sfdisk", "qemu-img");
         let dir = tempfile::tempdir().expect("a directory can be made");

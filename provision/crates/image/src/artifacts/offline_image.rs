@@ -219,6 +219,7 @@ mod tests {
 
     /// The paths, owners and modes of files in a small image are read back unchanged.
     #[test]
+    #[ignore = "needs mke2fs, debugfs and other programs"]
     fn image_files_are_readable_without_booting() {
         prerequisites::require!("mke2fs", "debugfs", "sfdisk", "qemu-img");
         let dir = tempfile::tempdir().expect("a directory can be made");

@@ -131,6 +131,7 @@ fn var_file(name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs openssl and ssh-keygen"]
 fn missing_input_gives_one_message_that_names_the_command() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     for missing in ["inputs.json", "base"] {
@@ -145,6 +146,7 @@ fn missing_input_gives_one_message_that_names_the_command() {
 }
 
 #[test]
+#[ignore = "needs openssl and ssh-keygen"]
 fn templates_refuse_inputs_from_before_an_export() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
@@ -159,6 +161,7 @@ fn templates_refuse_inputs_from_before_an_export() {
 }
 
 #[test]
+#[ignore = "needs openssl and ssh-keygen"]
 fn image_template_finds_its_inputs_from_any_directory() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let (inputs, top) = (
@@ -174,6 +177,7 @@ fn image_template_finds_its_inputs_from_any_directory() {
 }
 
 #[test]
+#[ignore = "needs openssl and ssh-keygen"]
 fn image_template_takes_prepared_values_unless_variables_replace_them() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
@@ -212,6 +216,7 @@ fn image_template_takes_prepared_values_unless_variables_replace_them() {
 }
 
 #[test]
+#[ignore = "needs openssl and ssh-keygen"]
 fn every_template_is_valid_for_every_architecture_and_image() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
@@ -241,6 +246,7 @@ fn every_template_is_valid_for_every_architecture_and_image() {
 }
 
 #[test]
+#[ignore = "needs openssl and ssh-keygen"]
 fn invalid_variables_fail_validation() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
@@ -260,6 +266,7 @@ fn invalid_variables_fail_validation() {
 }
 
 #[test]
+#[ignore = "needs openssl and ssh-keygen"]
 fn templates_and_descriptions_accept_the_same_names() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
@@ -312,6 +319,7 @@ fn var_files_set_only_declared_variables() {
 }
 
 #[test]
+#[ignore = "needs packer"]
 fn templates_are_formatted() {
     prerequisites::require!("packer");
     for dir in [

@@ -139,6 +139,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs sfdisk and systemd-repart"]
     fn systemd_repart_grows_the_root_partition_of_each_architecture() {
         prerequisites::require!("sfdisk", "systemd-repart");
         for (architecture, name) in [

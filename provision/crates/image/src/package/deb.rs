@@ -193,6 +193,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs dpkg-deb and strip"]
     fn host_package_has_binaries_and_dependencies() {
         prerequisites::require!("dpkg-deb", "strip");
         let dir = tempfile::tempdir().expect("temporary directory");
@@ -225,6 +226,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs dpkg-deb and strip"]
     fn builder_package_shares_no_file_with_host_package() {
         prerequisites::require!("dpkg-deb", "strip");
         let dir = tempfile::tempdir().expect("temporary directory");

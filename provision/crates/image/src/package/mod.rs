@@ -207,6 +207,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs strip and ldd"]
     fn failed_release_leaves_no_file_and_keeps_the_earlier_ones() {
         prerequisites::require!("strip", "ldd");
         let out = tempfile::tempdir().expect("temporary directory");

@@ -202,6 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs qemu-img"]
     fn each_image_gets_a_disk_that_survives_rebuilds() {
         prerequisites::require!("qemu-img");
         let dir = tempfile::tempdir().expect("a directory can be made");
@@ -235,6 +236,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs qemu-img"]
     fn disk_survives_a_download_over_its_image() {
         prerequisites::require!("qemu-img");
         let qemu_img = |arguments: &[&str], file: &Path| {

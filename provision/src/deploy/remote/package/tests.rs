@@ -49,6 +49,7 @@ fn tarball_is_read_without_running_its_binaries() {
 }
 
 #[test]
+#[ignore = "needs dpkg-deb"]
 fn debian_package_is_read_with_each_compression() {
     prerequisites::require!("dpkg-deb");
     for compression in ["none", "gzip", "xz", "zstd"] {
@@ -57,6 +58,7 @@ fn debian_package_is_read_with_each_compression() {
 }
 
 #[test]
+#[ignore = "needs dpkg-deb"]
 fn truncated_or_other_debian_package_is_refused() {
     prerequisites::require!("dpkg-deb");
     for size in ["8", "200", "-2"] {

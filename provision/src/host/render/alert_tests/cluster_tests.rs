@@ -206,6 +206,7 @@ fn check_alerts(files: &[Cluster], faults: &[Fault<'_>]) {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn every_rule_selects_and_names_its_own_cluster() {
     prerequisites::require!("promtool");
     let without_env = Cluster {
@@ -219,6 +220,7 @@ fn every_rule_selects_and_names_its_own_cluster() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn missing_or_unexpected_labels_silence_no_rule() {
     prerequisites::require!("promtool");
     let host_of_0_2_0 = Cluster { name: "", ..STAGING };
@@ -256,6 +258,7 @@ fn missing_or_unexpected_labels_silence_no_rule() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn every_rule_fires_in_a_half_upgraded_cluster() {
     prerequisites::require!("promtool");
     let targets = [ORDERS, Cluster { name: "", ..ORDERS }];
@@ -263,6 +266,7 @@ fn every_rule_fires_in_a_half_upgraded_cluster() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn every_panel_shows_the_selected_clusters_separately() {
     /// With these labels and values, some series of each cluster passes the filters of every query.
     const LABELS: &str = r#"le="+Inf",alertname="EtcdX",alertstate="firing",grpc_type="unary",grpc_service="etcdserverpb.Watch",grpc_method="LeaseKeepAlive""#;

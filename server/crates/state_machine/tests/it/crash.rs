@@ -300,6 +300,7 @@ fn crash_during_apply_neither_skips_nor_repeats_entries() {
 /// [D5] No entry is skipped or applied twice when the crash hits while a compaction deletes history and a defrag frees
 /// the space. A restart resumes the compaction and reaches the same final state.
 #[test]
+#[ignore = "slow"]
 fn crash_during_compaction_and_defrag_preserves_state() {
     let compact = |revision| Entry::command(&compaction(revision));
     let remove = |key| Entry::command(&delete_request(key));

@@ -174,6 +174,7 @@ fn recover(found: &SimulatedDisk, run: &RunResult, context: &str) {
 
 /// `SOAK_SECONDS` sets how long the test continues with further seeds, and `SOAK_SEED` sets the first seed.
 #[test]
+#[ignore = "slow"]
 #[expect(
     clippy::disallowed_methods,
     reason = "the clock only ends a soak test; no result depends on it"
@@ -242,6 +243,7 @@ fn failed_sync_is_reported_and_stops_acknowledgements() {
 /// [D19] Whichever write finds the disk full, the error is reported. All acknowledged commits can still be read, and
 /// the store works again once there is space.
 #[test]
+#[ignore = "slow"]
 fn full_disk_at_any_write_is_reported_without_loss() {
     const SEEDS: [u64; 8] = [1, 2, 3, 4, 5, 6, 7, 8];
     let mut points = 0;

@@ -18,6 +18,7 @@ const WORKLOAD: &str = "memory::reader_slices_stay_valid_across_file_changes";
 const MEMCHECK_ERROR_CODE: i32 = 99;
 
 #[test]
+#[ignore = "slow"]
 fn reader_workload_passes_memcheck() {
     prerequisites::require!("valgrind");
     let checked = under_memcheck(WORKLOAD);

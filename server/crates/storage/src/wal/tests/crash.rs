@@ -225,6 +225,7 @@ fn crash_at_every_call(seed: u64) -> u64 {
 /// [D2], [D12]: all synced records are recovered, and the remains of a torn write are not read as records later.
 /// `SOAK_SECONDS` sets how long the test continues with further seeds, and `SOAK_SEED` sets the first seed.
 #[test]
+#[ignore = "slow"]
 #[expect(
     clippy::disallowed_methods,
     reason = "the clock only ends a soak test; no result depends on it"

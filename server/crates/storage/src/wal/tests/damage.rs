@@ -48,6 +48,7 @@ fn entries_until(ends: &[(u64, Record)], cut: usize) -> Vec<u64> {
 
 /// [D11], [D12]: a log truncated at any byte opens with all complete records, and new records follow them directly.
 #[test]
+#[ignore = "slow"]
 fn truncated_log_opens_with_its_complete_records() {
     let (bytes, ends) = log_of(&[3, 700, 40, 1200, 9], |_| 0);
     let head = ends[2].0 as usize;
