@@ -402,9 +402,14 @@ fn known_metrics() -> BTreeSet<String> {
     // taken from the server's source files.
     let others = read("peer.rs") + &read("prefixes.rs") + &read("client_certificates.rs") + &read("config.rs");
     let is_metric = |text: &&str| {
-        ["etcd_network_", "holdfast_prefix_", "holdfast_client_certificate_"]
-            .iter()
-            .any(|start| text.starts_with(start))
+        [
+            "etcd_network_",
+            "holdfast_config_",
+            "holdfast_prefix_",
+            "holdfast_client_certificate_",
+        ]
+        .iter()
+        .any(|start| text.starts_with(start))
     };
     for name in others.split('"').filter(is_metric) {
         for ending in ["", "_total", "_bucket", "_sum", "_count"] {

@@ -260,7 +260,7 @@ groups:
       - alert: EtcdQuotaReserveInUse
         expr: |-
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~"kv-.+"} >= (etcd_server_quota_backend_bytes{job=~"kv-.+"} > 0)
-          and on (job, instance) holdfast_config_info{quota_guard="true"}
+          and on (job, instance) holdfast_config_info{job=~"kv-.+", quota_guard="true"}
           unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="blue", rules_env="prod-eu"})
         labels: { severity: critical, env: '{{ or $labels.env "prod-eu" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "blue" }}' }
         annotations:

@@ -256,7 +256,7 @@ groups:
       - alert: EtcdQuotaReserveInUse
         expr: |-
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~"(.*etcd.*|holdfast)"} >= (etcd_server_quota_backend_bytes{job=~"(.*etcd.*|holdfast)"} > 0)
-          and on (job, instance) holdfast_config_info{quota_guard="true"}
+          and on (job, instance) holdfast_config_info{job=~"(.*etcd.*|holdfast)", quota_guard="true"}
           unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="holdfast-cluster", rules_env=""})
         labels: { severity: critical, holdfast_cluster: '{{ or $labels.holdfast_cluster "holdfast-cluster" }}' }
         annotations:
