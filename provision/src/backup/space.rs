@@ -86,8 +86,11 @@ impl JobSpace<'_> {
     }
 
     /// Refuses a backup of `size` that would not even leave the server space for its next writes.
-    pub(super) fn check_headroom(&self, size: ByteSize) -> Result<(), BackupError> {
+    pub(super) fn check_headroom(&self, size: ByteSize, output: &Output) -> Result<(), BackupError> {
         snapshot::remove_leftovers(self.dir)?;
+        if self.shares()?.missing_for_server(size.bytes()) > 0 {
+            prune_dir(self.spec, self.dir, output)?;
+        }
         refuse_if_missing(self.dir, self.shares()?.missing_for_server(size.bytes()), 0)
     }
 
@@ -100,7 +103,10 @@ impl JobSpace<'_> {
             return Ok(Vec::new());
         }
 
-        prune_dir(self.spec, self.dir, output)?;
+        // Another directory is pruned only if the backup would not fit at all.
+        if self.is_configured_dir() || check_free_space(self.dir, size).is_err() {
+            prune_dir(self.spec, self.dir, output)?;
+        }
         let shares = self.shares()?;
         let candidates = self.candidates()?;
         if missing(shares) <= candidates.bytes() {

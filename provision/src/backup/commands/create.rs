@@ -221,7 +221,7 @@ fn save(
     let (space, size) = (JobSpace { spec, dir }, client.status().map_err(BackupError::from)?.size);
     let id = client.position().map_err(BackupError::from)?.storage_prefix();
     let displaced = if occasion == Occasion::BeforeChange || space.follows_restore(id, 1)? {
-        space.check_headroom(size)?;
+        space.check_headroom(size, output)?;
         None
     } else {
         Some(space.prepare_backup(size, output)?)
