@@ -120,7 +120,7 @@ flags! {
         QUOTA_BACKEND_BYTES: Integer = "quota-backend-bytes" "BYTES" "0",
             "database size at which writes are rejected; 0 is 2 GiB, negative is no limit", on_reload: Apply;
         NOSPACE_AUTO_DISARM: Boolean = "nospace-auto-disarm" "BOOL" "false",
-            "disarm the NOSPACE alarm once the database is below its quota again", on_reload: Apply;
+            "disarm the NOSPACE alarm once the database is below its limit again", on_reload: Apply;
         QUOTA_GUARD: Boolean = "quota-guard" "BOOL" "false",
             "compact early; above the quota, open a reserve that refuses the fastest growth first", on_reload: Apply;
         QUOTA_MIN_HISTORY: Interval = "quota-min-history" "TIME" "5m",

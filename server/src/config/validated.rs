@@ -144,7 +144,7 @@ pub struct Config {
     /// The database is defragmented at startup if it has at least this many free bytes. 0 disables defragmentation at
     /// startup.
     pub defrag_threshold_bytes: u64,
-    /// Whether to disarm the NOSPACE alarm once the database is below its quota again.
+    /// Whether to disarm the NOSPACE alarm once the database is below its limit again.
     pub nospace_auto_disarm: bool,
     /// Whether the member compacts early, and has a reserve above the quota.
     pub quota_guard: bool,

@@ -560,7 +560,7 @@ pub(crate) struct SpaceMetrics {
     pub moved_pages: Counter,
     /// Bytes truncated from the end of the database file.
     pub truncated_bytes: Counter,
-    /// NOSPACE alarms cleared because the database was below its quota again.
+    /// NOSPACE alarms cleared because the database was below its limit again.
     pub alarms_cleared: Counter,
     /// Writes that the quota guard or a budget has refused.
     pub refused_writes: Counter,
@@ -591,7 +591,7 @@ impl SpaceMetrics {
             ),
             alarms_cleared: r.counter(
                 "holdfast_nospace_alarms_cleared",
-                "NOSPACE alarms cleared because the database was below its quota again",
+                "NOSPACE alarms cleared because the database was below its limit again",
             ),
         }
     }
