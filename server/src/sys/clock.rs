@@ -1,15 +1,15 @@
-//! The only place that reads the clock. Everything else receives the time from its caller.
+//! The system's clocks. Network timers use tokio's clock, and the core receives the time from its caller.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The wall-clock time, which an operator may set back. Use it for logs and ids, never for timeouts.
-#[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
+#[expect(clippy::disallowed_methods, reason = "this module wraps the clocks")]
 pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 
 /// The monotonic time, which never decreases. Use it for measurements and timeouts.
-#[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
+#[expect(clippy::disallowed_methods, reason = "this module wraps the clocks")]
 pub fn monotonic() -> Instant {
     Instant::now()
 }

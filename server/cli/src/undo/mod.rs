@@ -127,7 +127,8 @@ async fn make_plan(session: &mut Session<'_>, arguments: &Arguments, target: &Ta
     }
     let desired = target.read(session, &keys).await?;
     let (observed, revision) = session.read(&keys, pinned).await.map_err(|status| {
-        let advice = "make a new plan, without --plan-revision";
+        let advice = "later writes can no longer be told apart, so a plan without --plan-revision reverts them too; \
+                      use --exclude for the keys to keep";
         keys::past_read_error(&session.connection, pinned, &status, advice)
     })?;
     let is_unknown = desired.is_empty() && observed.is_empty();
