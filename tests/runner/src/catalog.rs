@@ -14,7 +14,7 @@ use crate::estimates::Estimates;
 use crate::results::Cost;
 use crate::rust_tests::{self, RustTest};
 
-const JOBS_FILE: &str = "tests/jobs.toml";
+pub(crate) const JOBS_FILE: &str = "tests/jobs.toml";
 /// Every job fits into a slice of 45 minutes.
 const TIMEOUT_MINUTES_MAX: f64 = 40.0;
 
@@ -60,6 +60,8 @@ pub(crate) struct Job {
     /// The declared time on a fresh machine; zero for a job that caches do not make faster.
     pub(crate) cold_time: Duration,
     pub(crate) estimate: Cost,
+    /// The hash of what the job tests.
+    pub(crate) sources: String,
 }
 
 impl Job {
@@ -216,6 +218,7 @@ impl RustSettings {
             needs,
             is_exclusive: false,
             cold_time: Duration::ZERO,
+            sources: String::new(),
             estimate: match tier {
                 Tier::Quick | Tier::All => Cost::SHORT_TEST,
                 Tier::Release => Cost::busy_for(timeout),

@@ -83,13 +83,14 @@ async fn run(options: &Options) -> Result<ExitCode> {
     }
 
     let tier = options.selection.tier;
-    let (estimates, history, sources) = (Estimates::load()?, History::read(tier)?, sources::hash(tier)?);
+    let (estimates, history) = (Estimates::load()?, History::read(tier)?);
     let mut catalog = catalog::load(&options.artifacts, &estimates)?;
     if options.update_table {
         estimates.update(&catalog)?;
         return Ok(ExitCode::SUCCESS);
     }
-    shorten_repeated_setups(&mut catalog, &history, &sources);
+    sources::assign_hashes(&mut catalog, tier)?;
+    shorten_repeated_setups(&mut catalog, &history);
 
     let mut jobs = options.selection.jobs(&catalog)?;
     if options.setups_only {
@@ -108,13 +109,12 @@ async fn run(options: &Options) -> Result<ExitCode> {
     let results = Results::open(tier)?;
     let requested = jobs.len();
     if !options.selection.repeats_passed_jobs() && !options.setups_only {
-        remove_passed(&mut jobs, tier, &sources)?;
+        remove_passed(&mut jobs, tier)?;
     }
     let passed_earlier = requested - jobs.len();
     let run = Run {
         catalog: &catalog,
         tier,
-        sources: &sources,
         cpus: options.cpus.map_or_else(std::thread::available_parallelism, Ok)?,
         time_limit: options.time_limit(),
     };
@@ -136,24 +136,21 @@ impl Options {
 }
 
 /// A setup that has passed on these sources still runs, because someone may have removed its files, but it is quick.
-fn shorten_repeated_setups(catalog: &mut [Job], history: &History, sources: &str) {
+fn shorten_repeated_setups(catalog: &mut [Job], history: &History) {
     for job in catalog {
-        if job.kind == Kind::Setup
-            && history.has_passed(&job.name, sources)
-            && job.estimate.wall > Cost::REPEATED_SETUP.wall
-        {
+        if job.kind == Kind::Setup && history.has_passed(job) && job.estimate.wall > Cost::REPEATED_SETUP.wall {
             job.estimate = Cost::REPEATED_SETUP;
         }
     }
 }
 
 /// On the same sources, `make test-all` continues `make test`, and `make test-release` continues itself.
-fn remove_passed(jobs: &mut Vec<&Job>, tier: Tier, sources: &str) -> Result<()> {
+fn remove_passed(jobs: &mut Vec<&Job>, tier: Tier) -> Result<()> {
     let history = match tier {
         Tier::Quick => return Ok(()),
         Tier::All => History::read(Tier::Quick)?,
         Tier::Release => History::read(Tier::Release)?,
     };
-    jobs.retain(|job| !history.has_passed(&job.name, sources));
+    jobs.retain(|job| !history.has_passed(job));
     Ok(())
 }

@@ -81,7 +81,7 @@ impl<'a> Process<'a> {
     }
 
     /// Enforces the timeout, and returns the result once the job has ended.
-    pub(crate) fn poll(&mut self, sources: &str) -> Result<Option<Record>> {
+    pub(crate) fn poll(&mut self) -> Result<Option<Record>> {
         // The kernel adds a child's CPU time to this total when the child is waited for.
         let cpu_before = children_cpu_seconds()?;
         let Some(status) = self.child.try_wait()? else {
@@ -103,7 +103,7 @@ impl<'a> Process<'a> {
         Ok(Some(Record {
             name: self.job.name.clone(),
             outcome,
-            sources: sources.to_owned(),
+            sources: self.job.sources.clone(),
             finished: Timestamp::now().as_second(),
             cost: Cost {
                 wall: self.started.elapsed().as_secs_f64(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::catalog::Tier;
+use crate::catalog::{Job, Tier};
 
 pub(crate) const DIRECTORY: &str = "target/test-results";
 
@@ -125,9 +125,9 @@ impl History {
         self.0.get(job)
     }
 
-    pub(crate) fn has_passed(&self, job: &str, sources: &str) -> bool {
-        self.latest(job)
-            .is_some_and(|record| record.outcome == Outcome::Passed && record.sources == sources)
+    pub(crate) fn has_passed(&self, job: &Job) -> bool {
+        self.latest(&job.name)
+            .is_some_and(|record| record.outcome == Outcome::Passed && record.sources == job.sources)
     }
 }
 

@@ -15,7 +15,6 @@ use crate::{Result, report};
 pub(crate) struct Run<'a> {
     pub(crate) catalog: &'a [Job],
     pub(crate) tier: Tier,
-    pub(crate) sources: &'a str,
     pub(crate) cpus: NonZeroUsize,
     /// It only keeps jobs from starting. A job that takes longer than its estimate still finishes.
     pub(crate) time_limit: Option<Duration>,
@@ -83,7 +82,7 @@ impl<'a> Run<'a> {
                 if is_interrupted {
                     process.stop(Outcome::NotRun);
                 }
-                let Some(record) = process.poll(self.sources)? else {
+                let Some(record) = process.poll()? else {
                     running.push(process);
                     continue;
                 };

@@ -1,4 +1,4 @@
-//! The hash of what a run tests. A result counts for as long as that hash stays the same.
+//! The hash of what a job tests. A result counts for as long as that hash stays the same.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -7,8 +7,19 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::Path;
 
-use crate::catalog::Tier;
+use crate::catalog::{self, Job, Tier};
 use crate::{Result, estimates};
+
+/// No script in one of these directories uses another of them. In the release tier, each therefore counts only for the
+/// jobs whose command names it, so that the correction of one script does not cost hours of results.
+const SCRIPT_DIRECTORIES: &[&str] = &[
+    "provision/tests/clusters",
+    "provision/tests/deploy",
+    "provision/tests/hosts",
+    "provision/tests/images",
+    "provision/tests/incidents",
+    "provision/tests/packages",
+];
 
 /// Environment variables with these prefixes change what the tests do.
 const VARIABLE_PREFIXES: &[&str] = &[
@@ -36,12 +47,31 @@ const VARIABLE_PREFIXES: &[&str] = &[
     "UPDATE_GOLDEN",
 ];
 
-/// Hashes the product, the tests and their variables, whether they are committed or not.
-pub(crate) fn hash(tier: Tier) -> Result<String> {
-    let mut hasher = DefaultHasher::new();
-    hash_tree(Path::new("."), tier, &mut hasher)?;
-    variables().hash(&mut hasher);
-    Ok(format!("{:016x}", hasher.finish()))
+/// Gives each job the hash of the product, the tests and their variables, whether they are committed or not.
+pub(crate) fn assign_hashes(jobs: &mut [Job], tier: Tier) -> Result<()> {
+    let mut shared = DefaultHasher::new();
+    hash_tree(Path::new("."), tier, &mut shared)?;
+    variables().hash(&mut shared);
+
+    let mut hashes: BTreeMap<String, u64> = BTreeMap::new();
+    for job in jobs {
+        let mut hasher = shared.clone();
+
+        // These stand for the job's entry in the jobs file. A setup comes before the jobs that need it.
+        job.arguments.hash(&mut hasher);
+        for need in &job.needs {
+            hashes[need].hash(&mut hasher);
+        }
+
+        for directory in SCRIPT_DIRECTORIES {
+            if job.arguments.iter().any(|argument| argument.contains(directory)) {
+                hash_tree(Path::new(directory), tier, &mut hasher)?;
+            }
+        }
+        hashes.insert(job.name.clone(), hasher.finish());
+        job.sources = format!("{:016x}", hasher.finish());
+    }
+    Ok(())
 }
 
 fn variables() -> BTreeMap<OsString, OsString> {
@@ -67,9 +97,7 @@ fn hash_tree(directory: &Path, tier: Tier, hasher: &mut DefaultHasher) -> Result
             continue;
         }
 
-        // CI checks the documents. Only the runbook is a part of the packages.
-        let is_document = (extension == Some("md") || path.starts_with("./docs")) && path.is_file();
-        if tier == Tier::Release && is_document && !path.ends_with("docs/runbook.md") {
+        if tier == Tier::Release && !concerns_every_release_job(&path) {
             continue;
         }
 
@@ -80,4 +108,13 @@ fn hash_tree(directory: &Path, tier: Tier, hasher: &mut DefaultHasher) -> Result
         }
     }
     Ok(())
+}
+
+fn concerns_every_release_job(path: &Path) -> bool {
+    // CI checks the documents. Only the runbook is a part of the packages.
+    let is_document = path.extension().is_some_and(|extension| extension == "md") || path.starts_with("./docs");
+    if is_document && path.is_file() {
+        return path.ends_with("docs/runbook.md");
+    }
+    !path.ends_with(catalog::JOBS_FILE) && !SCRIPT_DIRECTORIES.iter().any(|directory| path.ends_with(directory))
 }

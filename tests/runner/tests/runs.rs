@@ -125,6 +125,29 @@ fn release_result_lasts_until_the_product_or_the_tests_change() {
 }
 
 #[test]
+fn edit_of_a_script_or_an_entry_voids_only_the_results_that_depend_on_it() {
+    let checkout = Checkout::new(&[
+        setup("build", "true old"),
+        job("host", "release", "true provision/tests/hosts/bootstrap"),
+        job("image", "release", "true") + "needs = ['build']\n",
+    ]);
+    checkout.write("provision/tests/hosts/bootstrap", "");
+    checkout.check(&["release", "host"], 0, &["host"]);
+    checkout.check(&["release"], 0, &["build", "image"]);
+
+    checkout.write("provision/tests/hosts/functions.bash", "edited");
+    checkout.check(&["release"], 0, &["host"]);
+
+    let jobs = checkout.read("tests/jobs.toml");
+    checkout.write("tests/jobs.toml", &jobs.replace("true old", "true new"));
+    checkout.check(&["release"], 0, &["build", "image"]);
+
+    checkout.write("provision/tests/lib/container.bash", "edited");
+    checkout.check(&["release", "image"], 0, &["build", "image"]);
+    checkout.check(&["release"], 0, &["host"]);
+}
+
+#[test]
 fn slice_without_a_test_fails() {
     let checkout = Checkout::new(&[job("new", "release", "true")]);
     let output = checkout.check(&["release", "--minutes=4"], 2, &[]);
