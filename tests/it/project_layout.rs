@@ -240,8 +240,9 @@ fn every_chain_of_container_scenarios_has_a_job() {
 
 #[test]
 fn every_command_block_of_the_readme_has_a_job() {
-    // These files name a block by the start of its first command, in single quotes.
-    let callers = read(Path::new("tests/jobs.toml")) + &read(Path::new("provision/tests/deploy/readme.bash"));
+    // These files name a block by the start of its first command, in quotes.
+    let files = ["tests/jobs.toml", "provision/tests/deploy/readme.bash", ".ci/run"];
+    let callers = files.map(|file| read(Path::new(file))).concat().replace('"', "'");
     let readme = read(Path::new("README.md")).replace("```console\n$ ", "```sh\n");
     for block in readme.split("```sh\n").skip(1) {
         let first = block.lines().next().expect("a command");
