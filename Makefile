@@ -278,7 +278,8 @@ doc: ## Build the API documentation, private items included; a warning is an err
 .PHONY: shellcheck
 shellcheck: ## Check all shell scripts
 	@command -v shellcheck >/dev/null || packaging/tools/install-packages lint
-	{ git grep --untracked -lE '^#!/(usr/)?bin/(env )?(ba)?sh' -- ':!*.*'; git ls-files '*.bash' '*.sh' .ci; } | xargs shellcheck -x
+	{ git grep --untracked -lE '^#!/(usr/)?bin/(env )?(ba)?sh' -- ':!*.*'; git ls-files '*.bash' '*.sh' .ci; } | \
+	    xargs --max-args=12 --max-procs="$$(nproc)" shellcheck -x
 
 .PHONY: deny
 deny: ## Check the licences and sources of the dependencies

@@ -1,7 +1,8 @@
 //! Sends random requests, including invalid ones, to the server under test and to real etcd. Every field of every
 //! response, every error and all watch events must be the same.
 //!
-//! `TEST_WORLDS` sets the number of pairs of servers, each of which gets 4,000 requests.
+//! `TEST_WORLDS` sets the number of pairs of servers, each of which gets 4,000 requests. By default, there is one
+//! pair for each selected release of etcd; `make soak` runs hundreds more.
 
 use std::collections::HashSet;
 
@@ -27,8 +28,6 @@ use crate::differential::{CallResponse, Request, ServerPair};
 
 /// Requests per run. Each run starts a new pair of servers.
 const REQUESTS: usize = 4_000;
-/// The number of runs if `TEST_WORLDS` is unset: one per etcd release. `make soak` covers hundreds more.
-const DEFAULT_RUNS: u64 = 3;
 /// The number of parallel runs. Each run is mostly idle, because its requests are sequential.
 const PARALLEL_RUNS: usize = 5;
 /// The maximum nesting depth of transactions.
@@ -57,7 +56,11 @@ async fn random_requests_match_etcd() {
     let worlds = std::env::var("TEST_WORLDS").map(|count| count.parse().expect("a number"));
     let replayed = std::env::var("TEST_SEED").is_ok() && worlds.is_err();
     let first = random::seed(FIRST);
-    let count = if replayed { 1 } else { worlds.unwrap_or(DEFAULT_RUNS) };
+    let count = if replayed {
+        1
+    } else {
+        worlds.unwrap_or(EtcdVersion::selected().len() as u64)
+    };
     let seeds = first..first + count;
     let keep: Option<Vec<usize>> = std::env::var("TEST_KEEP").ok().map(|list| {
         list.split(',')
