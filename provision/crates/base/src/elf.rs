@@ -1,5 +1,7 @@
 //! Reads the architecture and the library dependencies of a program for the package's metadata.
 
+use std::io::BufRead;
+
 /// The supported architectures, by the machine number in the ELF header.
 const MACHINES: [(u16, &str); 2] = [(0x3e, "amd64"), (0xb7, "arm64")];
 
@@ -21,22 +23,18 @@ pub fn architecture(program: &[u8]) -> Option<&'static str> {
 
 /// The newest glibc version that a symbol of the program requires: `2.34`.
 pub fn libc_version(program: &[u8]) -> Option<(u32, u32)> {
-    const MARK: &[u8] = b"GLIBC_2.";
-    let starts = program
-        .windows(MARK.len())
-        .enumerate()
-        .filter(|(_, window)| *window == MARK)
-        .map(|(at, _)| at + MARK.len());
-    let minor = |start: usize| -> Option<u32> {
-        let digits: Vec<u8> = program[start..]
-            .iter()
-            .copied()
-            .take_while(u8::is_ascii_digit)
-            .take(3)
-            .collect();
-        std::str::from_utf8(&digits).ok()?.parse().ok()
-    };
-    starts.filter_map(minor).max().map(|minor| (2, minor))
+    let mut rest = program;
+    let mut newest = None;
+
+    // `skip_until` is fast although this crate is not optimised. Comparing at each offset would take seconds.
+    while rest.skip_until(b'G').is_ok_and(|skipped| skipped > 0) {
+        if let Some(version) = rest.strip_prefix(b"LIBC_2.") {
+            let digits = version.iter().take_while(|byte| byte.is_ascii_digit()).take(3);
+            let minor: String = digits.map(|digit| char::from(*digit)).collect();
+            newest = newest.max(minor.parse::<u32>().ok());
+        }
+    }
+    newest.map(|minor| (2, minor))
 }
 
 /// Whether the program needs libgcc, which unwinds stacks.
