@@ -65,6 +65,15 @@ impl ServerBinary {
         path.map(|path| ServerBinary::from_path(&path)).transpose()
     }
 
+    /// Whether the server runs from the installed file, which has not been replaced since. In this common case, a caller
+    /// need not read and compare two binaries.
+    pub(crate) fn is_installed_file_running() -> bool {
+        let Ok(Some(process)) = systemd::main_pid(SERVER_UNIT) else {
+            return false;
+        };
+        std::fs::read_link(format!("/proc/{process}/exe")).is_ok_and(|path| path == Path::new(paths::SERVER_BINARY))
+    }
+
     /// The binary that the unit runs after a boot: the one that [`ServerBinary::select`] has chosen, or else the
     /// installed one. `None` if it does not run.
     pub(crate) fn selected() -> Option<ServerBinary> {
@@ -76,12 +85,10 @@ impl ServerBinary {
     /// The installed binary, if `provision upgrade` has yet to start it. It does not count if the operator has selected
     /// another binary that is not older, or if a binary cannot be read.
     pub(crate) fn awaiting_upgrade() -> Option<ServerBinary> {
-        let process = systemd::main_pid(SERVER_UNIT).ok()??;
-        let installed = Path::new(paths::SERVER_BINARY);
-        // Saves reading both binaries in the common case.
-        if std::fs::read_link(format!("/proc/{process}/exe")).ok()? == installed {
+        if ServerBinary::is_installed_file_running() {
             return None;
         }
+        let installed = Path::new(paths::SERVER_BINARY);
         let (running, installed) = (ServerBinary::running().ok()??, ServerBinary::from_path(installed).ok()?);
         let is_pending = if Path::new(paths::PROGRAM_DROP_IN).exists() {
             version::is_older(&running.version, &installed.version)

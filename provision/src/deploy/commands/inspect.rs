@@ -1,5 +1,6 @@
 //! `provision inspect`: reports this host's state to `provision deploy`, and changes nothing.
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
@@ -39,8 +40,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         .map(|configuration| configuration.spec);
     let wanted = configuration(global, WhenMissing::Defaults)?.spec;
     let spec = present.as_ref().unwrap_or(&wanted);
-    let running = ServerBinary::running()?;
-    let installed = ServerBinary::from_path(paths::SERVER_BINARY.as_ref()).ok();
+    let running = running_server()?;
     let adoption = adoption::preview(&wanted)?;
     let parse = |text: &String| config::parse(text, None).ok();
     let etcd = adoption.config.as_ref().and_then(parse);
@@ -63,7 +63,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         record: recorded_state(&RealHost::open(None)?)?.cluster,
         is_binary_stale: running
             .as_ref()
-            .is_some_and(|running| ServerBinary::is_on_trial() || installed.is_none_or(|it| it.hash != running.hash)),
+            .is_some_and(|running| ServerBinary::is_on_trial() || !running.is_installed),
         running_version: running.map(|running| running.version),
         pki: PkiInventory::read(&wanted, &pki::host_name(), clock::unix_seconds())?,
         rejection: rejection(&wanted)?,
@@ -90,6 +90,26 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     output.line("This command is for provision deploy, and needs --json.");
     output.result(json!(state));
     Ok(Exit::Done)
+}
+
+struct RunningServer {
+    version: String,
+    /// Whether its binary has the content of the installed one.
+    is_installed: bool,
+}
+
+fn running_server() -> Result<Option<RunningServer>, CommandError> {
+    let installed = Path::new(paths::SERVER_BINARY);
+    if ServerBinary::is_installed_file_running() {
+        return Ok(Some(RunningServer {
+            version: ServerBinary::version_at(installed)?,
+            is_installed: true,
+        }));
+    }
+    Ok(ServerBinary::running()?.map(|running| RunningServer {
+        is_installed: ServerBinary::from_path(installed).is_ok_and(|binary| binary.hash == running.hash),
+        version: running.version,
+    }))
 }
 
 /// Has the server beside this program, which may be a staged one, validate the settings.
