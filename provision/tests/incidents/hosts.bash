@@ -310,16 +310,25 @@ matches() {
     done <<<"${2// & /$'\n'}"
 }
 
-# wait_for_headline VIEW PATTERNS SECONDS
-wait_for_headline() {
-    local deadline=$((SECONDS + $3))
+headline_matches() {
+    matches "$HEADLINE" "$1"
+}
+
+# wait_for_status VIEW SECONDS CONDITION...
+wait_for_status() {
+    local deadline=$((SECONDS + $2))
     read_status "$1"
-    until matches "$HEADLINE" "$2" || [ "$SECONDS" -ge "$deadline" ]; do
+    until "${@:3}" || [ "$SECONDS" -ge "$deadline" ]; do
         sleep 2
         read_status "$1"
     done
     print_status
-    matches "$HEADLINE" "$2"
+    "${@:3}"
+}
+
+# wait_for_headline VIEW PATTERNS SECONDS
+wait_for_headline() {
+    wait_for_status "$1" "$3" headline_matches "$2"
 }
 
 wait_until_healthy() {
