@@ -66,15 +66,22 @@ journey_replaces_ca() {
 
 journey_recovers_cluster() {
     expect 0 OK db-1 holdfast put precious kept
-    operate 0 "" "provision backup create --cluster cluster.toml --out saved.db"
+    operate 0 "compared its hash" "provision backup create --cluster cluster.toml --out saved.db"
+    expect 0 OK db-1 holdfast put precious later
     record 3 "provision deploy cluster.toml --restore saved.db"
     record 0 "provision deploy cluster.toml --restore saved.db --confirm prod-1"
+    expect 0 kept db-3 holdfast get precious
+
+    operate 8 "has a leader" "provision recover-quorum --cluster cluster.toml --confirm prod-1"
     expect 0 "" db-3 systemctl stop holdfast
     wait_for OK db-2 holdfast put precious newest
     discard db-1
     record 7 "provision recover-quorum --cluster cluster.toml --confirm prod-1"
+    expect 0 newest db-3 holdfast get precious
     reinstall db-1
     record 0 "provision deploy cluster.toml"
+    expect 0 "3 of 3 voting members are healthy" db-1 provision members
+
     lead_from db-1
     record 0 "provision teardown cluster.toml --confirm prod-1"
     matches_snapshot recover

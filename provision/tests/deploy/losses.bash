@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The scenarios of deploy/chains in which hosts lose their data or return. The plain losses of one, two and all hosts
-# are rows of incidents/table.
+# The scenarios of deploy/chains in which hosts lose their data, go back in time, or return. The plain losses of one, two
+# and all hosts are rows of incidents/table.
 
 # follow_status WORDS [DIR]: the diagnosis must have the words. Its command runs on a terminal, and may ask one question.
 follow_status() {
@@ -25,7 +25,7 @@ wait_until_archived() {
 }
 
 cluster_with_archive_serves_a_writer() {
-    write_file_with_bucket credential:s3
+    write_file_with_bucket /etc/holdfast/s3.keys
     edit 's/^archive = .*/archive = { enabled = true, interval = "2s" }/'
     : >"$HOME_DIR/acknowledged"
     deploy_and_start_writer
@@ -33,9 +33,36 @@ cluster_with_archive_serves_a_writer() {
     wait_for_writes
 }
 
+running_cluster_is_rolled_back() {
+    local second
+    verify_writes
+    expect 0 OK db-2 holdfast put state good
+    sleep 1
+    second=$(date +%s)
+    expect 0 OK db-2 holdfast put state bad
+    wait_for revision db-1 sh -c "provision restore --at @$second --plan; [ \$? = 4 ]"
+    operate 8 "cannot be restored" "provision deploy cluster.toml --restore '3 days ago' --confirm $CLUSTER_NAME"
+    operate 3 "--restore @$second --confirm $CLUSTER_NAME" "provision deploy cluster.toml --restore @$second"
+    said "db-2: the restore undoes"
+    expect 0 bad db-3 holdfast get state
+    operate 0 "is restored" "provision deploy cluster.toml --restore @$second --confirm $CLUSTER_NAME"
+    expect 0 good db-3 holdfast get state
+    operate 0 '"changed":0' "provision deploy cluster.toml --json"
+
+    sed -i 's/= secret/= wrong/' "$HOME_DIR/s3.keys"
+    operate 8 "s3.keys would replace the hosts' credentials" "provision deploy cluster.toml"
+    operate 6 "db-3: its backups cannot reach the bucket" "provision deploy cluster.toml --allow disable:backup.remote.credentials"
+    sed -i 's/= wrong/= secret/' "$HOME_DIR/s3.keys"
+    operate 0 "" "provision deploy cluster.toml"
+}
+
 former_members_return_as_a_second_cluster() {
     local recover="provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
     verify_writes
+
+    # The recovery waits until the archive's next segment is overdue, which takes a minute longer if the cluster was idle.
+    expect 0 OK db-1 holdfast put side common
+    wait_until_archived db-1
     expect 0 "" db-2 systemctl stop ssh holdfast
     expect 0 "" db-3 systemctl stop ssh holdfast
     wait_for "db-2 and db-3 cannot be observed" operator sh -c 'provision status --cluster /root/cluster.toml; true'
@@ -43,6 +70,8 @@ former_members_return_as_a_second_cluster() {
 
     kill_container db-2
     kill_container db-3
+    # Like a host that has rebooted, and waits for a quorum.
+    expect 0 "" db-1 systemctl restart --no-block holdfast
     operate 7 "Still missing: db-2, db-3" "$recover"
     expect 0 OK db-1 holdfast put side recovered
     boot_without_quorum db-2
@@ -81,7 +110,8 @@ install_single_host() {
     install -D -m 0600 "$HOME_DIR/s3.keys" "$WORK/db-4/etc/credstore/s3"
     {
         printf 'profile = "dev"\n[backup]\n'
-        grep -E '^(archive|remote) = ' "$HOME_DIR/cluster.toml"
+        grep '^archive = ' "$HOME_DIR/cluster.toml"
+        echo "remote = $(bucket_setting credential:s3)"
     } >"$WORK/db-4/etc/holdfast/provision.toml"
 }
 

@@ -102,7 +102,7 @@ total_loss_brings_back_the_data_and_the_current_ca() {
     reinstall "${NODES[@]}"
 
     check_out job s3.keys "$(basename "$HOME_DIR"/holdfast_*.deb)"
-    operate 8 "provision recover" "cd job && provision deploy cluster.toml"
+    operate 8 "provision recover --cluster cluster.toml" "cd job && provision deploy cluster.toml"
     said "--recreate=$CLUSTER_NAME"
     operate 8 "--recreate=$CLUSTER_NAME" "cd job && provision deploy cluster.toml --recreate"
     operate 8 "--allow new-ca:$CLUSTER_NAME" "cd job && $restore"
@@ -117,6 +117,9 @@ total_loss_brings_back_the_data_and_the_current_ca() {
     expect 0 kept db-3 holdfast get precious
     expect 0 kept db-3 holdfast get since-the-restore
     with_files /srv/web 0 OK "holdfast put /web/restored 1"
+    expect 0 "3 of 3 voting members are healthy" db-2 provision members
+    rm "$HOME_DIR/stop"
+    verify_writes
 }
 
 restore_that_a_colleague_has_finished_is_not_repeated() {
