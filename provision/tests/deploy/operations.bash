@@ -9,7 +9,7 @@ deploy_with_line() {
 }
 
 obstacles_to_the_package_are_named() {
-    write_file_with_names
+    write_file_with_encrypted_bucket
     on db-2 mount -t tmpfs -o noexec tmpfs /var/cache
     operate 1 "without noexec" "provision deploy cluster.toml"
     on db-2 umount /var/cache
@@ -72,20 +72,27 @@ mistakes_do_not_hurt_the_cluster() {
     on db-3 systemctl start ssh
 }
 
-operations_need_no_login() {
-    local leader name hung
-    require curl curl
-    # A provision that hangs, and differs from that of the package. The other steps run until its time limit.
+# status has a fixed time limit, so other scenarios run while it waits.
+status_meets_a_host_that_hangs() {
+    # This provision also differs from that of the package, which gives deploy a reason to install.
     on db-3 sh -c 'cd /usr/bin && mv provision provision.real && printf "%s\n" "$@" >provision && chmod 755 provision' sh \
         '#!/bin/sh' '[ "$1" != status ] || { touch /run/hung; exec sleep infinity; }' 'exec provision.real "$@"'
     expect 0 "" db-3 apt-mark hold holdfast
     operate 8 "db-3: the package holdfast is on hold" "provision deploy cluster.toml --plan"
     expect 0 "" db-3 apt-mark unhold holdfast
     operate 6 "db-3: a command did not finish within 120 s" "provision status --cluster cluster.toml" &
-    hung=$!
+    HUNG_STATUS=$!
     wait_for hung db-3 ls /run
     on db-3 mv /usr/bin/provision.real /usr/bin/provision
+}
 
+status_gives_up_on_the_host_that_hangs() {
+    wait "$HUNG_STATUS" || fail "status did not give up on a host that hangs"
+}
+
+operations_need_no_login() {
+    local leader
+    require curl curl
     curl --silent --fail --noproxy '*' --output /dev/null "http://$(address db-2):2381/metrics" || fail "no metrics"
     operate 0 "3 of 3 members serving" "provision status --cluster cluster.toml"
     operate 0 "3 of 3 voting members" "provision members --cluster cluster.toml"
@@ -101,13 +108,4 @@ operations_need_no_login() {
 
     on db-2 sh -c 'flock /var/lib/provision/maintenance/lock sleep 3 & sleep 1; systemctl start holdfast-backup; wait'
     expect 0 "saved" db-2 journalctl -u holdfast-backup
-
-    wait "$hung" || fail "status did not give up on a host that hangs"
-    name=$(sed -n 's/^token = "\([^"]*\)".*/\1/p' "$HOME_DIR/cluster.toml")
-    operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
-    operate 6 "the server is stopped on db-1, db-2 and db-3" "provision status --cluster cluster.toml"
-    operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
-    operate 0 "is healthy" "provision deploy cluster.toml"
-    said "db-3: start the member"
-    wait_for "is valid until" db-2 provision pki renew --all
 }

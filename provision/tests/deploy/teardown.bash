@@ -12,14 +12,17 @@ last_backup_has_all_writes() {
     ok "the last backup has the $(wc -l <"$HOME_DIR/acknowledged") acknowledged writes"
 }
 
-teardown_with_a_host_down_saves_every_write() {
-    local recipient teardown
+write_file_with_encrypted_bucket() {
+    local recipient
     write_file_with_bucket /etc/holdfast/s3.keys
     operate 0 "" "provision backup keygen --out backup.key"
     recipient=$(grep -o 'age1[a-z0-9]*' <<<"$OUTPUT")
     edit "/^remote = /s| }|, identity = \"credential:key\", encrypt_to = [\"$recipient\"] }|"
     edit 's/^\[deploy\]/&\nbackup_identity = "backup.key"/'
-    deploy_and_start_writer
+}
+
+teardown_with_a_host_down_saves_every_write() {
+    local teardown
     CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")
     teardown="provision teardown --cluster cluster.toml --confirm $CLUSTER_NAME"
     wait_for /load/2 operator cat /root/acknowledged
@@ -59,6 +62,8 @@ teardown_with_a_host_down_saves_every_write() {
     operate 0 "made a last backup" "$teardown"
     last_backup_has_all_writes
     operate 0 "is healthy" "provision deploy cluster.toml"
+    said "db-3: start the member"
+    wait_for "is valid until" db-2 provision pki renew --all
 }
 
 removed_hosts_keep_no_secrets_of_the_bucket() {
@@ -83,4 +88,13 @@ teardown_of_a_single_member_saves_every_write() {
     operate 0 "is restored" "provision deploy cluster.toml --restore latest"
     rm "$HOME_DIR/stop"
     verify_writes
+}
+
+teardown_without_a_bucket_can_be_repeated() {
+    local name
+    verify_writes
+    name=$(sed -n 's/^token = "\([^"]*\)".*/\1/p' "$HOME_DIR/cluster.toml")
+    operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
+    operate 6 "the server is stopped on db-1, db-2 and db-3" "provision status --cluster cluster.toml"
+    operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
 }
