@@ -8,8 +8,8 @@ NETWORK=10.0.0
 make_ssh_template() {
     make_template openssh-server
     echo 'PermitRootLogin no' >"$TEMPLATE/etc/ssh/sshd_config.d/test.conf"
-    # The default key exchange takes much more CPU time.
-    echo 'KexAlgorithms curve25519-sha256' >>"$TEMPLATE/etc/ssh/sshd_config.d/test.conf"
+    # The default key exchange and cipher take much more CPU time.
+    printf '%s\n' 'KexAlgorithms curve25519-sha256' 'Ciphers aes128-gcm@openssh.com' >>"$TEMPLATE/etc/ssh/sshd_config.d/test.conf"
 }
 
 # adapt_tree NODE: overridden by tests that change a fresh tree before it boots.
@@ -41,6 +41,16 @@ make_operator() {
     echo "$NETWORK.*,*.$DOMAIN $(cat "$WORK/operator/etc/ssh/ssh_host_ed25519_key.pub")" >"$HOME_DIR/.ssh/known_hosts"
     boot operator
     wait_until_running operator
+}
+
+# Each new host unpacks the operator's package twice, which takes seconds with the xz of a published one. Without any
+# compression, each deploy would hash a much larger file.
+recompress_package() {
+    local package=("$HOME_DIR"/holdfast_*.deb)
+    [ -n "${RELEASE_DIR:-}" ] || return 0
+    dpkg-deb --raw-extract "${package[0]}" "$WORK/unpacked"
+    dpkg-deb -Zzstd -z1 --build "$WORK/unpacked" "${package[0]}" >/dev/null
+    rm -r "$WORK/unpacked"
 }
 
 # reinstall NODE...: fresh hosts.
