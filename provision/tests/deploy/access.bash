@@ -150,8 +150,19 @@ set_day() {
 
 # run_timer NODE NAME: systemd itself keeps the real clock, so the test starts what an active timer would.
 run_timer() {
-    on "$1" sh -c "systemctl is-active --quiet $2.timer && systemctl start $2.service" ||
+    # The reset lifts systemd's limit of five starts in ten seconds.
+    on "$1" sh -c "systemctl is-active --quiet $2.timer && systemctl reset-failed $2.service && systemctl start $2.service" ||
         fail "$1: $2: $(on "$1" journalctl --no-pager -n 20 -u "$2")"
+}
+
+# The request in progress may still use the files from before a renewal, so this also waits for the next one.
+wait_for_request_of_web() {
+    local log=$HOME_DIR/web.log count deadline=$((SECONDS + STATE_SECONDS))
+    count=$(grep -c OK "$log" || true)
+    until [ "$(grep -c OK "$log")" -ge $((count + 2)) ]; do
+        [ "$SECONDS" -lt "$deadline" ] || fail "a request has failed: $(tail -n 3 "$log")"
+        sleep 0.2
+    done
 }
 
 two_years_pass_without_a_manual_step() {
@@ -170,8 +181,7 @@ SCRIPT
             run_timer "$node" holdfast-cert-renew
         done
         run_timer operator "$WEB_TIMER"
-        # systemd allows five starts of a unit in ten seconds.
-        sleep 2
+        wait_for_request_of_web
     done
     on operator systemctl is-active --quiet web || fail "a request has failed: $(tail -n 3 "$HOME_DIR/web.log")"
     wait_for "$(date -d '+740 days' +%Y)" db-2 holdfast get /web/day
