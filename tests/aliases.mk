@@ -11,7 +11,6 @@ test-reload: ## Set up a host with Ansible, and change it with systemctl reload,
 test-deb: ## Install, upgrade, remove and purge the packages in a container with systemd
 test-container: ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
 test-image: ## Boot the baked image and test it; reports are in target/image-test
-test-image-cluster: ## Boot a cluster from the cluster image (20 minutes without KVM)
 test-image-own: ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
 test-image-raw: ## Check that the qcow2 and raw images have the same content
 test-image-platforms: ## Boot the image with every disk controller, network card, file format and kind of seed
@@ -24,7 +23,7 @@ fuzz: ## Feed random bytes to every decoder, for FUZZ_SECONDS (default 600)
 soak: ## Run the power loss, fault injection and random request tests for SOAK_SECONDS each (default 3600)
 
 ALIASES := test-host test-clusters test-deploy test-adoption test-cuts test-reload test-deb test-container \
-    test-image test-image-cluster test-image-own test-image-raw test-image-platforms test-image-update test-reproducible \
+    test-image test-image-own test-image-raw test-image-platforms test-image-update test-reproducible \
     test-suites test-robustness test-kubernetes fuzz soak
 
 # Make exports the variables of its command line, such as CHAIN, SCENARIO, SUITE, SHARD, FAULTS and SOAK_SECONDS. It does not
@@ -33,6 +32,10 @@ ALIASES := test-host test-clusters test-deploy test-adoption test-cuts test-relo
 $(ALIASES): runner
 	@BUILD=$(BUILD) SUITES=$(SUITES) KUBERNETES=$(KUBERNETES) \
 	    $(RUNNER) --alias $@ $(if $(filter list,$(SCENARIO) $(CHAIN)),--no-setups)
+
+.PHONY: test-image-cluster
+test-image-cluster: image-cluster etcd-release ## Boot a cluster from the cluster image (20 minutes without KVM)
+	@BUILD=$(BUILD) provision/tests/images/check cluster
 
 .PHONY: test-selected-suites
 test-selected-suites: ## Run only the tests listed in tests/suites/selection
