@@ -29,6 +29,8 @@ pub(crate) struct Finding {
     pub(crate) threshold: String,
     /// What to do; empty if there is nothing to do.
     pub(crate) advice: String,
+    /// An optional improvement, for a check that has passed.
+    pub(crate) recommendation: Option<String>,
     /// The measured numbers, machine-readable.
     pub(crate) numbers: Value,
 }
@@ -42,6 +44,8 @@ pub(crate) struct FindingEvent {
     pub(crate) value: String,
     pub(crate) threshold: String,
     pub(crate) fix: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recommendation: Option<String>,
     #[serde(default)]
     numbers: Value,
 }
@@ -59,12 +63,18 @@ impl Finding {
             value: value.into(),
             threshold: threshold.into(),
             advice: String::new(),
+            recommendation: None,
             numbers: Value::Null,
         }
     }
 
     pub(super) fn advice(mut self, advice: impl Into<String>) -> Finding {
         self.advice = advice.into();
+        self
+    }
+
+    pub(super) fn recommendation(mut self, recommendation: Option<String>) -> Finding {
+        self.recommendation = recommendation;
         self
     }
 
@@ -81,6 +91,7 @@ impl Finding {
             value: self.value.clone(),
             threshold: self.threshold.clone(),
             fix: self.advice.clone(),
+            recommendation: self.recommendation.clone(),
             numbers: self.numbers.clone(),
         })
     }

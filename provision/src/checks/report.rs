@@ -43,6 +43,9 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
                 output.line(&format!("{:26}{}", "", finding.advice));
             }
         }
+        if let Some(recommendation) = &finding.recommendation {
+            output.line(&format!("{:26}{recommendation}", ""));
+        }
     }
     let count = |verdict| findings.iter().filter(|finding| finding.verdict == verdict).count();
     output.line(&format!(

@@ -73,6 +73,7 @@ pub(crate) use server::{CLIENT_HTTP_URLS, LOG_OUTPUTS, log_files};
 pub(crate) use server_flags::{FlagUnit, SERVER_FLAGS, flag_of_variable, is_unreserved_flag, setting_of_flag};
 pub(crate) use storage::{Compaction, QUOTA_MIN};
 pub(crate) use time_span::TimeSpan;
+pub(crate) use timing::{FAST_ELECTION, FAST_HEARTBEAT};
 pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name};
 pub(crate) use url::{Host, HttpUrl};
 pub(crate) use validated::Spec;

@@ -9,6 +9,10 @@ const ELECTION_MAX: TimeSpan = TimeSpan::from_secs(50);
 /// The server rejects an election timeout below this many heartbeats.
 const HEARTBEATS_PER_ELECTION: u64 = 5;
 
+/// The timing that is recommended for a local network. It is not the default, because existing clusters keep theirs.
+pub(crate) const FAST_HEARTBEAT: TimeSpan = TimeSpan::from_millis(30);
+pub(crate) const FAST_ELECTION: TimeSpan = TimeSpan::from_millis(300);
+
 pub(super) fn check_timing(raw: &RawTiming, validator: &mut Validator<'_>) -> (TimeSpan, TimeSpan) {
     let heartbeat = spanned_or(raw.heartbeat.as_ref(), TimeSpan::from_millis(100));
     let election = spanned_or(raw.election.as_ref(), TimeSpan::from_millis(1000));

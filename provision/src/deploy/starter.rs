@@ -11,7 +11,7 @@ use super::file::settings::{Key, Settings};
 use super::file::{DERIVED_KEYS, listeners};
 use super::kubernetes_size::KubernetesSize;
 use super::observe::PresentConfig;
-use crate::config::{Host, HttpUrl, Profile, Spec};
+use crate::config::{FAST_ELECTION, FAST_HEARTBEAT, Host, HttpUrl, Profile, Spec};
 
 /// `[NAME=][USER@]ADDRESS[:SSH_PORT]` on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,6 +159,7 @@ impl Starter {
              # Any key of provision.toml (see: provision init-config) applies to all hosts; in [[hosts]], to that host.\n\n"
             .to_owned();
         text += &self.shared.to_table().to_string();
+        text.extend(self.fast_timing_offer());
         let path = |path: &PathBuf| Value::from(path.to_string_lossy().as_ref());
         let packages: Value = self.packages.iter().map(path).collect::<Vec<_>>().into();
         // Writing to a string does not fail.
@@ -183,6 +184,18 @@ impl Starter {
             }
         }
         text
+    }
+
+    /// The settings are comments, because nothing has measured the network yet.
+    fn fast_timing_offer(&self) -> Option<String> {
+        let mut settings = self.hosts.iter().map(|host| &host.own).chain([&self.shared]);
+        let has_timing = settings.any(|settings| settings.to_table().contains_key("timing"));
+        (self.hosts.len() >= 3 && !has_timing).then(|| {
+            format!(
+                "\n# For a faster failover, if provision check --cluster FILE recommends it for every host:\n\
+                 # [timing]\n# heartbeat = \"{FAST_HEARTBEAT}\"\n# election = \"{FAST_ELECTION}\"\n"
+            )
+        })
     }
 }
 
@@ -209,6 +222,25 @@ mod tests {
 
     fn parse(starter: &Starter) -> ClusterFile {
         ClusterFile::parse(Path::new("c.toml"), &starter.text()).expect("a valid file")
+    }
+
+    #[test]
+    fn fast_timing_is_offered_but_not_set() {
+        let election = |text: &str| {
+            let file = ClusterFile::parse(Path::new("c.toml"), text).expect("a valid file");
+            file.hosts[0].spec.election
+        };
+        let mut cluster = starter(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
+        let mut text = cluster.text();
+        assert_eq!(election(&text), Spec::defaults(Profile::Prod).election);
+
+        for line in ["[timing]", "heartbeat", "election"] {
+            text = text.replace(&format!("# {line}"), line);
+        }
+        assert_eq!(election(&text), FAST_ELECTION);
+
+        cluster.shared.set("timing.election", "4s");
+        assert!(!cluster.text().contains("# [timing]"));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::checks::firewall::{Firewall, FirewallManager};
 use crate::checks::measure::Measurements;
 use crate::checks::peers::{PathMtu, PeerLink};
 use crate::client::srv::SrvTarget;
-use crate::config::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, TimeSpan};
+use crate::config::{AdvertisedUrl, CheckId, FAST_ELECTION, FAST_HEARTBEAT, Host, HttpUrl, Spec, TimeSpan};
 
 const NO_PEERS: &str = "no other members";
 const NONE_REACHABLE: &str = "no other member's host is reachable";
@@ -23,8 +23,7 @@ const LOSS_FAIL: f64 = 0.01;
 /// Thresholds for the offset between two clocks, in seconds.
 const OFFSET_OK: f64 = 0.1;
 const OFFSET_FAIL: f64 = 1.0;
-/// The lowest heartbeat interval and election timeout to suggest. These are etcd's defaults; lower values bring no
-/// benefit.
+/// The lowest heartbeat interval and election timeout to suggest for a network that is too slow: etcd's defaults.
 const HEARTBEAT_MIN: u64 = 100;
 const ELECTION_MIN: u64 = 1000;
 /// The minimum election timeout, in round trips and in heartbeats.
@@ -159,11 +158,34 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
     };
     Finding::new(id, verdict, value, threshold)
         .advice(advice)
+        .recommendation(recommend_fast_timing(spec, measured))
         .numbers(json!({
             "peers": reachable(measured).map(numbers).collect::<Vec<_>>(),
             "proposed_heartbeat_ms": proposed_heartbeat.as_millis(),
             "proposed_election_ms": proposed_election.as_millis(),
         }))
+}
+
+fn recommend_fast_timing(spec: &Spec, measured: &Measurements) -> Option<String> {
+    // An operator who has changed the timing had a reason, which one measurement may not show.
+    let defaults = Spec::defaults(spec.profile);
+    let has_default_timing = (spec.heartbeat, spec.election) == (defaults.heartbeat, defaults.election);
+
+    // Fewer than three members elect no new leader when they lose one.
+    let can_fail_over = measured.peers.len() >= 2;
+
+    // The check must still pass with the fast timing. A retransmission would take most of its election timeout.
+    let is_fast = |peer: &PeerLink| {
+        let handshakes = &peer.handshakes;
+        handshakes.is_reachable() && handshakes.lost == 0 && handshakes.p99() < FAST_HEARTBEAT.as_duration() / 2
+    };
+
+    (has_default_timing && can_fail_over && measured.peers.iter().all(is_fast)).then(|| {
+        format!(
+            "for a faster failover, set on every member: timing.heartbeat = \"{FAST_HEARTBEAT}\", \
+             timing.election = \"{FAST_ELECTION}\""
+        )
+    })
 }
 
 /// A heartbeat interval and an election timeout that fit these round trips, rounded up to ten milliseconds. The
@@ -538,6 +560,28 @@ mod tests {
             "{finding:?}"
         );
         assert_eq!(finding.numbers["proposed_election_ms"], 1300);
+    }
+
+    #[test]
+    fn fast_timing_is_recommended_only_where_every_link_allows_it() {
+        let id = CheckId::NetRoundTrip;
+        let taking = |millis: u64| with(move |link| link.handshakes.times = vec![Duration::from_millis(millis); 100]);
+
+        let text = finding_of("", id, taking(14)).recommendation.expect("a recommendation");
+        let (_, settings) = text.split_once(": ").expect("settings");
+        let fast = settings.replace(", ", "\n");
+        check_with(&fast, id, Verdict::Ok, taking(14));
+
+        for finding in [
+            finding_of("", id, taking(15)),
+            finding_of("", id, with(down)),
+            finding_of("", id, with(|link| link.handshakes.lost = 1)),
+            finding_of("", id, |measured| measured.peers = vec![peer(2, healthy)]),
+            finding_of("timing.election = '4s'", id, taking(1)),
+            finding_of(&fast, id, taking(1)),
+        ] {
+            assert_eq!(finding.recommendation, None, "{finding:?}");
+        }
     }
 
     #[test]
