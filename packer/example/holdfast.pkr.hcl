@@ -1,5 +1,4 @@
-# Bakes Holdfast into your own base, such as Debian's "genericcloud" image. See docs/guides/own-template.md.
-# It needs a current Packer, because version 1.6 cannot write the seed.
+# Bakes Holdfast into your own base, such as Debian's "genericcloud" image. Needs a current Packer; see docs/guides/own-template.md.
 #   packer plugins install github.com/hashicorp/qemu
 #   ssh-keygen -t ed25519 -N "" -f build-key
 #   packer build -var base=debian.qcow2 -var package=holdfast.deb packer/example
