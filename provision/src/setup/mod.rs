@@ -17,6 +17,7 @@ pub(crate) mod founding;
 pub(crate) mod observe;
 pub(crate) mod plan;
 mod request;
+pub(crate) mod summary;
 
 pub(crate) use converge::{Converged, Outcome, apply_files, converge, plan_files};
 pub(crate) use request::{Checks, Request, RestartPolicy};

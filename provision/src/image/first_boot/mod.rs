@@ -52,7 +52,7 @@ use crate::setup::execute::request_store;
 use crate::setup::first_boot_state::{accept_baked_settings, clear_announcement, mark_done, write};
 use crate::setup::plan::Goal;
 use crate::setup::{self, observe::store};
-use crate::setup::{Request, converge};
+use crate::setup::{Request, converge, summary};
 use certificates::get_certificates;
 use console::{announce, announce_failed_checks, announce_failure, unconfigured};
 use enrollment::{Enrolled, confirm, enroll};
@@ -234,5 +234,7 @@ fn bootstrap(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandE
         ends_first_boot: false,
         ..Request::bootstrap(BOOTSTRAP_TIMEOUT.as_duration())
     };
-    Ok(converge(global, &request, output)?.exit())
+    let outcome = converge(global, &request, output)?;
+    summary::show(&outcome, output);
+    Ok(outcome.exit())
 }

@@ -4,7 +4,6 @@ use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::json;
 
-use super::bootstrap;
 use crate::command::CommandError;
 use crate::command::guard::Consent;
 use crate::config::TimeSpan;
@@ -12,7 +11,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::WhenMissing;
 use crate::output::Output;
-use crate::setup::{Converged, Outcome, Request, RestartPolicy, confirm, converge};
+use crate::setup::{Converged, Outcome, Request, RestartPolicy, confirm, converge, summary};
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArguments {
@@ -78,7 +77,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         if !confirm::is_server_running_if_enabled(&prepared) {
             confirm::explain_stopped_server(&prepared, output);
         } else if plan.restarts_server() {
-            output.line(&bootstrap::client_usage_hint(spec));
+            output.line(&summary::client_usage_hint(spec));
         }
         if let Some(missing) = spec.alerts.missing_textfile_dir() {
             output.progress(&missing);
