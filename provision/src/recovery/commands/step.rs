@@ -42,6 +42,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &StepArguments, output: &
 
     let mut locks = Locks::default();
     if arguments.read_only {
+        units::require_comparable(&rebuild)?;
         locks.take_for_reading(&rebuild)?;
     } else if arguments.step.reads_data() {
         locks.take(global, &rebuild)?;

@@ -159,6 +159,11 @@ impl<'a> ThisHost<'a> {
             source.description
         )
     }
+
+    /// A backup can be verified on a host that is not set up, so this plan does not end at the setup.
+    fn previews_restore(&self) -> bool {
+        self.request.is_plan && self.request.goal.is_restore()
+    }
 }
 
 impl Target for ThisHost<'_> {
@@ -168,6 +173,9 @@ impl Target for ThisHost<'_> {
 
     fn observe(&mut self) -> Result<Situation, CommandError> {
         if self.request.is_plan {
+            if !self.previews_restore() {
+                units::require_comparable(self.rebuild)?;
+            }
             self.locks.take_for_reading(self.rebuild)?;
         } else {
             self.refuse_restore_of_serving_member()?;
@@ -179,6 +187,9 @@ impl Target for ThisHost<'_> {
     }
 
     fn plan_setup(&mut self, _reading: Reading) -> Result<Plan, CommandError> {
+        if self.previews_restore() {
+            return Ok(Plan::default());
+        }
         Ok(units::plan_setup(self.rebuild))
     }
 
@@ -250,6 +261,10 @@ impl Target for ThisHost<'_> {
             Action::BackUp => has_units && rebuild.spec.backup.enabled,
             _ => true,
         });
+
+        if self.previews_restore() {
+            units::preview_setup(rebuild, plan);
+        }
         Ok(())
     }
 

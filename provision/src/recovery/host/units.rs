@@ -54,12 +54,6 @@ impl Locks {
 
     /// Only protects the scratch directory.
     pub(crate) fn take_for_reading(&mut self, rebuild: &Rebuild<'_>) -> Result<(), CommandError> {
-        if !rebuild.state_dir().exists() || is_data_disk_unmounted(rebuild.spec) {
-            let cause = "the comparison needs this host's directories and its data disk, which --plan does not set up";
-            return Err(CommandError::usage(cause).hint(Hint::text(
-                "without --plan, the command still asks before it replaces data",
-            )));
-        }
         self.maintenance = Some(wait_for_maintenance_lock(
             rebuild.state_dir(),
             WAIT.as_duration(),
@@ -67,6 +61,17 @@ impl Locks {
         )?);
         Ok(())
     }
+}
+
+/// A plan must not choose among the sources while it cannot see the member's data.
+pub(crate) fn require_comparable(rebuild: &Rebuild<'_>) -> Result<(), CommandError> {
+    if !rebuild.state_dir().exists() || is_data_disk_unmounted(rebuild.spec) {
+        let cause = "the comparison needs this host's directories and its data disk, which --plan does not set up";
+        return Err(CommandError::usage(cause).hint(Hint::text(
+            "without --plan, the command still asks before it replaces data",
+        )));
+    }
+    Ok(())
 }
 
 pub(crate) fn is_new_host(rebuild: &Rebuild<'_>) -> bool {
@@ -103,6 +108,18 @@ pub(super) fn plan_setup(rebuild: &Rebuild<'_>) -> Plan {
             .push(Step::new(Action::SetUp, vec![rebuild.own.name.clone()], text));
     }
     plan
+}
+
+/// Adds to the plan of a restore what the run itself would do before it reads the data.
+pub(super) fn preview_setup(rebuild: &Rebuild<'_>, plan: &mut Plan) {
+    let setup = plan_setup(rebuild);
+    plan.steps.splice(0..0, setup.steps);
+    plan.losses.extend(setup.losses);
+
+    if is_data_disk_unmounted(rebuild.spec) {
+        let note = "the data disk is not mounted, so it is unknown which of its writes the restore would undo";
+        plan.notes.push(note.to_owned());
+    }
 }
 
 pub(crate) fn set_up(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
