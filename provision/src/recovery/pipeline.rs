@@ -66,9 +66,7 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     let setup = target.plan_setup(reading)?;
     if !setup.steps.is_empty() {
         if request.is_plan {
-            output.line("The data is read after these steps, which start no server.");
-            setup.show(&situation, request.goal, output);
-            return end_with_plan(&setup, json!({ "partial": true }), &request, output);
+            return end_before_setup(&setup, &situation, &request, output);
         }
         setup.show_notes(request.goal, output);
         let needs_answer = guard::require_flags(&setup.losses, &request.consents).is_err();
@@ -139,12 +137,18 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
 }
 
 /// The first two steps alone, for `recover-quorum --look`.
-pub(super) fn look(target: &mut dyn Target, request: &Request, output: &Output) -> Result<Found, CommandError> {
+pub(super) fn look(target: &mut dyn Target, request: &Request, output: &Output) -> Result<Exit, CommandError> {
     let (situation, reading) = observe(target, request)?;
+    let setup = target.plan_setup(reading)?;
+    if !setup.steps.is_empty() {
+        return end_before_setup(&setup, &situation, request, output);
+    }
+
     let comparison = target.read(reading)?;
     let decision = choose(target, &situation, comparison, request, output)?;
     decision.show(output);
-    Ok(decision.newest)
+    output.result(json!({ "best": decision.newest.host }));
+    Ok(Exit::Done)
 }
 
 fn observe(target: &mut dyn Target, request: &Request) -> Result<(Situation, Reading), CommandError> {
@@ -187,6 +191,17 @@ fn choose(
     decision::refuse_unobserved_service(situation, &decision)?;
     decision.choice = Some(choice);
     Ok(decision)
+}
+
+fn end_before_setup(
+    setup: &Plan,
+    situation: &Situation,
+    request: &Request,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    output.line("The data is read after these steps, which start no server.");
+    setup.show(situation, request.goal, output);
+    end_with_plan(setup, json!({ "partial": true }), request, output)
 }
 
 /// Fails, after the steps are shown, if the run itself would need further flags.

@@ -102,9 +102,7 @@ fn begin_or_resume(
         hosts,
     };
     if *task == Task::Look {
-        let best = pipeline::look(&mut cluster, request, context.output)?;
-        context.output.result(json!({ "best": best.host }));
-        return Ok(Exit::Done);
+        return pipeline::look(&mut cluster, request, context.output);
     }
     pipeline::run(&mut cluster, request, context.output)
 }
