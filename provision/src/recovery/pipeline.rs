@@ -54,6 +54,11 @@ pub(super) trait Target {
         json!({})
     }
 
+    /// Ends a `--plan` without steps. A target that covers only a part of the cluster reports the state of the rest.
+    fn finish_empty_plan(&self, _situation: &Situation) -> Exit {
+        Exit::Done
+    }
+
     /// Prints the state in which the run has left the cluster.
     fn finish(&mut self, plan: &Plan) -> Result<Exit, CommandError>;
 }
@@ -102,7 +107,10 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     plan.notes.extend(liveness.note(&situation));
     plan.show(&situation, request.goal, output);
     if request.is_plan {
-        return end_with_plan(&plan, target.plan_result(&plan), &request, output);
+        return match end_with_plan(&plan, target.plan_result(&plan), &request, output)? {
+            Exit::Done => Ok(target.finish_empty_plan(&situation)),
+            exit => Ok(exit),
+        };
     }
 
     // 4. Confirm.

@@ -29,7 +29,7 @@ use crate::backup::newest::{Comparison, Reading, Source};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::StoragePrefix;
 use crate::deploy::converge::RESTART_CLIENTS;
-use crate::diagnosis::{Condition, Member, Observer, Scope, Situation, State};
+use crate::diagnosis::{Condition, Diagnosis, Member, Observer, Scope, Situation, State};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::StepStatus;
@@ -322,6 +322,12 @@ impl Target for ThisHost<'_> {
         }
     }
 
+    fn finish_empty_plan(&self, situation: &Situation) -> Exit {
+        let diagnosis = situation.diagnose();
+        self.rebuild.output.line(&diagnosis.headline());
+        exit_of_recovery(&diagnosis)
+    }
+
     fn finish(&mut self, plan: &Plan) -> Result<Exit, CommandError> {
         let Rebuild { member, output, .. } = self.rebuild;
         let is_stopped = !member.has_service() && member.status().is_none();
@@ -367,13 +373,19 @@ impl Target for ThisHost<'_> {
             let diagnosis = self.situation().diagnose();
             output.line(&diagnosis.headline());
             result["diagnosis"] = diagnosis.json();
-            if diagnosis.find(State::MembersMissing).is_some() {
-                exit = Exit::PartlyDone;
-            } else if diagnosis.findings.iter().any(|finding| finding.state.affects_service()) {
-                exit = Exit::Unhealthy;
-            }
+            exit = exit_of_recovery(&diagnosis);
         }
         output.result(result);
         Ok(exit)
+    }
+}
+
+fn exit_of_recovery(diagnosis: &Diagnosis) -> Exit {
+    if diagnosis.find(State::MembersMissing).is_some() {
+        Exit::PartlyDone
+    } else if diagnosis.findings.iter().any(|finding| finding.state.affects_service()) {
+        Exit::Unhealthy
+    } else {
+        Exit::Done
     }
 }
