@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::DeployError;
 use super::context::Context;
-use super::execute::{Credentials, describe};
+use super::execute::describe;
 use super::history::{History, is_about};
 use super::observe::{Host, SettingChange};
 use super::plan::Plan;
@@ -130,7 +130,7 @@ pub(crate) fn show_plan(
     context: &Context<'_>,
     hosts: &[Host],
     plan: &Plan<'_>,
-    access_changes: &[String],
+    client_steps: &[(String, String)],
     consents: &[Consent],
 ) -> Result<Exit, DeployError> {
     let output = context.output;
@@ -143,18 +143,8 @@ pub(crate) fn show_plan(
             count += 1;
         }
     }
-    let credentials = Credentials::new(context, hosts, plan.signer);
-    let renewals = credentials
-        .iter()
-        .flat_map(Credentials::due)
-        .map(|name| format!("issue a new certificate for {name}"));
-    for text in access_changes.iter().cloned().chain(renewals) {
-        context.show(
-            StepStatus::Pending,
-            plan.signer.unwrap_or(&hosts[0]).name(),
-            CLIENTS,
-            &text,
-        );
+    for (host, text) in client_steps {
+        context.show(StepStatus::Pending, host, CLIENTS, text);
         count += 1;
     }
     show_notes(context, hosts, plan);

@@ -94,12 +94,12 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
     if run.is_preview {
         let hosts = run.observe(context)?;
         let plan = plan_round(context, run, &hosts)?;
-        let changes = plan_access(context, &hosts, &plan)?.changes;
+        let client_steps = preview_clients(context, &hosts, &plan)?;
         return Ok(confirm::show_plan(
             context,
             &hosts,
             &plan,
-            &changes,
+            &client_steps,
             &run.intent.consents,
         )?);
     }
@@ -216,6 +216,27 @@ fn keep_recreated_stores(run: &Run, plan: &Plan<'_>) {
         // An earlier release lacks the step. After any other failure, the diagnosis names the remedy.
         let _ = host.remote.send(Request::KeepNewStore);
     }
+}
+
+/// The changes of users and certificates that [`finish`] would make, each with its host.
+pub(crate) fn preview_clients<'a>(
+    context: &Context<'_>,
+    hosts: &'a [Host],
+    plan: &Plan<'a>,
+) -> Result<Vec<(String, String)>, DeployError> {
+    let changes = plan_access(context, hosts, plan)?.changes;
+    let credentials = execute::Credentials::new(context, hosts, plan.signer);
+    let renewals = credentials
+        .iter()
+        .flat_map(execute::Credentials::due)
+        .map(|name| format!("issue a new certificate for {name}"));
+
+    let host = plan.signer.unwrap_or(&hosts[0]).name();
+    Ok(changes
+        .into_iter()
+        .chain(renewals)
+        .map(|text| (host.to_owned(), text))
+        .collect())
 }
 
 /// The steps that need all members.

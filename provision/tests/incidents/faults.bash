@@ -404,6 +404,13 @@ recover_on() {
     matches "$output" "$3" || fail "the output of recover does not match $3"
 }
 
+plan_of_recovery_names_a_new_client() {
+    cp "$HOME_DIR/cluster.toml" "$WORK/cluster.toml.before"
+    printf '%s\n' '[[clients]]' 'name = "planned"' 'read = ["/planned/"]' >>"$HOME_DIR/cluster.toml"
+    operate 4 "user planned" "provision recover --cluster cluster.toml --overwrite-drift --plan"
+    cp "$WORK/cluster.toml.before" "$HOME_DIR/cluster.toml"
+}
+
 # recover_cluster CODE WORDS
 recover_cluster() {
     VERBOSE=yes COMMAND_SECONDS=$ADVICE_SECONDS operate "$@" "provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"

@@ -332,6 +332,11 @@ impl Target for Cluster<'_> {
             let mut detailed = self.step_of(Action::Assemble, &round.steps);
             step.lines.retain(|(host, _)| !detailed.hosts.contains(host));
             detailed.lines.append(&mut step.lines);
+            if self.request.is_plan {
+                detailed
+                    .lines
+                    .extend(converge::preview_clients(context, hosts, &round)?);
+            }
             *step = detailed;
             plan.losses.extend(round.losses);
         }
