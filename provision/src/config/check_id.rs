@@ -245,7 +245,7 @@ checks! {
         why: "A follower that receives no heartbeat for an election timeout starts an election. The heartbeat interval must be longer than a round trip, and the election timeout at least ten round trips.",
         measured: "100 TCP handshakes with each member; the slowest member's p99 and the longest average count.",
         threshold: "ok: p99 below half the heartbeat interval. Fails: average of a tenth of the election timeout or more. Warns in between.",
-        fix: "Set timing.heartbeat and timing.election to the proposed values, the same on every member. Heartbeat: the longest average round trip, at least 100 ms. Election: ten round trips, at least five heartbeats and 1 s.",
+        fix: "Set timing.heartbeat and timing.election to the proposed values, the same on every member. Heartbeat: the longest average round trip, at least 100 ms. Election: ten round trips, at least five heartbeats and 1 s. On a fast network without loss, the check passes, and recommends 30 ms and 300 ms for a faster failover.",
         source: ETCD_TUNING,
     }
     NetLoss {

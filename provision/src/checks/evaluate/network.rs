@@ -182,7 +182,7 @@ fn recommend_fast_timing(spec: &Spec, measured: &Measurements) -> Option<String>
 
     (has_default_timing && can_fail_over && measured.peers.iter().all(is_fast)).then(|| {
         format!(
-            "for a faster failover, set on every member: timing.heartbeat = \"{FAST_HEARTBEAT}\", \
+            "for a faster failover, once no member runs etcd, set on every member: timing.heartbeat = \"{FAST_HEARTBEAT}\", \
              timing.election = \"{FAST_ELECTION}\""
         )
     })
