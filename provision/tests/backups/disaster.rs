@@ -121,6 +121,25 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
 }
 
 #[test]
+fn plan_of_a_restore_from_a_file_needs_no_backup_directory() {
+    let (dir, member) = single_member(3, 10);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    let (saved, data) = (member.revision(), member.data.clone());
+    member.kill();
+
+    let moved = host.path("moved");
+    let file = format!("--file={}/{}/snapshot.db", moved.display(), host.names()[0]);
+    std::fs::rename(host.backups(), moved).expect("moved");
+
+    for data in [dir.path().join("empty"), data] {
+        let plan = run(&host, "restore", &data, &[&file, "--plan"]).expect(4);
+        assert_eq!(plan.result()["revision"], saved);
+        assert!(!host.backups().exists());
+    }
+}
+
+#[test]
 fn revision_of_16_digits_keeps_rising_from_older_data() {
     let (dir, member) = single_member(3, 10);
     let host = Host::for_member(&member, "");

@@ -199,10 +199,14 @@ impl Target for ThisHost<'_> {
 
     fn read(&mut self, reading: Reading) -> Result<Comparison, CommandError> {
         let wanted = self.request.from_cluster;
-        let data = self.data.insert(self.rebuild.read(reading, wanted)?);
+        let survey = if self.previews_restore() && !self.rebuild.backup_dir().exists() {
+            self.rebuild.survey_without_backup_dir()
+        } else {
+            self.data.insert(self.rebuild.read(reading, wanted)?).survey.clone()
+        };
         Ok(Comparison {
             wanted,
-            ..Comparison::of_host(&self.rebuild.own.name, data.survey.clone())
+            ..Comparison::of_host(&self.rebuild.own.name, survey)
         })
     }
 

@@ -4,7 +4,7 @@ use super::rebuild::Rebuild;
 use crate::backup::RemoteBackups;
 use crate::backup::ahead::{self, Ahead, Records};
 use crate::backup::newest::reader::HostReader;
-use crate::backup::newest::{Reading, SelectedSnapshot, Source, Survey, search, terms};
+use crate::backup::newest::{Reading, SelectedSnapshot, Source, Survey, UnreadKind, search, terms};
 use crate::backup::point_in_time::{BackupSelection, Recovery};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
@@ -74,6 +74,15 @@ impl Rebuild<'_> {
             snapshot,
             reachable: reachable.clone(),
         })
+    }
+
+    /// A member is read from a copy in the backup directory, which a plan does not create.
+    pub(super) fn survey_without_backup_dir(&self) -> Survey {
+        if !self.member.data_dir().join("member").exists() {
+            return Survey::default();
+        }
+        let why = format!("{} does not exist yet", self.backup_dir().display());
+        Survey::unread_member(UnreadKind::Member, why)
     }
 
     /// The undecided finding of the member's incarnation. A host without a member uses that of `stored`.
