@@ -332,7 +332,9 @@ impl Target for Cluster<'_> {
             let mut detailed = self.step_of(Action::Assemble, &round.steps);
             step.lines.retain(|(host, _)| !detailed.hosts.contains(host));
             detailed.lines.append(&mut step.lines);
-            if self.request.is_plan {
+
+            // Only a cluster that serves can list its users.
+            if self.request.is_plan && decision.way == Way::Keep {
                 detailed
                     .lines
                     .extend(converge::preview_clients(context, hosts, &round)?);
