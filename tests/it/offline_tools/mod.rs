@@ -19,7 +19,7 @@ use std::path::Path;
 
 use holdfast_tests::client::Client;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
-use holdfast_tests::member::Member;
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::ports::free_port;
@@ -28,11 +28,15 @@ use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
 
+use crate::reload::wait_until;
+
 const FIXTURE: Fixture = PRODUCTION.single_member("the tools work on one member's files");
 
 /// Saves a backup next to the member's data directory.
 async fn save(member: &Member) -> String {
     member.lower_for_reference_etcd().await;
+    wait_for_storage_version(member).await;
+
     let target = member.dir().sibling_path(&format!("backup-{}", free_port()));
     let target = path_str(&target).to_owned();
     let command = ["snapshot", "save", &target, "--endpoints"].map(ToOwned::to_owned);
@@ -43,6 +47,17 @@ async fn save(member: &Member) -> String {
     assert!(output.starts_with(&format!("Snapshot saved at {target}\n")), "{output}");
     assert_eq!(mode(Path::new(&target)), 0o600);
     target
+}
+
+/// A new member of etcd can serve for several seconds before it writes its storage version. Until then, its database
+/// looks like one of 3.5.
+async fn wait_for_storage_version(member: &Member) {
+    if let Product::Etcd(release) = member.product()
+        && release >= EtcdVersion::V3_6
+    {
+        let client = member.client();
+        wait_until(async || !matches!(client.status().await.storage_version.as_str(), "" | "3.5.0")).await;
+    }
 }
 
 /// Runs `snapshot status`, and counts the keys as the reference release does.
