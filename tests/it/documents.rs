@@ -223,7 +223,7 @@ fn shell(work_dir: &Path, url: &str, command: &str) -> Output {
     let path = format!("{}:{}", work_dir.display(), std::env::var("PATH").expect("a path"));
     let mut shell = Command::new("sh");
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("Product::reference()") {
+        if name.to_string_lossy().starts_with("ETCD") {
             shell.env_remove(name);
         }
     }
