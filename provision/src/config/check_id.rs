@@ -118,7 +118,7 @@ checks! {
         question: "Is there enough free space for a full database and its copies?",
         why: "A full disk stops the member. Besides the quota and its reserve, the disk must hold the log, a snapshot that the member receives, and by default the backups.",
         measured: "The space that statvfs reports as available to the service user, plus the files of the server and of the backups.",
-        threshold: "ok: the server's share, and one more copy of a full database. If the backups are on this disk, also what a drill needs. Warns below. Fails below twice the quota.",
+        threshold: "ok: the server's share, and one more copy of a database at its hard limit. If the backups are on this disk, also what a drill needs. Warns below. Fails below twice the quota.",
         fix: "Free some space, enlarge the disk, or lower storage.quota.",
         source: "calculated from the files that a member keeps",
     }

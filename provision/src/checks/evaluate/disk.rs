@@ -276,7 +276,7 @@ pub(super) fn free(spec: &Spec, measured: &Measurements) -> Finding {
     };
     Finding::new(id, verdict, available.rounded(), threshold)
         .advice(advice)
-        .numbers(json!({ "bytes": available.bytes() }))
+        .numbers(json!({ "bytes": available.bytes(), "recommended_bytes": good.bytes() }))
 }
 
 pub(super) fn shared(measured: &Measurements) -> Finding {

@@ -94,14 +94,20 @@ impl DiskUsage {
         }
     }
 
-    /// The capacity with which a store at its quota still gets its backups and drills, and can be restored.
+    /// The capacity with which a store at its hard limit still gets its backups and drills, and can be restored.
     pub(crate) fn recommended_capacity(&self, spec: &Spec) -> ByteSize {
+        // A copy includes the free pages, so even that of a store below its quota can be larger than the quota. A
+        // compaction may take the file slightly beyond the limit.
+        let largest = spec.database_limit().plus(DATABASE_STEP);
         let copies = if self.backups.is_some() && spec.backup.enabled {
-            spec.quota.plus(drill_space(spec, spec.quota))
+            largest.plus(drill_space(spec, largest))
         } else {
-            spec.quota
+            largest
         };
-        ByteSize::from_bytes(self.server_need(spec, spec.quota)).plus(copies)
+
+        // Even if the server has used its whole share, a job leaves it one more step.
+        let server = ByteSize::from_bytes(self.server_need(spec, largest)).plus(DATABASE_STEP);
+        server.plus(copies)
     }
 
     /// The number of backups that stay once the database has reached its quota. 0 if none can be replaced by a new one.

@@ -67,7 +67,45 @@ fn jobs_leave_the_whole_need_on_every_disk_that_passes_the_checks() {
 }
 
 #[test]
-fn recommended_capacity_holds_a_backup_of_a_full_store_and_its_drill() {
+fn recommended_capacity_allows_backups_and_drills_up_to_the_hard_limit() {
+    let configurations = [
+        "",
+        "storage.quota_guard = false",
+        "backup.archive.enabled = true",
+        include_str!("../../../tests/golden/fleet/config.toml"),
+        include_str!("../../../tests/golden/static-five/config.toml"),
+    ];
+    for text in configurations {
+        for quota in [16, 100, 2048, 8192].map(ByteSize::from_mib) {
+            let spec = Spec { quota, ..spec(text) };
+            let beyond_limit = spec.database_limit().plus(ByteSize::from_mib(1));
+            for database in [quota, spec.database_limit(), beyond_limit] {
+                for log in [0, LOG_USUAL, LOG_MAX] {
+                    check_jobs_on_recommended_disk(&spec, database, log);
+                }
+            }
+        }
+    }
+}
+
+/// The disk has the server's files and one backup. Both the next backup and a drill must be able to run.
+#[track_caller]
+fn check_jobs_on_recommended_disk(spec: &Spec, database: ByteSize, log: u64) {
+    let mut usage = DiskUsage::example(disk(0, 0).recommended_capacity(spec), database);
+    usage.log = Some(ByteSize::from_bytes(log));
+    usage.backups = Some(database);
+    usage.file_system.available = ByteSize::from_bytes(usage.file_system.available.bytes() - log - database.bytes());
+
+    let shares = usage.divide(spec);
+    let missing = [
+        shares.missing_for_backup(database.bytes(), database.bytes()),
+        shares.missing_to_run(drill_space(spec, database).bytes()),
+    ];
+    assert_eq!(missing, [0, 0], "quota {}: {usage:?}", spec.quota);
+}
+
+#[test]
+fn number_and_size_of_backups_follow_the_capacity() {
     let spec = spec("");
     let recommended = disk(0, 0).recommended_capacity(&spec).bytes() / MIB;
     let counts = [4096, recommended, recommended + 23 * 2048].map(|capacity| disk(capacity, 0).backups_at_quota(&spec));
