@@ -723,7 +723,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the CA {{ $labels.file }} expires in {{ $value | humanizeDuration }}'
           description: 'Every member and client must trust the new CA before it issues certificates.'
-          runbook: 'Put the old and the new CA into the CA file of every member, then renew the certificates, then remove the old CA.'
+          runbook: 'For a CA that provision created, run provision pki rotate-ca. Otherwise put the old and the new CA into the CA file of every member, then renew the certificates, then remove the old CA.'
       - alert: EtcdCertUnreadable
         expr: |-
           holdfast_cert_readable == 0
