@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::observation::{Conditions, Drift, Probe, Response, Settings, Unit};
+use super::observation::{Conditions, Drift, FillingPrefix, Probe, Response, Settings, Unit};
 use super::*;
 use crate::client::net::Reason;
-use crate::client::{MemberStatus, PeerMember};
+use crate::client::{MemberStatus, PeerMember, WriteRefusal};
 use crate::command::shell_command;
 use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::exit_code::Exit;
@@ -339,6 +339,34 @@ fn unfinished_deployment_needs_the_current_file() {
         "c.toml is outdated",
         "Next, to see what it lacks: provision deploy c.toml --plan",
     );
+}
+
+#[test]
+fn advice_for_a_refused_directory_names_no_other_one() {
+    let mut host = healthy_host();
+    for (prefix, is_history) in [("/a/", false), ("/b/", false), ("/c/", true)] {
+        let prefix = prefix.to_owned();
+        host.refusals.push(WriteRefusal::Guard { prefix: prefix.clone() });
+        response_of(&mut host).conditions.filling.push(FillingPrefix {
+            prefix,
+            is_history,
+            is_refused: true,
+            ..FillingPrefix::default()
+        });
+    }
+
+    let diagnosis = Situation::new(None, vec![Member::observed("a", host)]).diagnose();
+    let refusals = diagnosis
+        .findings
+        .iter()
+        .filter(|finding| finding.state == State::WritesRefused);
+    let actions = Vec::from_iter(refusals.map(|finding| finding.remedy.action.as_deref()));
+    let expected = [
+        Some("delete keys below /a/, or raise storage.quota"),
+        Some("delete keys below /b/, or raise storage.quota"),
+        None,
+    ];
+    assert_eq!(actions, expected);
 }
 
 #[test]

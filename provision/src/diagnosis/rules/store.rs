@@ -105,10 +105,14 @@ impl Situation {
             return recover_space.after(format!("delete keys below {prefix}, or raise its budget"));
         }
 
-        // A compaction frees only past versions.
+        // A compaction frees only past versions. If the refusal names a directory, the advice must not name another one.
+        let is_concerned = |prefix: &str| match refusal {
+            WriteRefusal::Guard { prefix: refused } if !refused.is_empty() => prefix == refused,
+            _ => !prefix.is_empty(),
+        };
         let mut filling = self.responses().flat_map(|(_, response)| &response.conditions.filling);
         if let Some(keys) =
-            filling.find(|filling| filling.is_refused && !filling.is_history && !filling.prefix.is_empty())
+            filling.find(|filling| filling.is_refused && !filling.is_history && is_concerned(&filling.prefix))
         {
             recover_space = recover_space.after(format!("delete keys below {}, or raise storage.quota", keys.prefix));
         }
