@@ -101,7 +101,8 @@ impl Failure for BackupError {
             BackupError::InsufficientSpace {
                 is_beside_server: true, ..
             } => vec![Hint::text(
-                "free some space, such as that of data that was set aside, move backup.dir to another disk, or lower storage.quota",
+                "free some space, such as that of data that was set aside, move backup.dir to another disk, \
+                 shorten keep of backup.archive, or lower storage.quota",
             )],
             BackupError::InsufficientSpace { .. } => vec![
                 Hint::text(

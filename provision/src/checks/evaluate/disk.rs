@@ -10,7 +10,7 @@ use crate::checks::finding::{Finding, Verdict};
 use crate::checks::fsync::{self, FsyncRound};
 use crate::checks::measure::Measurements;
 use crate::checks::measure_error::MeasureError;
-use crate::config::{CheckId, Spec};
+use crate::config::{ByteSize, CheckId, Spec};
 
 /// Synced writes per second: what a busy member needs, and the minimum for any member.
 const FSYNC_IOPS_OK: f64 = 500.0;
@@ -265,14 +265,15 @@ pub(super) fn free(spec: &Spec, measured: &Measurements) -> Finding {
         good.rounded()
     );
     let (verdict, advice) = if available >= good {
-        (Verdict::Ok, "")
+        (Verdict::Ok, String::new())
     } else if available >= least {
-        (
-            Verdict::Warn,
-            "free some space, or lower storage.quota: a full store would leave too little for its copies",
-        )
+        // Both rounded sizes can look the same.
+        let missing = ByteSize::from_bytes(good.bytes() - available.bytes()).rounded();
+        let advice =
+            format!("free {missing}, or lower storage.quota: a full store would leave too little for its copies");
+        (Verdict::Warn, advice)
     } else {
-        (Verdict::Fail, "free some space, or lower storage.quota")
+        (Verdict::Fail, "free some space, or lower storage.quota".to_owned())
     };
     Finding::new(id, verdict, available.rounded(), threshold)
         .advice(advice)
