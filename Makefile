@@ -99,7 +99,7 @@ test: binaries ## Run the quick tests; they need only Rust and a C compiler. TES
 	@$(RUNNER) quick $(TESTS)
 
 .PHONY: test-all
-test-all: binaries ## Also run what CI runs: comparisons with etcd, an image, a host and a cluster in containers
+test-all: binaries ## Also run what CI runs: comparisons with etcd, and a host and a cluster in containers
 	@$(RUNNER) all $(TESTS)
 
 # MINUTES counts from here, so that it includes the compiler.
