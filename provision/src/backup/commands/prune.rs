@@ -101,7 +101,12 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     show(&removed_remotely, " from the remote");
 
     let kept = count.saturating_sub(removed.len());
-    let text = format!("{word} {}, {kept} kept", pluralize(removed.len(), "backup"));
+    // A count of zero would contradict the lines above it: those of the bucket, or of a backup that has made space.
+    let text = if removed.is_empty() {
+        format!("{} kept", pluralize(kept, "local backup"))
+    } else {
+        format!("{word} {}, {kept} kept", pluralize(removed.len(), "local backup"))
+    };
     let facts = json!({ "removed": removed.len(), "kept": kept });
     output.log(StepStatus::Ok, PHASE, &text, facts);
     output.result(json!({ "removed": removed, "removed_from_remote": removed_remotely, "kept": kept }));
