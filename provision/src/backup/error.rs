@@ -100,10 +100,16 @@ impl Failure for BackupError {
             BackupError::Encryption(error) | BackupError::Segment { cause: error, .. } => error.hints(),
             BackupError::InsufficientSpace {
                 is_beside_server: true, ..
-            } => vec![Hint::text(
-                "free some space, such as that of data that was set aside, move backup.dir to another disk, \
-                 shorten keep of backup.archive, or lower storage.quota",
-            )],
+            } => vec![
+                Hint::text(
+                    "free some space, move backup.dir to another disk, shorten keep of backup.archive, or lower \
+                     storage.quota",
+                ),
+                Hint::text(
+                    "no job makes space by removing data that was set aside, or the last backup from before a restore; \
+                     delete those once you do not need them",
+                ),
+            ],
             BackupError::InsufficientSpace { .. } => vec![
                 Hint::text(
                     "free some space on that disk, for example that of old backups or of data that was set aside, and try again",
