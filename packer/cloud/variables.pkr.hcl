@@ -45,7 +45,7 @@ variable "disk_gib" {
   default     = 16
   validation {
     condition     = var.disk_gib >= 8
-    error_message = "The disk_gib must be at least 8: the system and a database of the default quota."
+    error_message = "The disk_gib must be at least 8. The default of 16 also has space for the backups of a full store."
   }
 }
 

@@ -13,7 +13,7 @@ source "qemu" "base" {
   iso_url      = var.base
   iso_checksum = "none" # for a download: "file:https://.../SHA512SUMS"
   disk_image   = true
-  disk_size    = "8G"
+  disk_size    = "16G"
   disk_discard = "unmap"
   vm_name      = "holdfast.qcow2"
   accelerator  = var.accelerator
