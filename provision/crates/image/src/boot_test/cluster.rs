@@ -29,6 +29,9 @@ const SEED_BYTES: u64 = 4 << 20;
 /// Network configuration for an interface that the guest does not have.
 const OTHER_NETWORK: &str =
     "version: 2\nethernets:\n  id0:\n    match: {macaddress: '52:54:00:99:99:99'}\n    addresses: [192.0.2.7/24]\n";
+/// Kernel parameters from the image's `grub.cfg`, which a direct boot bypasses. Without the last one, the kernel can panic
+/// on a busy host.
+const AS_IN_BOOT_LOADER: &str = "cryptomgr.notests no5lvl no_timer_check";
 /// The interval between polls of the members. It is long, because the members share a few CPUs.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -233,7 +236,7 @@ impl BootTest<'_> {
             file: setup.kernel.clone(),
             initrd: setup.initrd.clone(),
             cmdline: format!(
-                "root=/dev/nvme0n1p3 rootwait ro console=ttyS0 net.ifnames=0 panic=-1 quiet \
+                "root=/dev/nvme0n1p3 rootwait ro console=ttyS0 net.ifnames=0 panic=-1 quiet {AS_IN_BOOT_LOADER} \
                  ip={}:::255.255.255.0::eth1:off",
                 PrivateNetwork::address(index)
             ),
