@@ -14,7 +14,7 @@ test-image: ## Boot the baked image and test it; reports are in target/image-tes
 test-image-own: ## After `make image`, bake an image with added packages, files and a script through `packer build`, and boot it
 test-image-raw: ## Check that the qcow2 and raw images have the same content
 test-image-platforms: ## Boot the image with every disk controller, network card, file format and kind of seed
-test-image-update: ## After `make image-cluster`, bake it on Debian 12 too, and move the VMs of a cluster from that image to the default one
+test-image-update: ## After `make image-cluster`, bake it on Debian 12 too, and move a VM of a cluster from that image to the default one
 test-reproducible: ## Bake the single-node image and its base again, and check that the files are identical
 test-suites: ## Run the etcd and Kubernetes suites against holdfast: SUITES=common,e2e,kubernetes TESTS=Lease SHARD=1/3
 test-robustness: ## Run etcd's robustness suite, one scenario for each fault: FAULTS=Kill ROUNDS=5 SEED=1

@@ -4,6 +4,7 @@
 # shellcheck source=provision/tests/lib/container.bash
 . "$(dirname "${BASH_SOURCE[0]}")/container.bash"
 
+FIRST_BOOT=$TOP/provision/src/image/install/files/provision-first-boot.service
 DOMAIN=kv.test
 BRIDGE=holdfast-br
 NETWORK_OPTION=--network-bridge=$BRIDGE
@@ -113,6 +114,16 @@ enable_authentication() {
     done
     "${etcdctl[@]}" auth enable >/dev/null
     ok "authentication is enabled"
+}
+
+# install_seed NODE: a container has no seed disk, so the files in its user data in $WORK/seeds are written as cloud-init
+# writes them.
+install_seed() {
+    local tree=$WORK/$1
+    mkdir -p "$tree/etc/holdfast/provision.d" "$tree/var/lib/provision"
+    awk -v tree="$tree" '/^  - path: / { file = tree $3 } sub(/^      /, "") { print >file }' "$WORK/seeds/$1.user-data"
+    cp "$FIRST_BOOT" "$tree/etc/systemd/system/"
+    ln -s ../provision-first-boot.service "$tree/etc/systemd/system/multi-user.target.wants/"
 }
 
 # boot_without_quorum NODE: connects its network, but does not wait for the end of the boot, which needs other members.
