@@ -14,7 +14,7 @@ fn generated_reference_pages_are_current() {
     let pages = [
         (
             "provision.md",
-            properties() + &commands("provision", &super::definition()),
+            properties() + &commands("provision", &super::definition(), &[]),
         ),
         ("checks.md", checks()),
         ("alerts.md", alerts() + &host_metrics()),
@@ -84,37 +84,67 @@ fn properties() -> String {
     table(titles, rows)
 }
 
-fn commands(name: &str, command: &clap::Command) -> String {
-    let arguments = command.get_arguments().filter(|it| !it.is_hide_set()).map(|argument| {
-        let value = argument
-            .get_value_names()
-            .filter(|_| argument.get_action().takes_values())
-            .map(|names| names[0].to_string());
-        let words: Vec<String> = argument
-            .get_long()
-            .map(|long| format!("--{long}"))
-            .into_iter()
-            .chain(value)
-            .collect();
-        let separator = if argument.is_require_equals_set() { "=" } else { " " };
-        let mut help = argument.get_help().map(ToString::to_string).unwrap_or_default();
-        help.extend(
-            argument
-                .get_default_values()
-                .iter()
-                .map(|default| format!(" (default: {})", default.display())),
-        );
-        [format!("`{}`", words.join(separator)), help]
+/// A shorter table is quicker to read again than to look up.
+const LINKED_ARGUMENTS_MIN: usize = 5;
+
+/// The sections of a command and its subcommands. `earlier` has the subcommands that precede it under its parent.
+fn commands(name: &str, command: &clap::Command, earlier: &[&clap::Command]) -> String {
+    let summary = command.get_about().expect("a summary");
+    let mut text = format!("\n## {name}\n\n{summary}.\n");
+
+    // A variant of another command, such as `recover-quorum`, links to that command's table instead of repeating it.
+    let mut rows = arguments(command);
+    let original = earlier.iter().find(|other| {
+        let shared = arguments(other);
+        shared.len() >= LINKED_ARGUMENTS_MIN && shared.iter().all(|row| rows.contains(row))
     });
-    let mut text = format!(
-        "\n## {name}\n\n{}.\n{}",
-        command.get_about().expect("a summary"),
-        table(["argument", "meaning"], arguments)
-    );
-    for inner in command.get_subcommands().filter(|it| !it.is_hide_set()) {
-        text += &commands(&format!("{name} {}", inner.get_name()), inner);
+    if let Some(original) = original {
+        let shared = arguments(original);
+        rows.retain(|row| !shared.contains(row));
+
+        let (parent, _) = name.rsplit_once(' ').expect("a subcommand");
+        let title = format!("{parent} {}", original.get_name());
+        let anchor = title.replace(' ', "-");
+        text += &format!("It accepts all arguments of [`{title}`](#{anchor}).\n");
+    }
+    text += &table(["argument", "meaning"], rows.into_iter());
+
+    let subcommands: Vec<_> = command.get_subcommands().filter(|inner| !inner.is_hide_set()).collect();
+    for (index, inner) in subcommands.iter().enumerate() {
+        text += &commands(&format!("{name} {}", inner.get_name()), inner, &subcommands[..index]);
     }
     text
+}
+
+fn arguments(command: &clap::Command) -> Vec<[String; 2]> {
+    let visible = command.get_arguments().filter(|argument| !argument.is_hide_set());
+    visible.map(|argument| [usage(argument), meaning(argument)]).collect()
+}
+
+fn usage(argument: &clap::Arg) -> String {
+    let value = argument
+        .get_value_names()
+        .filter(|_| argument.get_action().takes_values())
+        .map(|names| names[0].to_string());
+    let words: Vec<String> = argument
+        .get_long()
+        .map(|long| format!("--{long}"))
+        .into_iter()
+        .chain(value)
+        .collect();
+    let separator = if argument.is_require_equals_set() { "=" } else { " " };
+    format!("`{}`", words.join(separator))
+}
+
+fn meaning(argument: &clap::Arg) -> String {
+    let mut help = argument.get_help().map(ToString::to_string).unwrap_or_default();
+    help.extend(
+        argument
+            .get_default_values()
+            .iter()
+            .map(|default| format!(" (default: {})", default.display())),
+    );
+    help
 }
 
 fn checks() -> String {
