@@ -72,5 +72,9 @@ fn commands_for_a_member_match_their_transcript() {
     member.kill();
     run("restore --plan", &offline);
     run("restore", &offline);
+
+    let snapshot = host.path("backups").join(&host.names()[0]).join("snapshot.db");
+    std::fs::write(snapshot, "truncated").expect("the backup is writable");
+    run("backup list", &paths);
     transcript::check("member", &text);
 }

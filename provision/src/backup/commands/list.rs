@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::backup::catalog::{Incarnation, Lineage};
 use crate::backup::locations::{BackupDirArguments, remote_of};
 use crate::backup::point_in_time::{BackupSelection, Recovery};
-use crate::backup::{self, RemoteBackups};
+use crate::backup::{self, RemoteBackupInfo, RemoteBackups};
 use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
@@ -43,9 +43,11 @@ impl ListArguments {
 
 pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Result<Exit, CommandError> {
     let directory = arguments.backup_dir.dir(spec);
-    let row = |time: &str, size: u64, rest: String, is_verified: bool| {
+    let mut unverified = 0;
+    let mut row = |time: &str, size: u64, rest: String, fault: Option<&str>| {
         let size = ByteSize::from_bytes(size).rounded();
-        let note = if is_verified { "" } else { "  NOT VERIFIED" };
+        let note = fault.map_or_else(String::new, |fault| format!("  NOT VERIFIED: {fault}"));
+        unverified += usize::from(fault.is_some());
         output.line(&format!("{time}  {size:>10}  {rest}{note}"));
     };
     let mut unreadable = Vec::new();
@@ -55,7 +57,7 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         for backup in &backups {
             output.event(json!({ "backup": backup }));
             let rest = format!("cluster {} {}", backup.directory, backup.name);
-            row(&backup.time, backup.size, rest, backup.verified);
+            row(&backup.time, backup.size, rest, fault_of(backup));
             if backup.is_complete
                 && let Some(why) = &backup.unreadable
             {
@@ -72,12 +74,17 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         let backups = backup::list(directory)?;
         for backup in &backups {
             output.event(json!({ "backup": backup }));
-            let rest = format!("revision {:<12} {}", backup.revision, backup.name);
-            row(&backup.time, backup.size, rest, backup.verified);
+            let rest = format!("revision {:<14} {}", backup.revision, backup.name);
+            let fault = if backup.verified { None } else { Some("damaged") };
+            row(&backup.time, backup.size, rest, fault);
         }
         (backups.len(), "folder", directory.display().to_string())
     };
-    output.line(&format!("{} in {location}", pluralize(count, "backup")));
+    let exceptions = match unverified {
+        0 => String::new(),
+        _ => format!(", {unverified} of them not verified"),
+    };
+    output.line(&format!("{} in {location}{exceptions}", pluralize(count, "backup")));
 
     let mut spans = Vec::new();
     if spec.backup.archive.enabled || arguments.remote {
@@ -96,6 +103,19 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
     }
     output.result(result);
     Ok(Exit::Done)
+}
+
+/// Why a backup in the bucket is not verified.
+fn fault_of(backup: &RemoteBackupInfo) -> Option<&'static str> {
+    if backup.verified {
+        None
+    } else if !backup.is_complete {
+        Some("incomplete")
+    } else if backup.may_be_valid() {
+        Some("unreadable")
+    } else {
+        Some("damaged")
+    }
 }
 
 /// The incarnations that `restore --at` would choose from, or all incarnations in the remote.
