@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,7 +73,11 @@ pub enum SubprocessError {
     SpawnFailed { program: String, source: std::io::Error },
     #[error("cannot create {}: {source}", path.display())]
     Log { path: PathBuf, source: std::io::Error },
-    #[error("{command} failed with {}: {message}", code.map_or("a signal".to_owned(), |code| format!("exit code {code}")))]
+    #[error(
+        "{command} failed with {}{}{message}",
+        code.map_or("a signal".to_owned(), |code| format!("exit code {code}")),
+        if message.is_empty() { "" } else { ": " }
+    )]
     Failed {
         command: String,
         /// `None` if a signal killed the process.
@@ -130,7 +135,13 @@ impl CommandOutput {
 
     /// The error has the last lines of each stream, so that a long stdout does not hide the cause in stderr.
     pub fn into_error(self) -> SubprocessError {
-        let message = format!("{}\n{}", last_lines(self.stderr.trim()), last_lines(&self.text()));
+        let mut message = format!("{}\n{}", last_lines(self.stderr.trim()), last_lines(&self.text()));
+
+        // A program that crashes, such as a truncated binary, prints nothing.
+        if let Some(signal) = self.status.signal().and_then(|number| Signal::try_from(number).ok()) {
+            message = format!("{signal}\n{}", message.trim());
+        }
+
         SubprocessError::Failed {
             command: self.command,
             code: self.status.code(),
@@ -468,6 +479,14 @@ mod tests {
         assert!(text.contains("sh -c"), "{text}");
         assert!(text.contains("exit code 7: last"), "{text}");
         assert!(text.ends_with("100\nfirst") && !text.contains("\n50\n"), "{text}");
+    }
+
+    #[test]
+    fn failure_without_output_ends_with_its_signal_or_exit_code() {
+        for (script, end) in [("kill -KILL $$", "a signal: SIGKILL"), ("exit 7", "with exit code 7")] {
+            let error = Subprocess::new("sh").args(["-c", script]).run().expect_err(script);
+            assert!(error.to_string().ends_with(end), "{error}");
+        }
     }
 
     #[test]
