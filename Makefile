@@ -7,8 +7,8 @@ MAKEFLAGS += --no-print-directory
 CARGO_TARGET_DIR ?= target
 # These targets are for a first try and for CI, where incremental compilation only costs time. Use plain Cargo for edits.
 export CARGO_INCREMENTAL ?= 0
-# The binaries for images, packages and host tests. BUILD=release is optimised. BUILD=debug, or trial, is the build of the
-# tests, which compiles fastest. BUILD=published compiles nothing, and uses the files that `make dist` has written.
+# The binaries for images, packages and host tests. BUILD=release is optimised. BUILD=debug is the build of the tests, which
+# compiles fastest. BUILD=published compiles nothing, and uses the files that `make dist` has written.
 BUILD ?= release
 # PGO=yes builds the server with profile-guided optimisation.
 PGO ?=
@@ -172,6 +172,7 @@ image-on-debian-12: deps-bake
 
 ##@ Code
 
+# The former name of debug.
 ifeq ($(BUILD),trial)
 override BUILD := debug
 endif
