@@ -165,6 +165,14 @@ set_owner() {
     on "$1" chown -R "$2:" "$DATA/member"
 }
 
+# Returns when the server has exited. Until it notices the loss, it acknowledges writes into the deleted files.
+delete_data_of_running_server() {
+    local pid
+    pid=$(server_pid "$1")
+    on "$1" rm -r "$DATA/member"
+    wait_until on "$1" test ! -e "/proc/$pid"
+}
+
 delete_all_data() {
     stop_server "${NODES[@]}"
     on_all rm -r "$DATA/member"

@@ -273,8 +273,9 @@ verify_writes() {
     expected=$(sort "$WORK/acknowledged")
     for node in "${NODES[@]}"; do
         keys=$(client "$node" get --prefix --keys-only /load/ | sort) || fail "$node serves no client"
-        lost=$(comm -23 <(echo "$expected") <(echo "$keys") | wc -l)
-        [ "$lost" = 0 ] || fail "$node lacks $lost of $(wc -l <<<"$expected") acknowledged writes"
+        lost=$(comm -23 <(echo "$expected") <(echo "$keys"))
+        [ -z "$lost" ] || fail "$node lacks $(wc -l <<<"$lost") of $(wc -l <<<"$expected") acknowledged writes," \
+            "first ${lost%%$'\n'*}"
     done
     ok "every member has the $(wc -l <<<"$expected") acknowledged writes"
 }
