@@ -74,7 +74,9 @@ fn commands_for_a_member_match_their_transcript() {
     run("restore", &offline);
 
     let snapshot = host.path("backups").join(&host.names()[0]).join("snapshot.db");
-    std::fs::write(snapshot, "truncated").expect("the backup is writable");
+    std::fs::write(&snapshot, "truncated").expect("the backup is writable");
+    run("backup list", &paths);
+    std::fs::write(snapshot.with_file_name("meta.json"), "{").expect("the backup is writable");
     run("backup list", &paths);
     transcript::check("member", &text);
 }

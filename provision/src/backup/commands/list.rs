@@ -75,7 +75,9 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         for backup in &backups {
             output.event(json!({ "backup": backup }));
             let rest = format!("revision {:<14} {}", backup.revision, backup.name);
-            let fault = if backup.verified { None } else { Some("damaged") };
+            // Without its metadata, which this user may lack the permission to read, a backup can still be intact.
+            let fault = if backup.meta.is_some() { "damaged" } else { "unreadable" };
+            let fault = (!backup.verified).then_some(fault);
             row(&backup.time, backup.size, rest, fault);
         }
         (backups.len(), "folder", directory.display().to_string())
