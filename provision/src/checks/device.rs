@@ -1,16 +1,21 @@
 //! The storage of a path: its file system, and the block devices below it.
 //!
 //! The stack is read from sysfs: `/sys/dev/block/M:m`, from a partition to its disk, then through `slaves/` (device
-//! mapper, md) down to the leaf devices. The worst leaf device determines the verdict.
+//! mapper, md) down to the leaf devices. btrfs lists its devices in `/sys/fs/btrfs`. The worst leaf device
+//! determines the verdict.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use nix::sys::stat::{major, minor};
+
+use super::mount::{Mount, mount_of};
 use crate::host::space::existing_ancestor;
 
 /// Real block device stacks are never this deep; the limit guards against cycles.
 const STACK_DEPTH_MAX: usize = 16;
+const BTRFS: Filesystem = Filesystem::CopyOnWrite("btrfs");
 
 /// The storage of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,17 +23,8 @@ pub(crate) struct PathStorage {
     pub(crate) filesystem: Filesystem,
     /// The mount point and the source of the file system.
     pub(crate) mount: Option<Mount>,
-    /// The devices at the bottom of the stack; empty for file systems without a device.
+    /// The devices at the bottom of the stack; empty if none was found.
     pub(crate) leaves: Vec<LeafDevice>,
-}
-
-/// A line of `/proc/self/mountinfo`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Mount {
-    pub(crate) dir: PathBuf,
-    pub(crate) kind: String,
-    pub(crate) source: String,
-    device: (u64, u64),
 }
 
 /// Kinds of file systems, by their suitability for a database.
@@ -109,27 +105,51 @@ impl LeafKind {
     }
 }
 
-/// The storage of `path`, or of the directory that it will be created in. `proc`, `sys` and `dev` are `/proc`, `/sys`
-/// and `/dev`.
+/// The storage of `path`, or of the directory that it will be created in. `sys` and `dev` are `/sys` and `/dev`.
 ///
 /// # Errors
 /// When the file system cannot be queried.
-pub(crate) fn inspect_storage(path: &Path, proc: &Path, sys: &Path, dev: &Path) -> std::io::Result<PathStorage> {
-    let dir = existing_ancestor(path).canonicalize()?;
-    let kind = nix::sys::statfs::statfs(&dir)?.filesystem_type();
-    let device = std::fs::metadata(&dir)?.dev();
-    let device = (nix::sys::stat::major(device), nix::sys::stat::minor(device));
-    let mountinfo = std::fs::read_to_string(proc.join("self/mountinfo")).unwrap_or_default();
-    let mount = mount_of(&mountinfo, &dir, device);
-    // btrfs reports an anonymous device number; the mount's source is the block device.
-    let device = match (&mount, device.0) {
-        (Some(mount), 0) => device_number(&mount.source, sys),
-        _ => Some(device),
-    };
-    let mut leaves = device.map_or_else(Vec::new, |device| leaves(sys, device));
+pub(crate) fn inspect_storage(path: &Path, sys: &Path, dev: &Path) -> std::io::Result<PathStorage> {
+    let mut storage = storage_below(&existing_ancestor(path), sys, &DeviceStack::new())?;
+    mark_temporary_disk(dev, &mut storage.leaves);
+    Ok(storage)
+}
+
+/// The storage that `dir` will have once the data disk `device` is mounted there.
+///
+/// # Errors
+/// When there is no such block device.
+pub(crate) fn inspect_data_disk(device: &Path, dir: &Path, sys: &Path, dev: &Path) -> std::io::Result<PathStorage> {
+    let missing = || std::io::Error::other(format!("the data disk {} was not found", device.display()));
+    let mut leaves = Vec::new();
+    let top = block_device(device, sys).ok_or_else(missing)?;
+    descend(sys, &top, &DeviceStack::new(), &mut leaves);
     mark_temporary_disk(dev, &mut leaves);
+
+    let mount = Mount {
+        dir: dir.to_owned(),
+        source: device.display().to_string(),
+        is_root_filesystem: false,
+    };
     Ok(PathStorage {
-        filesystem: filesystem(kind.0),
+        filesystem: Filesystem::InPlace("ext4"),
+        mount: Some(mount),
+        leaves,
+    })
+}
+
+fn storage_below(path: &Path, sys: &Path, stack: &DeviceStack) -> std::io::Result<PathStorage> {
+    let filesystem = filesystem(nix::sys::statfs::statfs(path)?.filesystem_type().0);
+    let device = std::fs::metadata(path)?.dev();
+    let mount = mount_of(path);
+
+    // btrfs reports a device number that no block device has.
+    let leaves = match &mount {
+        Some(mount) if filesystem == BTRFS => btrfs_leaves(sys, Path::new(&mount.source), stack),
+        _ => leaves(sys, (major(device), minor(device)), stack),
+    };
+    Ok(PathStorage {
+        filesystem,
         mount,
         leaves,
     })
@@ -139,7 +159,7 @@ fn filesystem(magic: i64) -> Filesystem {
     match magic {
         0xef53 => Filesystem::InPlace("ext4"),
         0x5846_5342 => Filesystem::InPlace("xfs"),
-        0x9123_683e => Filesystem::CopyOnWrite("btrfs"),
+        0x9123_683e => BTRFS,
         0x2fc1_2fc1 => Filesystem::CopyOnWrite("zfs"),
         0x0102_1994 => Filesystem::Memory("tmpfs"),
         0x8584_58f6 => Filesystem::Memory("ramfs"),
@@ -153,40 +173,56 @@ fn filesystem(magic: i64) -> Filesystem {
     }
 }
 
-/// The mount that contains `dir`: the deepest one with its device number.
-fn mount_of(mountinfo: &str, dir: &Path, device: (u64, u64)) -> Option<Mount> {
-    mountinfo
-        .lines()
-        .filter_map(parse_mount)
-        .filter(|mount| mount.device == device && dir.starts_with(&mount.dir))
-        .max_by_key(|mount| mount.dir.components().count())
+/// The directory in sysfs of the device `node`, which need not exist: the sandbox of the scheduled check hides it.
+fn block_device(node: &Path, sys: &Path) -> Option<PathBuf> {
+    let devices = sys.join("class/block");
+    let dir = if let Ok(name) = node.strip_prefix("/dev/mapper") {
+        let has_name = |dir: &PathBuf| {
+            std::fs::read_to_string(dir.join("dm/name")).is_ok_and(|text| Path::new(text.trim_end()) == name)
+        };
+        entries(&devices).find(has_name)?
+    } else {
+        let target = node.canonicalize().or_else(|_| node.read_link());
+        devices.join(target.as_deref().unwrap_or(node).file_name()?)
+    };
+    dir.canonicalize().ok()
 }
 
-/// Parses a line of mountinfo such as `36 35 98:0 /root /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`.
-fn parse_mount(line: &str) -> Option<Mount> {
-    let (left, right) = line.split_once(" - ")?;
-    let mut left = left.split(' ').skip(2);
-    let (major, minor) = left.next()?.split_once(':')?;
-    let dir = PathBuf::from(unescape(left.nth(1)?));
-    let mut right = right.split(' ');
-    Some(Mount {
-        dir,
-        kind: right.next()?.to_owned(),
-        source: unescape(right.next()?),
-        device: (major.parse().ok()?, minor.parse().ok()?),
-    })
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let all = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = all.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths.into_iter()
 }
 
-/// Decodes the octal escapes, such as `\040`, with which mountinfo writes blanks and backslashes.
-fn unescape(text: &str) -> String {
-    text.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
+/// A btrfs can span several devices, of which its mount names only `source`.
+fn btrfs_leaves(sys: &Path, source: &Path, stack: &DeviceStack) -> Vec<LeafDevice> {
+    let mut found = Vec::new();
+    let Some(named) = block_device(source, sys) else {
+        return found;
+    };
+    let name = named.file_name().unwrap_or_default();
+    let list = entries(&sys.join("fs/btrfs"))
+        .map(|filesystem| filesystem.join("devices"))
+        .find(|list| list.join(name).exists());
+
+    if let Some(list) = list {
+        entries(&list).for_each(|link| descend_link(sys, &link, stack, &mut found));
+    } else {
+        descend(sys, &named, stack, &mut found);
+        found.push(hidden_leaf("other devices of the btrfs"));
+    }
+    found
 }
 
-fn device_number(source: &str, sys: &Path) -> Option<(u64, u64)> {
-    let name = Path::new(source).strip_prefix("/dev").ok()?;
-    let text = std::fs::read_to_string(sys.join("class/block").join(name).join("dev")).ok()?;
-    let (major, minor) = text.trim().split_once(':')?;
-    Some((major.parse().ok()?, minor.parse().ok()?))
+/// A part of the stack that cannot be seen must not leave the verdict to the parts that can.
+fn hidden_leaf(name: &str) -> LeafDevice {
+    LeafDevice {
+        name: name.to_owned(),
+        kind: LeafKind::Unknown,
+        evidence: "not visible in sysfs".to_owned(),
+        scheduler: None,
+    }
 }
 
 /// Marks Azure's temporary disk, which is erased when the machine moves to another host. Azure's agent creates a
@@ -217,13 +253,11 @@ pub(crate) fn instance_disks(sys: &Path) -> Vec<String> {
 }
 
 /// The devices at the bottom of the stack below `device`.
-fn leaves(sys: &Path, device: (u64, u64)) -> Vec<LeafDevice> {
+fn leaves(sys: &Path, device: (u64, u64), stack: &DeviceStack) -> Vec<LeafDevice> {
     let mut found = Vec::new();
-    let stack = DeviceStack {
-        depth_left: STACK_DEPTH_MAX,
-        layers: Vec::new(),
-    };
-    descend_to(sys, device, &stack, &mut found);
+    if let Ok(dir) = sys.join(format!("dev/block/{}:{}", device.0, device.1)).canonicalize() {
+        descend(sys, &dir, stack, &mut found);
+    }
     found
 }
 
@@ -236,6 +270,13 @@ struct DeviceStack {
 }
 
 impl DeviceStack {
+    fn new() -> DeviceStack {
+        DeviceStack {
+            depth_left: STACK_DEPTH_MAX,
+            layers: Vec::new(),
+        }
+    }
+
     fn below(&self, layer: Option<&'static str>) -> DeviceStack {
         let mut below = self.clone();
         below.depth_left -= 1;
@@ -244,10 +285,10 @@ impl DeviceStack {
     }
 }
 
-fn descend_to(sys: &Path, device: (u64, u64), stack: &DeviceStack, found: &mut Vec<LeafDevice>) {
-    let link = sys.join(format!("dev/block/{}:{}", device.0, device.1));
-    if let Ok(dir) = link.canonicalize() {
-        descend(sys, &dir, stack, found);
+fn descend_link(sys: &Path, link: &Path, stack: &DeviceStack, found: &mut Vec<LeafDevice>) {
+    match link.canonicalize() {
+        Ok(dir) => descend(sys, &dir, stack, found),
+        Err(_) => found.push(hidden_leaf(&link.file_name().unwrap_or_default().to_string_lossy())),
     }
 }
 
@@ -270,12 +311,13 @@ fn descend(sys: &Path, dir: &Path, stack: &DeviceStack, found: &mut Vec<LeafDevi
         return;
     }
     let before = found.len();
-    if let Some(device) = backing_device(disk) {
-        descend_to(sys, device, &stack.below(Some("a loop device")), found);
+    if let Ok(file) = std::fs::read_to_string(disk.join("loop/backing_file"))
+        && let Ok(storage) = storage_below(Path::new(file.trim_end()), sys, &stack.below(Some("a loop device")))
+    {
+        found.extend(storage.leaves);
     }
-    let below = std::fs::read_dir(disk.join("slaves")).into_iter().flatten();
-    for device in below.filter_map(|entry| entry.ok()?.path().canonicalize().ok()) {
-        descend(sys, &device, &stack.below(layer), found);
+    for link in entries(&disk.join("slaves")) {
+        descend_link(sys, &link, &stack.below(layer), found);
     }
     if found.len() == before {
         found.push(leaf(disk, layer, stack));
@@ -295,13 +337,6 @@ fn layer(disk: &Path) -> Option<&'static str> {
         });
     }
     disk.join("md").exists().then_some("RAID")
-}
-
-/// The device that stores the backing file of a loop device.
-fn backing_device(disk: &Path) -> Option<(u64, u64)> {
-    let file = std::fs::read_to_string(disk.join("loop/backing_file")).ok()?;
-    let device = std::fs::metadata(file.trim_end()).ok()?.dev();
-    Some((nix::sys::stat::major(device), nix::sys::stat::minor(device)))
 }
 
 fn leaf(disk: &Path, layer: Option<&'static str>, stack: &DeviceStack) -> LeafDevice {
@@ -452,6 +487,10 @@ fn classify_nvme(disk: &Path, model: &str) -> (LeafKind, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn leaves(sys: &Path, device: (u64, u64)) -> Vec<LeafDevice> {
+        super::leaves(sys, device, &DeviceStack::new())
+    }
 
     /// A sysfs in which `8:1` is the partition `NAME1` of a disk with these attributes.
     fn sysfs(bus: &str, name: &str, files: &[(&str, &str)]) -> tempfile::TempDir {
@@ -609,27 +648,73 @@ mod tests {
         assert_eq!((found.len(), found[0].kind), (1, LeafKind::Remote), "{found:?}");
     }
 
+    fn link(sys: &Path, from: &str, to: &str) {
+        let from = sys.join(from);
+        std::fs::create_dir_all(from.parent().expect("parent")).expect("directory");
+        std::os::unix::fs::symlink(sys.join(to), from).expect("link");
+    }
+
+    /// A sysfs with the volume `vg-data` of LVM, on LUKS, on a partition of an SSD. It also has the remote disk `nbd0`.
+    fn encrypted_volume() -> tempfile::TempDir {
+        let root = sysfs("pci0/ata1", "sda", &[("queue/rotational", "0")]);
+        let sys = root.path();
+        for (device, name, uuid, below) in [
+            ("dm-0", "crypt", "CRYPT-LUKS2-00-crypt", "pci0/ata1/block/sda/sda1"),
+            ("dm-1", "vg-data", "LVM-00", "virtual/block/dm-0"),
+        ] {
+            let dir = format!("devices/virtual/block/{device}");
+            link(sys, &format!("{dir}/slaves/below"), &format!("devices/{below}"));
+            link(sys, &format!("class/block/{device}"), &dir);
+            let attributes = sys.join(dir).join("dm");
+            std::fs::create_dir(&attributes).expect("directory");
+            std::fs::write(attributes.join("name"), format!("{name}\n")).expect("name");
+            std::fs::write(attributes.join("uuid"), uuid).expect("uuid");
+        }
+        std::fs::create_dir(sys.join("devices/virtual/block/nbd0")).expect("remote");
+        root
+    }
+
     #[test]
-    fn deepest_mount_of_the_device_is_chosen() {
-        let mountinfo = "\
-22 1 254:0 / / rw - ext4 /dev/vda rw
-30 22 254:16 / /var/lib rw - xfs /dev/vdb rw
-31 22 0:40 / /var/lib/x\\040y rw - tmpfs tmpfs rw
-";
-        let mount = mount_of(mountinfo, Path::new("/var/lib/holdfast"), (254, 16)).expect("mount");
-        assert_eq!(
-            (mount.dir.as_path(), mount.kind.as_str()),
-            (Path::new("/var/lib"), "xfs")
-        );
-        let mount = mount_of(mountinfo, Path::new("/var/lib/x y/z"), (0, 40)).expect("mount");
-        assert_eq!(mount.source, "tmpfs");
-        assert_eq!(mount_of(mountinfo, Path::new("/srv"), (9, 9)), None);
+    fn btrfs_resolves_to_all_its_disks_through_lvm_and_luks() {
+        use LeafKind::*;
+        let root = encrypted_volume();
+        let sys = root.path();
+        let found = |source| btrfs_leaves(sys, Path::new(source), &DeviceStack::new());
+        let kinds = |source| found(source).iter().map(|leaf| leaf.kind).collect::<Vec<_>>();
+
+        // Without the list, the file system may have further devices.
+        assert_eq!(kinds("/dev/mapper/vg-data"), [LocalSsd, Unknown]);
+
+        link(sys, "fs/btrfs/0/devices/other", "devices/virtual/block/nbd0");
+        link(sys, "fs/btrfs/1/devices/dm-1", "devices/virtual/block/dm-1");
+        assert_eq!(kinds("/dev/mapper/vg-data"), [LocalSsd]);
+        let disk = &found("/dev/mapper/vg-data")[0];
+        assert_eq!(disk.name, "sda");
+        assert!(disk.evidence.ends_with("below LVM, dm-crypt"), "{disk:?}");
+        assert_eq!(kinds("/dev/dm-1"), [LocalSsd]);
+        assert_eq!(kinds("/dev/mapper/missing"), []);
+
+        link(sys, "fs/btrfs/1/devices/nbd0", "devices/virtual/block/nbd0");
+        assert_eq!(kinds("/dev/mapper/vg-data"), [LocalSsd, Remote]);
+
+        link(sys, "devices/virtual/block/dm-0/slaves/hidden", "nowhere");
+        assert_eq!(kinds("/dev/mapper/vg-data"), [LocalSsd, Unknown, Remote]);
+    }
+
+    #[test]
+    fn data_disk_is_found_by_its_link_before_it_is_mounted() {
+        let root = encrypted_volume();
+        let (sys, dev) = (root.path(), root.path().join("dev"));
+        link(sys, "dev/disk/by-label/data", "dev/dm-1");
+        let inspect = |node| inspect_data_disk(&dev.join(node), Path::new("/data"), sys, &dev);
+        assert_eq!(inspect("disk/by-label/data").expect("found").leaves[0].name, "sda");
+        assert!(inspect("disk/by-label/missing").is_err());
     }
 
     #[test]
     fn missing_path_uses_nearest_existing_ancestor() {
-        let [path, proc, sys, dev] = ["/proc/no/such", "/proc", "/sys", "/dev"].map(Path::new);
-        let found = inspect_storage(path, proc, sys, dev).expect("proc");
+        let [path, sys, dev] = ["/proc/no/such", "/sys", "/dev"].map(Path::new);
+        let found = inspect_storage(path, sys, dev).expect("proc");
         assert_eq!(found.filesystem, Filesystem::Other(0x9fa0));
     }
 }

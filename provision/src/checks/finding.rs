@@ -23,6 +23,8 @@ pub(crate) enum Verdict {
 pub(crate) struct Finding {
     pub(crate) id: CheckId,
     pub(crate) verdict: Verdict,
+    /// Whether `preflight.require` names the check.
+    pub(crate) is_required: bool,
     /// The measured value.
     pub(crate) value: String,
     /// The threshold that the measured value was compared with.
@@ -41,6 +43,8 @@ pub(crate) struct FindingEvent {
     /// A name and no [`CheckId`], because a host of another release may have other checks.
     pub(crate) check: String,
     pub(crate) status: Verdict,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) required: bool,
     pub(crate) value: String,
     pub(crate) threshold: String,
     pub(crate) fix: String,
@@ -60,6 +64,7 @@ impl Finding {
         Finding {
             id,
             verdict,
+            is_required: false,
             value: value.into(),
             threshold: threshold.into(),
             advice: String::new(),
@@ -88,6 +93,7 @@ impl Finding {
         json!(FindingEvent {
             check: self.id.name().to_owned(),
             status: self.verdict,
+            required: self.is_required,
             value: self.value.clone(),
             threshold: self.threshold.clone(),
             fix: self.advice.clone(),

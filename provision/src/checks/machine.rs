@@ -28,6 +28,8 @@ pub(crate) struct Machine {
     /// The frequency governor of each CPU, keyed by its sysfs file; empty if the governor is not configurable.
     pub(crate) governors: BTreeMap<String, String>,
     pub(crate) virtualization: Option<Virtualization>,
+    /// Whether a hypervisor was looked for and none was found. This also holds for a container on such a machine.
+    pub(crate) is_physical: bool,
     /// The memory limit of the cgroup, if there is one.
     pub(crate) memory_limit: Option<ByteSize>,
     /// The state of systemd's time service.
@@ -54,6 +56,7 @@ pub(crate) struct TimeService {
 pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).ok();
     let sysctl = |name: &str| read(proc.join("sys").join(name))?.trim().parse().ok();
+    let hypervisor = detect_virtualization("--vm");
     Machine {
         memory: read(proc.join("meminfo")).and_then(|text| memory_total(&text)),
         swaps: read(proc.join("swaps")).map(|text| swaps(&text)),
@@ -64,7 +67,8 @@ pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
         systemd: systemd(),
         mount_namespaces_max: sysctl("user/max_mnt_namespaces"),
         governors: governors(sys),
-        virtualization: virtualization(),
+        is_physical: hypervisor.as_deref() == Some("none"),
+        virtualization: hypervisor.as_deref().and_then(virtualization),
         memory_limit: read(sys.join("fs/cgroup/memory.max"))
             .or_else(|| read(sys.join("fs/cgroup/memory/memory.limit_in_bytes")))
             .and_then(|text| memory_limit(&text)),
@@ -90,17 +94,18 @@ fn memory_limit(text: &str) -> Option<ByteSize> {
     (bytes < NO_LIMIT).then(|| ByteSize::from_bytes(bytes))
 }
 
-fn virtualization() -> Option<Virtualization> {
-    let detect = |kind: &str| {
-        // systemd-detect-virt exits with code 1 when it prints "none", so that code is not a failure.
-        let result = Subprocess::new("systemd-detect-virt").arg(kind).run_unchecked().ok()?;
-        Some(result.text())
-    };
-    let container = detect("--container")?;
+fn detect_virtualization(kind: &str) -> Option<String> {
+    // systemd-detect-virt exits with code 1 when it prints "none", so that code is not a failure.
+    let result = Subprocess::new("systemd-detect-virt").arg(kind).run_unchecked().ok()?;
+    Some(result.text())
+}
+
+fn virtualization(hypervisor: &str) -> Option<Virtualization> {
+    let container = detect_virtualization("--container")?;
     if container != "none" {
         return Some(Virtualization::Container(container));
     }
-    Some(match detect("--vm")?.as_str() {
+    Some(match hypervisor {
         "none" => Virtualization::BareMetal,
         machine => Virtualization::Machine(machine.to_owned()),
     })

@@ -9,7 +9,7 @@ use super::baseline::{Baseline, baseline};
 use super::certificates::{Certificates, certificates};
 use super::clock_sync::{ClockSync, clock_sync};
 use super::data::{DataState, data_state};
-use super::device::{PathStorage, inspect_storage};
+use super::device::{PathStorage, inspect_data_disk, inspect_storage};
 use super::firewall::{Firewall, firewall};
 use super::fsync::{FsyncRound, probe, probe_commits};
 use super::load::{MemberLoad, load};
@@ -26,6 +26,7 @@ use crate::clock;
 use crate::config::{AbsolutePath, HttpUrl, Spec};
 use crate::host::addresses::own_addresses;
 use crate::host::os_update::{kernel_fallback, reboot_reason};
+use crate::host::pending_data_device;
 use crate::host::space::DiskUsage;
 
 /// All measurements. An `Err` says why a value could not be measured.
@@ -36,6 +37,8 @@ pub(crate) struct Measurements {
     pub(crate) wal_storage: Result<PathStorage, MeasureError>,
     /// The storage of the database, if the log has its own directory.
     pub(crate) data_storage: Option<Result<PathStorage, MeasureError>>,
+    /// Whether `node.data_disk` is yet to be mounted. The storage is then that disk's, but speed and space are not.
+    pub(crate) is_data_disk_pending: bool,
     pub(crate) fsync_rounds: Result<Vec<FsyncRound>, MeasureError>,
     /// Commit latencies, measured in the database's directory.
     pub(crate) commits: Result<Vec<FsyncRound>, MeasureError>,
@@ -84,7 +87,7 @@ pub(crate) struct OtherMembers {
 /// each slow step.
 pub(crate) fn measure(spec: &Spec, options: &CheckOptions, mut progress: impl FnMut(&str)) -> Measurements {
     let (proc, others) = (Path::new("/proc"), &options.others);
-    let (fsync_rounds, commits) = if options.without_disk_probes {
+    let (fsync_rounds, commits) = if options.without_disk_probes && !spec.requires_disk_probes() {
         (not_measured(), not_measured())
     } else {
         progress("measuring synced writes to the log's disk");
@@ -124,8 +127,9 @@ pub(crate) fn measure(spec: &Spec, options: &CheckOptions, mut progress: impl Fn
 pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
     Measurements {
         unix_seconds: clock::unix_seconds(),
-        wal_storage: storage_of(spec.wal_path()),
+        wal_storage: storage_of(spec, spec.wal_path()),
         data_storage: data_storage(spec),
+        is_data_disk_pending: pending_data_device(spec).is_some(),
         fsync_rounds: not_measured(),
         commits: not_measured(),
         baseline: None,
@@ -178,20 +182,25 @@ fn own_server_load(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<M
 
 /// Repeats the measurements that `check --fix` can change.
 pub(crate) fn measure_again(spec: &Spec, measured: &mut Measurements) {
-    measured.wal_storage = storage_of(spec.wal_path());
+    measured.wal_storage = storage_of(spec, spec.wal_path());
     measured.data_storage = data_storage(spec);
     measured.machine = machine(Path::new("/proc"), Path::new("/sys"));
     measured.clock = clock_sync();
 }
 
-fn storage_of(dir: &AbsolutePath) -> Result<PathStorage, MeasureError> {
-    let [proc, sys, dev] = ["/proc", "/sys", "/dev"].map(Path::new);
-    inspect_storage(dir.as_path(), proc, sys, dev).map_err(MeasureError::from)
+fn storage_of(spec: &Spec, dir: &AbsolutePath) -> Result<PathStorage, MeasureError> {
+    let [sys, dev] = ["/sys", "/dev"].map(Path::new);
+    let (dir, data_dir) = (dir.as_path(), spec.data_dir.as_path());
+    let storage = match pending_data_device(spec) {
+        Some(device) if dir.starts_with(data_dir) => inspect_data_disk(&device, data_dir, sys, dev),
+        _ => inspect_storage(dir, sys, dev),
+    };
+    storage.map_err(MeasureError::from)
 }
 
 fn data_storage(spec: &Spec) -> Option<Result<PathStorage, MeasureError>> {
     let has_own_log = spec.wal_dir.is_some();
-    has_own_log.then(|| storage_of(&spec.data_dir))
+    has_own_log.then(|| storage_of(spec, &spec.data_dir))
 }
 
 fn listen_ports(spec: &Spec) -> BTreeSet<u16> {

@@ -17,6 +17,7 @@ pub(crate) struct CheckOptions {
     pub(crate) others: OtherMembers,
     pub(crate) new_baseline: bool,
     pub(crate) fix: FixMode,
+    /// Has no effect if a required check needs the probes.
     pub(crate) without_disk_probes: bool,
     /// Keeps the last report, whose findings about the disk a check of settings would hide.
     pub(crate) without_report: bool,
@@ -82,13 +83,14 @@ pub(crate) fn passes(spec: &Spec, output: &Output) -> Result<bool, CommandError>
     if !output.is_brief() {
         output.progress("Checking this host (the disk probe takes up to ten seconds)");
     }
-    if !has_failed(&findings(spec, output)?) {
+    let findings = findings(spec, output)?;
+    if !has_failed(&findings) {
         return Ok(true);
     }
-    output.error(
-        "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip, \
-         or set profile = \"dev\" in the configuration of a test machine",
-    );
+    output.error(&format!(
+        "a check failed, so nothing was changed; {}",
+        advice(&findings)
+    ));
     output.result(json!({ "failed": "check" }));
     Ok(false)
 }
@@ -169,4 +171,15 @@ pub(crate) fn show_fix(output: &Output, status: StepStatus, detail: &str, fix: &
 /// Whether a finding blocks further steps.
 pub(crate) fn has_failed(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| finding.verdict == Verdict::Fail)
+}
+
+/// How to get past the failures in `findings`.
+pub(crate) fn advice(findings: &[Finding]) -> &'static str {
+    let is_unmet_requirement = |finding: &Finding| finding.is_required && finding.verdict == Verdict::Fail;
+    if findings.iter().any(is_unmet_requirement) {
+        "fix what is named above, or remove the check from preflight.require"
+    } else {
+        "fix what is named above, or override the check in [preflight] skip, or set profile = \"dev\" in the \
+         configuration of a test machine"
+    }
 }

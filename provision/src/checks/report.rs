@@ -36,7 +36,8 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
             Verdict::Unknown => ("unknown", "35"),
         };
         let word = output.paint(colour, &format!("{word:<7}"));
-        output.line(&format!("{word}  {:<15}  {}", finding.id.name(), finding.value));
+        let mark = if finding.is_required { " [required]" } else { "" };
+        output.line(&format!("{word}  {:<15}  {}{mark}", finding.id.name(), finding.value));
         if finding.verdict != Verdict::Ok {
             output.line(&format!("{:26}wanted: {}", "", finding.threshold));
             if !finding.advice.is_empty() {
@@ -59,13 +60,17 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
     ));
 }
 
-/// Prints the totals and the warnings of a host that has passed.
+/// Prints the totals, the required checks and the warnings of a host that has passed.
 fn print_brief(findings: &[Finding], output: &Output) {
     let with = |verdict| findings.iter().filter(move |finding| finding.verdict == verdict);
     let [ok, warn, skip, unknown] =
         [Verdict::Ok, Verdict::Warn, Verdict::Skip, Verdict::Unknown].map(|verdict| with(verdict).count());
     let totals = format!("{ok} ok, {warn} warn, {skip} skipped, {unknown} not determined");
     output.log(StepStatus::Ok, "check", &totals, Value::Null);
+    for finding in findings.iter().filter(|finding| finding.is_required) {
+        let text = format!("{}: {} [required]", finding.id.name(), finding.value);
+        output.log(StepStatus::Ok, "check", &text, Value::Null);
+    }
 
     // Each warning gets the most detailed form that fits its share of the screen.
     for finding in with(Verdict::Warn) {

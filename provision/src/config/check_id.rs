@@ -54,8 +54,8 @@ checks! {
         name: "disk.device",
         question: "What kind of device holds the data?",
         why: "Every write waits until it is on disk. Network storage adds the network's latency, and its failures become failures of the database.",
-        measured: "From the data directory to its file system, its device, and through partitions, LVM, dm-crypt, RAID and loop devices to the physical disks. Each is identified by its bus, its NVMe transport and the disk models that clouds use. The worst disk decides.",
-        threshold: "ok: a local SSD. Warns: a rotating disk, an SD card or eMMC. Not determined, never fails: a virtual disk, or one behind a RAID controller or USB, because the host cannot see what it is. Fails: iSCSI, Fibre Channel, multipath, NVMe over a network, rbd, nbd, drbd, cloud volumes, memory.",
+        measured: "From the data directory to its file system, its devices (btrfs can have several), and through partitions, LVM, dm-crypt, RAID and loop devices to the physical disks. Each is identified by its bus, its NVMe transport and the disk models that clouds use. The worst disk decides. A node.data_disk is inspected even before it is mounted.",
+        threshold: "ok: a local SSD. Warns: a rotating disk, an SD card or eMMC. Not determined: a disk behind a RAID controller or USB; ZFS; and a virtual machine's disk, unless it has the model of a known cloud. Fails: iSCSI, Fibre Channel, multipath, NVMe over a network, rbd, nbd, drbd, cloud volumes, memory.",
         fix: "Put the data on a local SSD. If only cloud volumes are available, check disk.fsync_p99 and override this check with a reason.",
         source: ETCD_HARDWARE,
     }
@@ -64,7 +64,7 @@ checks! {
         question: "Does the data survive when the machine is stopped?",
         why: "The local disk of a cloud instance is fast, but it is erased when the instance is stopped or its host fails.",
         measured: "The NVMe or SCSI model of the disk (AWS instance storage, Google local SSD, Azure direct disk), and /dev/disk/azure/resource.",
-        threshold: "ok: any other disk. Warns: an ephemeral disk. Fails: an ephemeral disk with backup.enabled = false.",
+        threshold: "ok: a physical machine's disk, or network storage. Warns: an ephemeral disk. Fails: an ephemeral disk with backup.enabled = false. Not determined: no device was found, or the host cannot see what is behind it.",
         fix: "Keep backups on another system and run three members, so that a member that lost its data can be replaced from the others.",
         source: "the cloud providers' documentation of instance storage",
     }
@@ -127,7 +127,7 @@ checks! {
         question: "Do other programs write to the same file system?",
         why: "A sync also waits for what other programs wrote to the same file system, such as logs and package updates.",
         measured: "The mount point of the log's directory.",
-        threshold: "ok: a dedicated file system. Warns: the root file system.",
+        threshold: "ok: a dedicated file system. Warns: the root file system, also through a bind mount or a subvolume.",
         fix: "Mount a disk or partition on the data directory.",
         source: ETCD_HARDWARE,
     }
@@ -388,6 +388,15 @@ checks! {
 impl CheckId {
     pub(crate) fn name(self) -> &'static str {
         self.about().name
+    }
+
+    /// Whether the verdict depends on the measured speed of the disk.
+    pub(crate) fn needs_disk_probes(self) -> bool {
+        use CheckId::{DiskCommitP99, DiskFsyncIops, DiskFsyncP99, DiskTrend, SystemSizing};
+        matches!(
+            self,
+            DiskFsyncP99 | DiskFsyncIops | DiskCommitP99 | DiskTrend | SystemSizing
+        )
     }
 
     pub(crate) fn by_name(name: &str) -> Option<CheckId> {

@@ -1,10 +1,14 @@
-//! `[preflight]`: the thresholds of the host checks, and the checks that the operator overrides.
+//! `[preflight]`: the thresholds of the host checks, and the checks that the operator overrides or requires.
 
 use super::day::Day;
 use super::load::Validator;
 use super::nearest::nearest;
 use super::raw::{RawPreflight, span_of, spanned_or};
-use super::{CheckId, TimeSpan};
+use super::time_span::Latency;
+use super::{CheckId, Spec};
+
+const FSYNC_WARN: Latency = Latency::from_millis(10);
+const FSYNC_FAIL: Latency = Latency::from_millis(150);
 
 /// A check that the operator overrides.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,9 +48,16 @@ fn hint_for_check(name: &str) -> String {
     }
 }
 
-pub(super) fn check_fsync(raw: &RawPreflight, validator: &mut Validator<'_>) -> (TimeSpan, TimeSpan) {
-    let warn = spanned_or(raw.fsync_p99_warn.as_ref(), TimeSpan::from_millis(10));
-    let fail = spanned_or(raw.fsync_p99_fail.as_ref(), TimeSpan::from_millis(150));
+/// The limits for a warning and for a failure.
+pub(super) fn check_fsync(raw: &RawPreflight, validator: &mut Validator<'_>) -> (Latency, Latency) {
+    let warn = spanned_or(raw.fsync_p99_warn.as_ref(), FSYNC_WARN);
+    let fail = spanned_or(raw.fsync_p99_fail.as_ref(), FSYNC_FAIL);
+
+    // A lowered limit takes the warning with it, even one that is set: an image may have set it, and 0.4.0 wrote the
+    // default into its files.
+    if fail < FSYNC_FAIL {
+        return (warn.min(fail), fail);
+    }
     if warn > fail {
         let message =
             format!("preflight.fsync_p99_warn = \"{warn}\" must not be above preflight.fsync_p99_fail = \"{fail}\"");
@@ -79,4 +90,52 @@ pub(super) fn check_skips(raw: &RawPreflight, validator: &mut Validator<'_>) -> 
         }
     }
     skips
+}
+
+pub(super) fn check_requirements(raw: &RawPreflight, validator: &mut Validator<'_>) -> Vec<CheckId> {
+    let mut required = Vec::new();
+    for entry in &raw.require {
+        let name = entry.get_ref();
+        if let Some(id) = CheckId::by_name(name) {
+            required.push(id);
+        } else {
+            let hint = hint_for_check(name);
+            let message = format!("preflight.require names the unknown check {name:?}; {hint}");
+            validator.reject(Some(entry.span()), message);
+        }
+    }
+    required
+}
+
+impl Spec {
+    pub(crate) fn requires_disk_probes(&self) -> bool {
+        self.required_checks.iter().any(|id| id.needs_disk_probes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::load::assert_single_issue;
+    use crate::config::parse;
+
+    #[test]
+    fn latency_limit_is_lowered_with_one_key() {
+        let check = |keys: &str, expected: [&str; 2]| {
+            let spec = parse(&format!("[preflight]\n{keys}"), None).expect(keys);
+            let limits = [spec.fsync_p99_warn, spec.fsync_p99_fail];
+            assert_eq!(limits.map(|limit| limit.to_string()), expected);
+        };
+        check("", ["10ms", "150ms"]);
+        check("fsync_p99_fail = '50ms'", ["10ms", "50ms"]);
+        check("fsync_p99_fail = '500us'", ["500us", "500us"]);
+        check("fsync_p99_warn = '500us'", ["500us", "150ms"]);
+        check("fsync_p99_warn = '10ms'\nfsync_p99_fail = '5ms'", ["5ms", "5ms"]);
+        assert_single_issue("preflight.fsync_p99_warn = '200ms'", Some(1), "must not be above");
+    }
+
+    #[test]
+    fn misspelt_requirement_is_refused() {
+        let text = "[preflight]\nrequire = ['disk.devize']";
+        assert_single_issue(text, Some(2), "did you mean \"disk.device\"");
+    }
 }

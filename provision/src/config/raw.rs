@@ -15,6 +15,7 @@ use super::drill::RawDrill;
 use super::os_updates::RawOsUpdates;
 use super::remote::RawRemote;
 use super::server::RawServer;
+use super::time_span::Latency;
 use super::tls::RawTls;
 use super::{AbsolutePath, ByteSize, Calendar, ClientEntry, DiskLabel, HttpUrl, MemberName, TimeSpan};
 
@@ -235,14 +236,16 @@ pub(crate) struct RawResources {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawPreflight {
-    pub(crate) fsync_p99_warn: Option<Spanned<TimeSpan>>,
-    pub(crate) fsync_p99_fail: Option<Spanned<TimeSpan>>,
+    pub(crate) fsync_p99_warn: Option<Spanned<Latency>>,
+    pub(crate) fsync_p99_fail: Option<Spanned<Latency>>,
     pub(crate) load: Option<LoadClass>,
     pub(crate) accept_network_storage: Option<bool>,
     pub(crate) enabled: Option<bool>,
     pub(crate) on_calendar: Option<Calendar>,
     #[serde(default)]
     pub(crate) skip: Vec<RawSkip>,
+    #[serde(default)]
+    pub(crate) require: Vec<Spanned<String>>,
 }
 
 #[derive(Debug, Deserialize)]

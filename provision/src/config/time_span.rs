@@ -69,11 +69,11 @@ impl TimeSpan {
     }
 }
 
-fn format_with_units(millis: u64, units: &[(&str, u64)]) -> String {
-    if millis == 0 {
+fn format_with_units(count: u64, units: &[(&str, u64)]) -> String {
+    if count == 0 {
         return "0s".to_owned();
     }
-    let mut rest = millis;
+    let mut rest = count;
     let mut text = String::new();
     for (name, unit) in units {
         if rest >= *unit {
@@ -97,39 +97,51 @@ impl FromStr for TimeSpan {
     fn from_str(text: &str) -> Result<TimeSpan, String> {
         match text.parse::<u32>() {
             Ok(seconds) => Ok(TimeSpan::from_secs(seconds.into())),
-            Err(_) => TimeSpan::parse_with_units(text),
+            Err(_) => TimeSpan::try_from(text.to_owned()),
         }
     }
 }
 
-impl TimeSpan {
-    fn parse_with_units(text: &str) -> Result<TimeSpan, String> {
-        let refuse = || {
-            format!(
-                "{text:?} is not a duration; write whole numbers with units, such as \"90s\" or \"1h30m\" (units: d, h, m, s, ms)"
-            )
-        };
-        let mut rest = text;
-        let mut total: u64 = 0;
-        let mut units = UNITS.iter();
-        while !rest.is_empty() {
-            let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-            let (number, tail) = rest.split_at(digits);
-            let number: u64 = number.parse().map_err(|_| refuse())?;
-            let letters = tail.bytes().take_while(u8::is_ascii_alphabetic).count();
-            let (name, tail) = tail.split_at(letters);
-            let (_, unit) = units.find(|(unit, _)| *unit == name).ok_or_else(refuse)?;
-            total = number
-                .checked_mul(*unit)
-                .and_then(|part| total.checked_add(part))
-                .ok_or_else(|| format!("{text:?} is too long"))?;
-            rest = tail;
-        }
-        if text.is_empty() {
-            return Err(refuse());
-        }
-        Ok(TimeSpan { millis: total })
+#[derive(Debug, thiserror::Error)]
+enum DurationError {
+    #[error("{text:?} is not a duration; write whole numbers with units, such as {examples} (units: {units})")]
+    Malformed {
+        text: String,
+        examples: &'static str,
+        units: String,
+    },
+    #[error("{0:?} is too long")]
+    TooLong(String),
+}
+
+/// Returns a number of the smallest unit.
+fn parse_with_units(text: &str, units: &[(&str, u64)], examples: &'static str) -> Result<u64, DurationError> {
+    let refuse = || DurationError::Malformed {
+        text: text.to_owned(),
+        examples,
+        units: Vec::from_iter(units.iter().map(|(name, _)| *name)).join(", "),
+    };
+    if text.is_empty() {
+        return Err(refuse());
     }
+
+    let mut rest = text;
+    let mut total: u64 = 0;
+    let mut remaining_units = units.iter();
+    while !rest.is_empty() {
+        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+        let (number, tail) = rest.split_at(digits);
+        let number: u64 = number.parse().map_err(|_| refuse())?;
+        let letters = tail.bytes().take_while(u8::is_ascii_alphabetic).count();
+        let (name, tail) = tail.split_at(letters);
+        let (_, unit) = remaining_units.find(|(unit, _)| *unit == name).ok_or_else(refuse)?;
+        total = number
+            .checked_mul(*unit)
+            .and_then(|part| total.checked_add(part))
+            .ok_or_else(|| DurationError::TooLong(text.to_owned()))?;
+        rest = tail;
+    }
+    Ok(total)
 }
 
 impl<'de> Deserialize<'de> for TimeSpan {
@@ -143,7 +155,56 @@ impl TryFrom<String> for TimeSpan {
     type Error = String;
 
     fn try_from(text: String) -> Result<TimeSpan, String> {
-        TimeSpan::parse_with_units(&text)
+        parse_with_units(&text, &UNITS, "\"90s\" or \"1h30m\"")
+            .map(TimeSpan::from_millis)
+            .map_err(|error| error.to_string())
+    }
+}
+
+/// A limit for the latency of a disk, in whole microseconds. No other setting can use a part of a millisecond.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Latency {
+    micros: u64,
+}
+
+const LATENCY_UNITS: [(&str, u64); 6] = [
+    ("d", 86_400_000_000),
+    ("h", 3_600_000_000),
+    ("m", 60_000_000),
+    ("s", 1_000_000),
+    ("ms", 1_000),
+    ("us", 1),
+];
+
+impl Latency {
+    pub(super) const fn from_millis(millis: u64) -> Latency {
+        Latency { micros: millis * 1_000 }
+    }
+
+    pub(crate) const fn as_duration(self) -> Duration {
+        Duration::from_micros(self.micros)
+    }
+}
+
+impl fmt::Display for Latency {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&format_with_units(self.micros, &LATENCY_UNITS))
+    }
+}
+
+impl TryFrom<String> for Latency {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Latency, String> {
+        parse_with_units(&text.replace('µ', "u"), &LATENCY_UNITS, "\"10ms\" or \"500us\"")
+            .map(|micros| Latency { micros })
+            .map_err(|error| error.to_string())
+    }
+}
+
+impl<'de> Deserialize<'de> for Latency {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Latency, D::Error> {
+        from_text(deserializer, "a duration with its unit, such as \"10ms\"")
     }
 }
 
@@ -200,6 +261,15 @@ mod tests {
         assert_eq!(TimeSpan::from_hours(48).go_duration(), "48h");
         assert_eq!(TimeSpan::from_millis(90_500).go_duration(), "1m30s500ms");
         assert_eq!(TimeSpan::from_millis(0).go_duration(), "0s");
+    }
+
+    #[test]
+    fn only_a_latency_has_microseconds() {
+        let parse = |text: &str| Latency::try_from(text.to_owned()).map(Latency::as_duration);
+        assert_eq!(parse("500us"), Ok(Duration::from_micros(500)));
+        assert_eq!(parse("1ms500µs"), Ok(Duration::from_micros(1500)));
+        assert!(parse("0.5ms").is_err_and(|why| why.contains("\"500us\"")));
+        assert!("500us".parse::<TimeSpan>().is_err());
     }
 
     proptest! {

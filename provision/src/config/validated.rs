@@ -11,15 +11,16 @@ use super::listen::{AdvertisedUrl, Listen, check_listen};
 use super::load::Validator;
 use super::node::{DataDisk, NodeName, check_data_disk, check_dirs};
 use super::os_updates::{OsUpdates, check_os_updates};
-use super::preflight::{SkippedCheck, check_fsync, check_skips};
+use super::preflight::{SkippedCheck, check_fsync, check_requirements, check_skips};
 use super::raw::{LoadClass, LogFormat, LogLevel, Profile, RawSpec};
 use super::resources::{Resources, check_resources};
 use super::server::{CLIENT_HTTP_URLS, Flags, check_server, shared_ca_note};
 use super::space::{SpaceLimits, check_space};
 use super::storage::{Compaction, check_storage};
+use super::time_span::Latency;
 use super::timing::check_timing;
 use super::tls::{Tls, TlsMode, check_schemes, check_tls};
-use super::{AbsolutePath, ByteSize, Calendar, Checks, ClusterToken, HttpUrl, TimeSpan};
+use super::{AbsolutePath, ByteSize, Calendar, CheckId, Checks, ClusterToken, HttpUrl, TimeSpan};
 
 /// The supported version of the configuration's format.
 const SCHEMA: u64 = 1;
@@ -60,12 +61,14 @@ pub(crate) struct Spec {
     pub(crate) drill: Drill,
     pub(crate) os_updates: OsUpdates,
     pub(crate) resources: Resources,
-    pub(crate) fsync_p99_warn: TimeSpan,
-    pub(crate) fsync_p99_fail: TimeSpan,
+    pub(crate) fsync_p99_warn: Latency,
+    pub(crate) fsync_p99_fail: Latency,
     /// The load that the host is intended for. If `None`, the measured load is used.
     pub(crate) load: Option<LoadClass>,
     pub(crate) checks: Checks,
     pub(crate) skipped_checks: Vec<SkippedCheck>,
+    /// The checks that fail with any result but ok.
+    pub(crate) required_checks: Vec<CheckId>,
     pub(crate) alerts: Alerts,
     pub(crate) tls: Tls,
     pub(crate) clients: Vec<ClientEntry>,
@@ -187,6 +190,7 @@ impl Spec {
                 on_calendar: Calendar::or_default(raw.preflight.on_calendar.as_ref(), "Sun 05:00"),
             },
             skipped_checks: check_skips(&raw.preflight, validator),
+            required_checks: check_requirements(&raw.preflight, validator),
             flags: check_server(&raw.server, &tls, validator),
             alerts: tls.add_monitored_certificates(alerts),
             tls,

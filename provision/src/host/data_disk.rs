@@ -109,6 +109,14 @@ pub(crate) fn disk_steps(spec: &Spec) -> Vec<DiskStep> {
     }
 }
 
+/// The device that [`disk_steps`] would put the data on, if there are any steps.
+pub(crate) fn pending_data_device(spec: &Spec) -> Option<PathBuf> {
+    Some(match disk_steps(spec).first()? {
+        DiskStep::Format { device, .. } => device.as_path().to_owned(),
+        DiskStep::Mount { disk, .. } | DiskStep::MoveData { disk, .. } => by_label(disk),
+    })
+}
+
 /// Changes nothing.
 ///
 /// # Errors

@@ -43,6 +43,7 @@ pub(crate) use account::{service_can_access, service_can_read};
 pub(crate) use binaries::{ServerBinary, remove_binaries_except};
 pub(crate) use data_disk::{
     DiskStep, attach_data_disk, check_data_disk, disk_steps, grow_data_disk, is_blank, is_data_disk_unmounted,
+    pending_data_device,
 };
 pub(crate) use drop_ins::{DropInSetting, server_drop_ins, unit_drop_ins};
 pub(crate) use real::RealHost;

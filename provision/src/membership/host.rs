@@ -512,12 +512,10 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         if !self.checked {
             let output = self.output;
             output.progress("Checking this host (the disk probe takes up to ten seconds)");
-            if preflight::has_failed(&preflight::findings(&self.prepared.configuration.spec, output)?) {
-                return Err(
-                    CommandError::new(ErrorKind::CheckFailed, "a check failed, so nothing was changed").hint(
-                        Hint::text("fix what is named above, or override the check in [preflight] skip"),
-                    ),
-                );
+            let findings = preflight::findings(&self.prepared.configuration.spec, output)?;
+            if preflight::has_failed(&findings) {
+                let error = CommandError::new(ErrorKind::CheckFailed, "a check failed, so nothing was changed");
+                return Err(error.hint(Hint::text(preflight::advice(&findings))));
             }
             self.checked = true;
         }

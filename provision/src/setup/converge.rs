@@ -55,6 +55,9 @@ pub(crate) fn converge(global: &GlobalArguments, request: &Request, output: &Out
             confirm::refuse_empty_start(&prepared, request, output)?;
         }
         confirm::refuse_change(&prepared, &plan, request)?;
+        if plan.conflicts.is_empty() && turn.is_none() && mounted.is_none() {
+            confirm::requirements::refuse_unmet(&prepared, &plan)?;
+        }
         if request.is_plan || !plan.conflicts.is_empty() {
             return confirm::preview(&prepared, &plan, request, global, output).map(Outcome::Shown);
         }

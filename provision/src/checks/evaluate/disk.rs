@@ -8,6 +8,7 @@ use super::{micros, millis, unknown};
 use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::fsync::{self, FsyncRound};
+use crate::checks::machine::Machine;
 use crate::checks::measure::Measurements;
 use crate::checks::measure_error::MeasureError;
 use crate::config::{ByteSize, CheckId, Spec};
@@ -26,10 +27,11 @@ pub(super) type StorageResult = Result<PathStorage, MeasureError>;
 /// If the log has its own directory, evaluates both locations and returns the worse finding.
 pub(super) fn worst_storage(measured: &Measurements, evaluate: impl Fn(&StorageResult) -> Finding) -> Finding {
     let rank = |finding: &Finding| match finding.verdict {
-        Verdict::Ok | Verdict::Skip => 0,
-        Verdict::Unknown => 1,
-        Verdict::Warn => 2,
-        Verdict::Fail => 3,
+        Verdict::Ok => 0,
+        Verdict::Skip => 1,
+        Verdict::Unknown => 2,
+        Verdict::Warn => 3,
+        Verdict::Fail => 4,
     };
     let wal_finding = evaluate(&measured.wal_storage);
     match measured.data_storage.as_ref().map(evaluate) {
@@ -41,7 +43,7 @@ pub(super) fn worst_storage(measured: &Measurements, evaluate: impl Fn(&StorageR
     }
 }
 
-pub(super) fn device(spec: &Spec, storage: &StorageResult) -> Finding {
+pub(super) fn device(spec: &Spec, machine: &Machine, storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "a local SSD";
     let id = CheckId::DiskDevice;
     let storage = match storage {
@@ -49,10 +51,17 @@ pub(super) fn device(spec: &Spec, storage: &StorageResult) -> Finding {
         Err(error) => return unknown(id, THRESHOLD, error),
     };
     let Some(worst) = storage.leaves.iter().max_by_key(|leaf| leaf.kind) else {
-        let why = format!("{} has no block device", storage.filesystem);
-        return unknown(id, THRESHOLD, &why)
+        return unknown(id, THRESHOLD, no_device(storage))
             .advice("check the underlying disk yourself; disk.fsync_p99 shows how fast it is");
     };
+
+    // A hypervisor can give any storage the bus and the model of an SSD.
+    let claims_ssd = |leaf: &LeafDevice| leaf.kind == LeafKind::LocalSsd;
+    if worst.kind < LeafKind::Unknown && !machine.is_physical && storage.leaves.iter().any(claims_ssd) {
+        let why = format!("a hypervisor may emulate {}", describe(&storage.leaves));
+        return unknown(id, THRESHOLD, why).advice("disk.fsync_p99 shows how fast it is");
+    }
+
     let (verdict, advice) = match worst.kind {
         // An ephemeral disk passes this check, because disk.ephemeral separately checks whether the data survives a
         // stop of the instance.
@@ -65,6 +74,10 @@ pub(super) fn device(spec: &Spec, storage: &StorageResult) -> Finding {
         LeafKind::MemoryCard => (
             Verdict::Warn,
             "put the data on an SSD: constant writes wear a memory card out",
+        ),
+        LeafKind::Remote if spec.required_checks.contains(&id) => (
+            Verdict::Fail,
+            "put the data on a local disk: every write waits for the network",
         ),
         LeafKind::Remote if spec.accepts_network_storage => (
             Verdict::Skip,
@@ -82,21 +95,40 @@ pub(super) fn device(spec: &Spec, storage: &StorageResult) -> Finding {
     Finding::new(id, verdict, describe(&storage.leaves), THRESHOLD).advice(advice)
 }
 
+fn no_device(storage: &PathStorage) -> String {
+    format!("no block device was found below {}", storage.filesystem)
+}
+
 fn describe(leaves: &[LeafDevice]) -> String {
     let one = |leaf: &LeafDevice| format!("{}: {} ({})", leaf.name, leaf.kind.label(), leaf.evidence);
     leaves.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
-pub(super) fn ephemeral(spec: &Spec, storage: &StorageResult) -> Finding {
+pub(super) fn ephemeral(spec: &Spec, machine: &Machine, storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "data that survives a stop of the machine";
     let id = CheckId::DiskEphemeral;
     let storage = match storage {
         Ok(storage) => storage,
         Err(error) => return unknown(id, THRESHOLD, error),
     };
-    let is_ephemeral = |leaf: &&LeafDevice| leaf.kind == LeafKind::LocalEphemeral;
+    let is_ephemeral = |leaf: &&LeafDevice| matches!(leaf.kind, LeafKind::LocalEphemeral | LeafKind::Memory);
     let Some(leaf) = storage.leaves.iter().find(is_ephemeral) else {
-        return Finding::new(id, Verdict::Ok, "not an ephemeral disk", THRESHOLD);
+        if storage.leaves.is_empty() {
+            return unknown(id, THRESHOLD, no_device(storage));
+        }
+        let is_opaque = |leaf: &&LeafDevice| match leaf.kind {
+            LeafKind::Remote => false,
+            LeafKind::Unknown => true,
+            _ => !machine.is_physical,
+        };
+        return match storage.leaves.iter().find(is_opaque) {
+            Some(leaf) => unknown(
+                id,
+                THRESHOLD,
+                format!("the host cannot see what is behind {}", leaf.name),
+            ),
+            None => Finding::new(id, Verdict::Ok, "not an ephemeral disk", THRESHOLD),
+        };
     };
     let value = format!("{}: {}", leaf.name, leaf.evidence);
     if spec.backup.enabled {
@@ -123,6 +155,9 @@ pub(super) fn scheduler(storage: &StorageResult) -> Finding {
     let value = all.iter().map(text).collect::<Vec<_>>().join(", ");
     let is_plain = |(_, word): &(&str, &str)| LOW_LATENCY_SCHEDULERS.contains(word);
     if all.iter().all(is_plain) {
+        if let Some(leaf) = leaves.iter().find(|leaf| leaf.scheduler.is_none()) {
+            return unknown(id, THRESHOLD, format!("no scheduler is reported for {}", leaf.name));
+        }
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     }
     Finding::new(id, Verdict::Warn, value, THRESHOLD)
@@ -164,7 +199,11 @@ pub(super) fn filesystem(storage: &StorageResult) -> Finding {
 pub(super) fn fsync_p99(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::DiskFsyncP99;
     let (warn, fail) = (spec.fsync_p99_warn, spec.fsync_p99_fail);
-    let threshold = format!("below {warn}, fails above {fail}");
+    let threshold = if warn < fail {
+        format!("below {warn}, fails above {fail}")
+    } else {
+        format!("below {fail}")
+    };
     let (rounds, median) = match usable(&measured.fsync_rounds) {
         Ok(usable) => usable,
         Err(why) => return unknown(id, &threshold, &why),
@@ -287,9 +326,12 @@ pub(super) fn shared(measured: &Measurements) -> Finding {
     let Some(mount) = storage.and_then(|storage| storage.mount.as_ref()) else {
         return unknown(id, THRESHOLD, "the mount point is unknown");
     };
-    let value = format!("on {}", mount.dir.display());
-    if mount.dir.as_os_str() != "/" {
+    let mut value = format!("on {}", mount.dir.display());
+    if !mount.is_root_filesystem {
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
+    }
+    if mount.dir.as_os_str() != "/" {
+        value.push_str(", a part of the root file system");
     }
     Finding::new(id, Verdict::Warn, value, THRESHOLD)
         .advice("put the data on a dedicated disk, so that logs and updates do not delay writes")

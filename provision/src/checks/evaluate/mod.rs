@@ -30,8 +30,10 @@ pub(crate) fn evaluate(spec: &Spec, measured: &Measurements) -> Vec<Finding> {
 
 fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding {
     let mut finding = match id {
-        CheckId::DiskDevice => disk::worst_storage(measured, |storage| disk::device(spec, storage)),
-        CheckId::DiskEphemeral => disk::worst_storage(measured, |storage| disk::ephemeral(spec, storage)),
+        CheckId::DiskDevice => disk::worst_storage(measured, |storage| disk::device(spec, &measured.machine, storage)),
+        CheckId::DiskEphemeral => {
+            disk::worst_storage(measured, |storage| disk::ephemeral(spec, &measured.machine, storage))
+        }
         CheckId::DiskFilesystem => disk::worst_storage(measured, disk::filesystem),
         CheckId::DiskFsyncP99 => disk::fsync_p99(spec, measured),
         CheckId::DiskFsyncIops => disk::fsync_iops(measured),
@@ -68,7 +70,31 @@ fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding 
         CheckId::SystemReboot => updates::reboot(measured),
         CheckId::SystemSizing => sizing::sizing(spec, measured),
     };
+    if spec.required_checks.contains(&id) {
+        return apply_requirement(finding, measured);
+    }
     apply_skip(&mut finding, spec, measured.unix_seconds);
+    finding
+}
+
+/// A required check is ok or fails. Neither an override nor the profile changes that.
+fn apply_requirement(mut finding: Finding, measured: &Measurements) -> Finding {
+    let id = finding.id;
+    let needs_mounted_disk = id.needs_disk_probes() || matches!(id, CheckId::DiskFree | CheckId::Quota);
+    if needs_mounted_disk && measured.is_data_disk_pending {
+        finding = unknown(id, &finding.threshold, "node.data_disk is not mounted yet")
+            .advice("require this check once the data is on that disk");
+    }
+
+    finding.is_required = true;
+    if finding.verdict != Verdict::Ok {
+        let rule = "preflight.require accepts only ok, and no override";
+        finding.advice = match finding.advice.as_str() {
+            "" => rule.to_owned(),
+            advice => format!("{rule}; {advice}"),
+        };
+        finding.verdict = Verdict::Fail;
+    }
     finding
 }
 

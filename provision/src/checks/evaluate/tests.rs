@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
+use crate::checks::baseline::{Baseline, Percentiles};
 use crate::checks::clock_sync::ClockSync;
 use crate::checks::data::DataState;
 use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
 use crate::checks::firewall::{Firewall, FirewallManager};
 use crate::checks::fsync::FsyncRound;
 use crate::checks::machine::{Machine, Virtualization};
+use crate::checks::measure_error::MeasureError;
 use crate::checks::ports::{Port, PortUse};
 use crate::checks::updates::SecurityUpdates;
 use crate::config::ByteSize;
@@ -26,6 +28,7 @@ pub(in crate::checks) fn healthy_host() -> Measurements {
             leaves: vec![leaf(LeafKind::LocalSsd)],
         }),
         data_storage: None,
+        is_data_disk_pending: false,
         fsync_rounds: Ok(vec![round(2); 3]),
         commits: Ok(vec![round(2); 3]),
         baseline: None,
@@ -41,6 +44,7 @@ pub(in crate::checks) fn healthy_host() -> Measurements {
             mount_namespaces_max: Some(1000),
             governors: BTreeMap::new(),
             virtualization: Some(Virtualization::BareMetal),
+            is_physical: true,
             memory_limit: None,
             time_service: None,
         },
@@ -440,4 +444,100 @@ fn dev_profile_and_skip_override_a_failure() {
     check_with(skip, id, Verdict::Skip, tmpfs);
     // A check that passes is not reported as skipped.
     check_with(skip, id, Verdict::Ok, |_| {});
+}
+
+#[test]
+fn disk_that_cannot_be_seen_is_not_determined() {
+    let in_guest = |kind| {
+        move |measured: &mut Measurements| {
+            measured.machine.is_physical = false;
+            storage_mut(measured).leaves = vec![leaf(kind)];
+        }
+    };
+    for id in [CheckId::DiskDevice, CheckId::DiskEphemeral] {
+        check(id, Verdict::Unknown, in_guest(LeafKind::LocalSsd));
+        check(id, Verdict::Unknown, in_guest(LeafKind::Unknown));
+        check(id, Verdict::Unknown, |measured| storage_mut(measured).leaves.clear());
+    }
+    check(CheckId::DiskDevice, Verdict::Ok, in_guest(LeafKind::LocalEphemeral));
+    check(CheckId::DiskEphemeral, Verdict::Ok, in_guest(LeafKind::Remote));
+    check(CheckId::DiskEphemeral, Verdict::Warn, in_guest(LeafKind::Memory));
+}
+
+#[test]
+fn required_check_is_ok_or_fails_whatever_overrides_it() {
+    let mut doubtful = healthy_host();
+    storage_mut(&mut doubtful).leaves = vec![leaf(LeafKind::Unknown)];
+    storage_mut(&mut doubtful).filesystem = Filesystem::CopyOnWrite("btrfs");
+    doubtful.fsync_rounds = Err(MeasureError::Skipped);
+    doubtful.machine.systemd = None;
+
+    // Only the database is on the network, not its log.
+    let mut remote = healthy_host();
+    remote.data_storage = Some(remote.wal_storage.clone().map(|storage| PathStorage {
+        leaves: vec![leaf(LeafKind::Remote)],
+        ..storage
+    }));
+
+    let verdicts = |config: &str, measured| {
+        let spec = crate::config::parse(config, None).expect(config);
+        Vec::from_iter(evaluate(&spec, measured).iter().map(|finding| finding.verdict))
+    };
+    for measured in [&healthy_host(), &doubtful, &remote] {
+        let plain = verdicts("", measured);
+        for (index, id) in CheckId::ALL.into_iter().enumerate() {
+            let skip = format!("preflight.skip = [{{ name = '{id}', reason = 'r' }}]");
+            for leniency in ["", DEV, &skip, "preflight.accept_network_storage = true"] {
+                let mut expected = verdicts(leniency, measured);
+                expected[index] = match plain[index] {
+                    Verdict::Ok => Verdict::Ok,
+                    _ => Verdict::Fail,
+                };
+                let config = format!("preflight.require = ['{id}']\n{leniency}");
+                assert_eq!(verdicts(&config, measured), expected, "{config}");
+            }
+        }
+    }
+}
+
+#[test]
+fn probes_run_for_every_required_check_that_depends_on_them() {
+    let spec = Spec::defaults(Profile::Prod);
+    let mut probed = healthy_host();
+    let percentiles = Some(Percentiles { p50_us: 1, p99_us: 1 });
+    probed.baseline = Some(Baseline {
+        unix_seconds: 0,
+        sync: percentiles,
+        commit: percentiles,
+    });
+    probed.fsync_rounds = Ok(vec![round(100); 3]);
+    let unprobed = Measurements {
+        fsync_rounds: Err(MeasureError::Skipped),
+        commits: Err(MeasureError::Skipped),
+        ..probed.clone()
+    };
+    for (with, without) in evaluate(&spec, &probed).iter().zip(evaluate(&spec, &unprobed)) {
+        assert_eq!(with.id.needs_disk_probes(), *with != without, "{}", with.id);
+    }
+}
+
+#[test]
+fn speed_of_another_disk_meets_no_requirement() {
+    let required = "preflight.require = ['disk.device', 'disk.fsync_p99']";
+    let pending = |measured: &mut Measurements| measured.is_data_disk_pending = true;
+    check_with(required, CheckId::DiskFsyncP99, Verdict::Fail, pending);
+    check_with(required, CheckId::DiskDevice, Verdict::Ok, pending);
+}
+
+#[test]
+fn latency_limit_below_a_millisecond_is_enforced() {
+    let with = |micros| {
+        move |measured: &mut Measurements| {
+            let p99 = Duration::from_micros(micros);
+            measured.fsync_rounds = Ok(vec![FsyncRound { p99, ..round(0) }; 3]);
+        }
+    };
+    let limit = "preflight.fsync_p99_fail = '500us'";
+    check_with(limit, CheckId::DiskFsyncP99, Verdict::Ok, with(500));
+    check_with(limit, CheckId::DiskFsyncP99, Verdict::Fail, with(501));
 }

@@ -1,5 +1,7 @@
 //! Verdicts on commit latency, and on the disk compared with its baseline.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::disk::usable;
@@ -59,8 +61,13 @@ pub(super) fn trend(spec: &Spec, measured: &Measurements) -> Finding {
     let first = timespec::format_utc(baseline.unix_seconds);
     let first = first.split('T').next().unwrap_or_default();
     let compared = [
-        ("syncs", baseline.sync, &measured.fsync_rounds, spec.fsync_p99_warn),
-        ("commits", baseline.commit, &measured.commits, COMMIT_OK),
+        (
+            "syncs",
+            baseline.sync,
+            &measured.fsync_rounds,
+            spec.fsync_p99_warn.as_duration(),
+        ),
+        ("commits", baseline.commit, &measured.commits, COMMIT_OK.as_duration()),
     ]
     .into_iter()
     .filter_map(|(what, then, now, limit)| compare(what, then?, now, limit));
@@ -92,13 +99,13 @@ fn compare(
     what: &str,
     then: Percentiles,
     now: &Result<Vec<FsyncRound>, MeasureError>,
-    limit: TimeSpan,
+    limit: Duration,
 ) -> Option<Comparison> {
     let now = fsync::median(now.as_ref().ok()?).filter(|round| round.writes > 0)?;
     let times = |now: u64, then: u64| now / then.max(1);
     let (p50, p99) = (micros(now.p50), micros(now.p99));
     let p50_worse = times(p50, then.p50_us) >= SLOWER_WARN && p50 > NOTICEABLE_US;
-    let p99_worse = times(p99, then.p99_us) >= SLOWER_WARN && now.p99 > limit.as_duration();
+    let p99_worse = times(p99, then.p99_us) >= SLOWER_WARN && now.p99 > limit;
     let (name, now, then) = if p99_worse && !p50_worse {
         ("p99", p99, then.p99_us)
     } else {
@@ -124,8 +131,6 @@ fn compare(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::tests::{check, finding_of};
     use super::*;
     use crate::checks::baseline::Baseline;

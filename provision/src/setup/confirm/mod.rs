@@ -2,6 +2,7 @@
 
 pub(crate) mod losses;
 pub(crate) mod reload;
+pub(super) mod requirements;
 pub(crate) mod retention;
 mod show;
 
