@@ -93,7 +93,10 @@ fn refused_command_lines_match_their_transcript() {
     let mut transcript = Transcript::new();
     transcript.edit("plain.toml", "profile = \"dev\"\n");
     transcript.edit("typo.toml", "[storage]\nqouta = \"1GiB\"\n");
+    transcript.edit("three.toml", "[deploy]\n[[hosts]]\nname = \"db-1\"\n");
     for line in [
+        "render --config three.toml --out files",
+        "status --config three.toml",
         "bootstrap --root tree",
         "status --root tree",
         "join --root tree",
@@ -126,6 +129,21 @@ fn first_plan_matches_its_transcript() {
     transcript.run("render --root tree --show-origin");
     transcript.run("plan --root tree --json");
     transcript.check("plan");
+}
+
+#[test]
+fn prefix_with_an_asterisk_is_accepted_with_a_warning() {
+    for line in ["render --root tree --show-origin", "plan --root tree"] {
+        let mut transcript = Transcript::new();
+        transcript.create(
+            CONFIG,
+            "[[clients]]\nname = 'web'\nread = ['/a/']\nwrite = ['/web/*']\n",
+        );
+        transcript.run(line);
+        let text = transcript.text;
+        assert_eq!(text.matches("is no wildcard").count(), 1, "{text}");
+        assert!(!text.contains("error"), "{text}");
+    }
 }
 
 #[test]

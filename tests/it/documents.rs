@@ -573,6 +573,8 @@ fn same_file(one: &Path, other: &Path) -> bool {
 /// Checks that the files, directories, units, settings, flags and metrics mentioned in the documentation exist.
 #[test]
 fn documented_paths_units_settings_and_metrics_exist() {
+    // These still work, but no help lists them.
+    const OBSOLETE: [&str; 2] = ["--workspace", "defrag.settle"];
     let help = HelpCache::default();
     let explained = Command::new(tools::provision())
         .arg("explain")
@@ -601,7 +603,7 @@ fn documented_paths_units_settings_and_metrics_exist() {
                 SpanKind::Metric => source().contains(&format!("\"{}", span.trim_end_matches("_total"))),
                 SpanKind::Other => true,
             };
-            if !exists {
+            if !exists && !OBSOLETE.contains(&span.as_str()) {
                 wrong.push(format!("{}:{line}: {span}", page.path.display()));
             }
         }

@@ -154,7 +154,7 @@ fn read_access(spec: &Spec) -> Result<(AccessState, Vec<String>), MemberError> {
 }
 
 /// Other hosts may be unable to resolve this host's name, so they get its address.
-fn endpoints(spec: &Spec) -> Vec<String> {
+pub(crate) fn endpoints(spec: &Spec) -> Vec<String> {
     let is_local = |url: &&AdvertisedUrl| matches!(url, AdvertisedUrl::Fixed(url) if url.is_loopback());
     let endpoint = spec
         .listen

@@ -18,9 +18,20 @@ const MAIN: [Group; 4] = [
     ("Troubleshooting commands", &["status", "recover", "explain", "report"]),
     (
         "Setup commands",
-        &["init-config", "bootstrap", "deploy", "adopt", "image", "teardown"],
+        &[
+            "init-config",
+            "bootstrap",
+            "deploy",
+            "adopt",
+            "image",
+            "seeds",
+            "teardown",
+        ],
     ),
-    ("Maintenance commands", &["plan", "apply", "check", "defrag"]),
+    (
+        "Maintenance commands",
+        &["plan", "apply", "render", "check", "defrag", "upgrade"],
+    ),
     ("Backup commands", &["backup", "restore"]),
 ];
 
@@ -28,16 +39,7 @@ const MAIN: [Group; 4] = [
 const FURTHER: [Group; 4] = [
     (
         "Steps that deploy and recover take for you",
-        &[
-            "join",
-            "replace",
-            "remove",
-            "recover-quorum",
-            "restart",
-            "upgrade",
-            "pki",
-            "token",
-        ],
+        &["join", "replace", "remove", "recover-quorum", "restart", "pki", "token"],
     ),
     (
         "Commands that units and timers run",
@@ -51,7 +53,7 @@ const FURTHER: [Group; 4] = [
             "greet",
         ],
     ),
-    ("Tools", &["members", "lock", "render", "seeds", "package"]),
+    ("Tools", &["members", "lock", "package"]),
     ("Help", &["help", "commands", "man", "completion"]),
 ];
 
@@ -107,7 +109,7 @@ mod tests {
             .map(clap::Command::get_name)
             .collect();
         let mut grouped = MAIN.map(|(_, names)| names).concat();
-        assert!(grouped.len() <= 16, "the main help must stay short");
+        assert!(grouped.len() <= 19, "the main help must stay short");
         grouped.extend(FURTHER.map(|(_, names)| names).concat());
         visible.sort_unstable();
         grouped.sort_unstable();
@@ -119,11 +121,24 @@ mod tests {
         let help = definition().render_long_help().to_string();
         for part in [
             "\n\nTroubleshooting commands:\n  status  ",
+            "\n  seeds  ",
+            "\n  render  ",
+            "\n  upgrade  ",
             "--config <FILE>",
             "\n\nExit codes:",
         ] {
             assert!(help.contains(part), "{part:?} is not in {help}");
         }
         assert!(help.lines().all(|line| line.len() <= WIDTH), "{help}");
+    }
+
+    #[test]
+    fn obsolete_command_and_flag_are_accepted_but_not_listed() {
+        let parse = |line: &str| definition().try_get_matches_from(line.split(' ')).map(drop);
+        for (command, word, rest) in [("image", "sysprep", ""), ("image build", "--workspace", " dir")] {
+            parse(&format!("provision {command} {word}{rest}")).expect("accepted");
+            let help = parse(&format!("provision {command} --help")).expect_err("the help");
+            assert!(!help.to_string().contains(word), "{help}");
+        }
     }
 }

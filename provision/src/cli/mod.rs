@@ -205,7 +205,11 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
             error.exit()
         }
     };
-    output.final_exit(exit)
+    let exit = output.final_exit(exit);
+    match line.command {
+        Command::Reload(_) => reload::exit_for_caller(exit),
+        _ => exit,
+    }
 }
 
 /// `words` is the command line as it was typed.
@@ -216,6 +220,7 @@ fn execute(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     invocation.check_global_flags()?;
+    invocation.refuse_cluster_file_as_config(&line.global.config)?;
     invocation.begin();
     rerun::remember(words);
 

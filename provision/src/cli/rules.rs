@@ -7,7 +7,8 @@ use clap::parser::ValueSource;
 use nix::sys::stat::{Mode, umask};
 
 use super::table::{COMMANDS, Changes, PlanExit, Properties};
-use crate::command::{CommandError, Hint, locks, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, locks, shell_command};
+use crate::config::load::CONFIG_BYTES_MAX;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments, is_run_by_unit};
 use crate::host::prepare::ignores_edits;
@@ -78,6 +79,27 @@ impl<'a> Invocation<'a> {
         Ok(())
     }
 
+    /// The parser of a host's configuration would only call the first key of a cluster's file unknown.
+    pub(super) fn refuse_cluster_file_as_config(&self, config: &Path) -> Result<(), CommandError> {
+        if !self.is_given("config") || !is_cluster_file(config) {
+            return Ok(());
+        }
+
+        let file = config.display().to_string();
+        let (name, _) = self.properties.command_and_flag();
+        let hints = if self.properties.cluster.is_some() {
+            vec![Hint::text(format!("give it as --cluster {file} instead"))]
+        } else {
+            let plan = shell_command!["provision", "deploy", &file, "--plan"];
+            vec![
+                Hint::run("to see what it would change on its hosts", plan),
+                Hint::text(format!("or run {name} on one of these hosts, without --config")),
+            ]
+        };
+        let cause = format!("{file} describes a cluster, but --config takes the configuration of one host");
+        Err(CommandError::new(ErrorKind::BadConfiguration, cause).with_hints(hints))
+    }
+
     /// A command that a unit runs never reads edits that nobody has applied. An operator who names the file means them.
     pub(super) fn config_version(&self) -> ConfigVersion {
         if is_run_by_unit() {
@@ -125,4 +147,17 @@ impl<'a> Invocation<'a> {
             exit
         }
     }
+}
+
+/// The command itself reports a file that is unreadable or invalid.
+fn is_cluster_file(path: &Path) -> bool {
+    // A pipe can be read only once.
+    let is_readable_twice = path
+        .metadata()
+        .is_ok_and(|file| file.is_file() && file.len() <= CONFIG_BYTES_MAX as u64);
+    let has_hosts = |text: String| {
+        text.parse::<toml::Table>()
+            .is_ok_and(|table| table.contains_key("hosts") || table.contains_key("deploy"))
+    };
+    is_readable_twice && std::fs::read_to_string(path).is_ok_and(has_hosts)
 }

@@ -61,6 +61,18 @@ impl ClientEntry {
         Some(format!("client {name:?}: {why}"))
     }
 
+    /// A warning for each prefix that looks like a pattern. It is valid, because a key may contain an asterisk.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.read.iter().chain(&self.write).filter_map(|prefix| {
+            let (start, _) = prefix.split_once('*')?;
+            Some(format!(
+                "client {:?}: the * in {prefix:?} is no wildcard, and matches only itself; the prefix {start:?} covers \
+                 all keys that begin with it",
+                self.name
+            ))
+        })
+    }
+
     fn budgets(&self) -> impl Iterator<Item = (&str, ByteSize)> {
         self.write
             .iter()

@@ -248,6 +248,16 @@ fn stopped_members_start_unless_one_was_disabled() {
 }
 
 #[test]
+fn open_store_gets_one_step_and_its_alternative() {
+    let mut hosts = Hosts::healthy();
+    hosts.0[0].settings.open_listener = Some("http://0.0.0.0:2379".to_owned());
+    let headline = hosts.seen_with_file(3).diagnose().headline();
+    let advice = "\nNext, after you name your applications in [[clients]]: provision deploy c.toml\n  \
+                  to leave it open, set listen.accept_unauthenticated = true";
+    assert!(headline.ends_with(advice), "{headline}");
+}
+
+#[test]
 fn clock_that_differs_from_the_majority_is_named_on_its_own_host_too() {
     let mut hosts = Hosts::healthy();
     for other in [1, 2] {

@@ -20,10 +20,23 @@ pub(crate) fn show(outcome: &Outcome, output: &Output) {
     }
 }
 
+/// Where clients reach the member; `None` if it does not respond.
+pub(crate) fn client_urls(spec: &config::Spec) -> Option<String> {
+    let advertised = client::advertised_client_urls(spec)?;
+
+    // The member advertises the host's name, which may resolve only here. The applications' files have its address.
+    let has_application_files = spec.tls.mode == config::TlsMode::ClusterCa && !spec.clients.is_empty();
+    Some(if has_application_files {
+        single_host::endpoints(spec).join(", ")
+    } else {
+        advertised
+    })
+}
+
 /// An example of how clients connect to the member.
 pub(crate) fn client_usage_hint(spec: &config::Spec) -> String {
     let url = MemberAddress::local(spec);
-    let advertised = client::advertised_client_urls(spec).unwrap_or_else(|| url.to_string());
+    let advertised = client_urls(spec).unwrap_or_else(|| url.to_string());
 
     // Only root and the service can read the certificates.
     let sudo = if url.tls.is_some() { "sudo " } else { "" };

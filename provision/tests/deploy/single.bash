@@ -27,8 +27,10 @@ single_host_serves_an_application() {
     install -m 0755 "$ETCD_DIR/etcdctl" "$WORK/operator/usr/bin/etcdctl"
     expect 0 "" db-1 dpkg --install /root/holdfast.deb
     printf '%s\n' "preflight.skip = $(skipped_checks)" '[[clients]]' 'name = "web"' 'write = ["/web/"]' >"$WORK/db-1$HOST_FILE"
-    expect 0 /etc/holdfast/clients/web db-1 provision bootstrap
+    expect 0 "Clients connect to https://$NETWORK.1:2379"$'\nApplications have their files in /etc/holdfast/clients/web' \
+        db-1 provision bootstrap
     cp -r "$WORK/db-1/etc/holdfast/clients/web" "$WORK/operator/srv"
+    on operator chown -R nobody: /srv/web
     operate 0 ".timer renews it" "provision pki renew-client /srv/web --install"
     WEB_TIMER=$(grep -o 'holdfast-client-renew-[^.]*' <<<"$OUTPUT")
 
@@ -36,6 +38,7 @@ single_host_serves_an_application() {
     with_files /srv/web 0 OK "ETCDCTL_ENDPOINTS=https://$NETWORK.1:2379 etcdctl put /web/by-address 1"
     operate 1 "" "etcdctl get /web/a --endpoints https://$NETWORK.1:2379 --cacert /srv/web/ca.crt"
     web_is_renewed
+    with_files /srv/web 0 OK "setpriv --reuid=nobody --regid=nogroup --clear-groups etcdctl put /web/as-user 1"
 
     before=$(fingerprint)
     expect 0 "Nothing changed" db-1 provision bootstrap

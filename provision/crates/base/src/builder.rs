@@ -115,7 +115,7 @@ pub struct BuildArguments {
     #[arg(long, value_enum, default_value = "auto")]
     pub accelerator: AcceleratorChoice,
     /// Has no effect: the SBOM lists the crates of this release
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", hide = true)]
     pub workspace: Option<PathBuf>,
     /// Rebuild even if the inputs are unchanged
     #[arg(long)]

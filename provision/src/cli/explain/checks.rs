@@ -18,8 +18,12 @@ pub(super) fn explanation(id: CheckId) -> Explanation {
             (
                 "to override",
                 format!(
-                    "[preflight] skip = [{{ name = \"{id}\", reason = \"…\" }}]; add until = 2027-06-30 to let the override expire. For a single run: --skip {id}=REASON."
+                    "[preflight] skip = [{{ name = \"{id}\", reason = \"…\" }}]; add until = 2027-06-30 to let the override expire."
                 ),
+            ),
+            (
+                "to require",
+                format!("[preflight] require = [\"{id}\"]; any result but ok then fails, and no override applies."),
             ),
         ],
     }

@@ -40,7 +40,7 @@ fn what_to_do(exit: Exit) -> &'static str {
             "Read the line that begins with \"error:\"; it names the file, unit or program and its error. Correct that and run the command again."
         }
         Exit::CheckFailed => {
-            "Look for FAIL in the report; the line below it says what to do, and provision explain NAME says why. provision check --fix applies the safe fixes. To override a check, give a reason: in [preflight] skip, or for a single run with --skip NAME=REASON."
+            "Look for FAIL in the report; the line below it says what to do, and provision explain NAME says why. provision check --fix applies the safe fixes. To override a check, give a reason in [preflight] skip. A check in preflight.require cannot be overridden."
         }
         Exit::BadConfiguration => {
             "The message names the file, the line and the closest known name. provision explain SECTION.KEY describes a setting."

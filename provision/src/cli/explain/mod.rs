@@ -98,4 +98,19 @@ mod tests {
         let error = explain("weather").expect_err("nothing").to_string();
         assert!(error.contains("to list every name"), "{error}");
     }
+
+    /// `bootstrap`, `join` and `deploy` also fail because of a check, but only `check` has `--skip NAME=REASON`.
+    #[test]
+    fn advice_for_a_failed_check_works_with_every_command() {
+        for name in CheckId::ALL.map(CheckId::name).into_iter().chain(["exit.2"]) {
+            let text = format!("{:?}", explain(name).expect("explained"));
+            assert!(text.contains("[preflight] skip") && !text.contains("--skip"), "{text}");
+        }
+    }
+
+    #[test]
+    fn former_name_of_a_setting_is_explained_but_not_listed() {
+        assert_eq!(explain("defrag.settle").expect("explained").name, "rolling.pause");
+        assert!(names().expect("names").iter().all(|(name, _)| name != "defrag.settle"));
+    }
 }

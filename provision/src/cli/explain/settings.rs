@@ -22,6 +22,8 @@ pub(super) fn all() -> Result<Vec<Setting>, RenderError> {
 
 /// The explanation of a key, or of a key inside its value (`storage.compaction.mode`).
 pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, RenderError> {
+    // 0.3.0 had this name, which files may still use.
+    let name = if name == "defrag.settle" { "rolling.pause" } else { name };
     let all = all()?;
     let within = |setting: &&Setting| {
         name == setting.name

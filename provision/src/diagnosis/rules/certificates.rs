@@ -91,9 +91,13 @@ impl Situation {
             );
         }
         if observation.settings.open_listener.is_some() {
-            let remedy = self.check_again_after(
-                "apply a configuration with [[clients]], or with listen.accept_unauthenticated = true",
-            );
+            let apply = match &self.file {
+                Some(file) => shell_command!["provision", "deploy", file],
+                None => shell_command!["provision", "apply"],
+            };
+            let remedy = Remedy::run(apply)
+                .after("name your applications in [[clients]]")
+                .or(Hint::text("to leave it open, set listen.accept_unauthenticated = true"));
             findings.push(finding(
                 State::Notice,
                 "the store is open to the network",

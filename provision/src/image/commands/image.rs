@@ -26,6 +26,7 @@ pub(crate) enum ImageCommand {
     /// Inside a guest that is being baked: install the first boot and the configuration, and remove the guest's identity
     Install(InstallArguments),
     /// Like install, for earlier templates, which apply the configuration themselves
+    #[command(hide = true)]
     Sysprep,
 }
 

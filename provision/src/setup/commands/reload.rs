@@ -14,7 +14,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::systemd;
 use crate::output::Output;
-use crate::paths::RELOAD_MARKER;
+use crate::paths::{RELOAD_MARKER, SERVER_UNIT};
 use crate::setup::execute::ApplyError;
 use crate::setup::observe::overridden_edits;
 use crate::setup::{Converged, Outcome, Request, RestartPolicy, converge};
@@ -69,6 +69,20 @@ pub(crate) fn run(
     }
     output.line(&text);
     Ok(Exit::Done)
+}
+
+/// systemd names exit codes as the LSB does, so it would show 4 as NOPERMISSION. As the server's `ExecReload`, every
+/// failure is therefore a plain one. No flag says so, because a change of the unit would need a restart.
+pub(crate) fn exit_for_caller(exit: Exit) -> Exit {
+    // systemd passes this variable to the control processes of a unit.
+    let Some(unit_process) = std::env::var("MAINPID").ok().and_then(|text| text.parse().ok()) else {
+        return exit;
+    };
+    if exit != Exit::Done && systemd::main_pid(SERVER_UNIT).is_ok_and(|server| server == Some(unit_process)) {
+        Exit::Failed
+    } else {
+        exit
+    }
 }
 
 /// Runs with the applied configuration, beside or after the reload.

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::command::CommandError;
-use crate::config::Origin;
+use crate::config::{ClientEntry, Origin};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
@@ -30,7 +30,8 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let configuration = configuration(global, WhenMissing::Defaults)?;
-    for note in &configuration.spec.notes {
+    let of_clients = configuration.spec.clients.iter().flat_map(ClientEntry::warnings);
+    for note in configuration.spec.notes.iter().cloned().chain(of_clients) {
         output.progress(&format!("warning: {note}"));
     }
     if arguments.show_origin {

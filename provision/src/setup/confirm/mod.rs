@@ -15,7 +15,7 @@ use super::plan::Plan;
 use super::{Checks, Request, RestartPolicy};
 use crate::checks;
 use crate::command::{CommandError, Hint, guard, shell_command};
-use crate::config::{CheckId, Cluster, protection};
+use crate::config::{CheckId, ClientEntry, Cluster, protection};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::PreparedTarget;
@@ -34,6 +34,15 @@ pub(super) fn show_configuration(prepared: &PreparedTarget, request: &Request, o
 
 /// Prints what the operator should know about the configuration. A plan and its run print the same.
 pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
+    for text in prepared
+        .configuration
+        .spec
+        .clients
+        .iter()
+        .flat_map(ClientEntry::warnings)
+    {
+        output.log(StepStatus::Warning, "config", &text, json!({ "note": text }));
+    }
     unit_overrides::warn(prepared, output);
     overridden_edits::warn(prepared, output);
     hidden_files::warn(prepared, output);

@@ -20,9 +20,9 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::systemd::has_replaced_executable;
 use crate::output::{sanitize, wrap_text};
-use crate::setup::first_boot_state;
 use crate::setup::first_boot_state::write;
-use crate::{client, paths, pki, version};
+use crate::setup::{first_boot_state, summary};
+use crate::{paths, pki, version};
 
 /// The image has a link to it in `/etc/issue.d`.
 const ISSUE_FILE: &str = "/run/holdfast.issue";
@@ -87,7 +87,7 @@ fn state(global: &GlobalArguments, is_first_boot: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if !is_first_boot {
         let configuration = configuration(global, WhenMissing::Refuse).ok();
-        let urls = configuration.and_then(|configuration| client::advertised_client_urls(&configuration.spec));
+        let urls = configuration.and_then(|configuration| summary::client_urls(&configuration.spec));
         lines.extend(urls.map(|urls| format!("{:<10} {urls}", "Clients")));
         lines.extend(greet::summary(global));
     } else if !Path::new(paths::MOTD_FILE).exists() {
