@@ -29,6 +29,7 @@ pub(crate) struct Starter {
     packages: Vec<PathBuf>,
     hosts: Vec<StarterHost>,
     opens_when_grown: bool,
+    is_imported: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -67,7 +68,8 @@ impl FromStr for HostArgument {
 }
 
 impl Starter {
-    pub(crate) fn new(hosts: &[HostArgument], profile: Profile, token: &str, packages: Vec<PathBuf>) -> Starter {
+    /// The file sets only what the caller has chosen, because each of its values overrides that of the hosts' image.
+    pub(crate) fn new(hosts: &[HostArgument], profile: Option<Profile>, token: &str, packages: Vec<PathBuf>) -> Starter {
         let host = |(position, host): (usize, &HostArgument)| {
             let name = host.name.clone().unwrap_or_else(|| match &host.address {
                 Host::Name(name) => name.split('.').next().unwrap_or(name).to_owned(),
@@ -86,14 +88,15 @@ impl Starter {
             }
         };
         let mut shared = Settings::default();
-        shared.set("profile", profile.to_string());
+        if let Some(profile) = profile {
+            shared.set("profile", profile.to_string());
+        }
         shared.set("cluster.token", token);
-        shared.set("storage.quota", Spec::defaults(profile).quota.to_string());
-        shared.set("tls.mode", "cluster-ca");
         Starter {
             shared,
             packages,
             opens_when_grown: false,
+            is_imported: false,
             hosts: hosts.iter().enumerate().map(host).collect(),
         }
     }
@@ -143,6 +146,7 @@ impl Starter {
             host.own.0.retain(|key, _| !shared.0.contains_key(key));
         }
         self.shared = shared;
+        self.is_imported = true;
     }
 
     /// Names the packages below `dir` by relative paths, so that a file in `dir` also works on other machines.
@@ -156,9 +160,10 @@ impl Starter {
 
     pub(crate) fn text(&self) -> String {
         let mut text = "# A cluster, for: provision deploy FILE\n\
-             # Any key of provision.toml (see: provision init-config) applies to all hosts; in [[hosts]], to that host.\n\n"
+             # Any key of provision.toml (see: provision init-config) applies to all hosts; in [[hosts]], to that host.\n\
+             # A key that is not set here has the value of the hosts' image, or else its default.\n\n"
             .to_owned();
-        text += &self.shared.to_table().to_string();
+        text += &self.shared_text();
         text.extend(self.fast_timing_offer());
         let path = |path: &PathBuf| Value::from(path.to_string_lossy().as_ref());
         let packages: Value = self.packages.iter().map(path).collect::<Vec<_>>().into();
@@ -184,6 +189,22 @@ impl Starter {
             }
         }
         text
+    }
+
+    /// The shared settings. A new file also shows the defaults that most operators want to see, as comments.
+    fn shared_text(&self) -> String {
+        let mut text = self.shared.to_table().to_string();
+        if self.is_imported {
+            return text;
+        }
+
+        if self.shared.get("profile").is_none() {
+            text.insert_str(0, &format!("# profile = \"{}\"\n\n", Profile::Prod));
+        }
+        if self.shared.get("storage.quota").is_none() {
+            text += &format!("\n[storage]\n# quota = \"{}\"\n", Spec::defaults(Profile::Prod).quota);
+        }
+        text + "\n[tls]\n# mode = \"cluster-ca\"\n"
     }
 
     /// The settings are comments, because nothing has measured the network yet.
@@ -217,11 +238,27 @@ mod tests {
 
     fn starter(hosts: &[&str]) -> Starter {
         let hosts: Result<Vec<HostArgument>, _> = hosts.iter().map(|it| it.parse()).collect();
-        Starter::new(&hosts.expect("valid"), Profile::Prod, "t", Vec::new())
+        Starter::new(&hosts.expect("valid"), None, "t", Vec::new())
     }
 
     fn parse(starter: &Starter) -> ClusterFile {
         ClusterFile::parse(Path::new("c.toml"), &starter.text()).expect("a valid file")
+    }
+
+    #[test]
+    fn new_file_sets_only_its_name_and_shows_true_defaults() {
+        let starter = starter(&["10.0.0.1"]);
+        let file = parse(&starter);
+        let is_setting = |key: &&String| !key.starts_with("hosts.") && !key.starts_with("deploy.");
+        assert_eq!(Vec::from_iter(file.entries.keys().filter(is_setting)), ["cluster.token"]);
+
+        let mut text = starter.text();
+        for key in ["profile", "quota", "mode"] {
+            assert!(text.contains(&format!("\n# {key} = ")), "{text}");
+            text = text.replace(&format!("# {key} = "), &format!("{key} = "));
+        }
+        let spelled_out = ClusterFile::parse(Path::new("c.toml"), &text).expect("a valid file");
+        assert_eq!(spelled_out.hosts[0].spec, file.hosts[0].spec);
     }
 
     #[test]

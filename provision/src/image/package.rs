@@ -75,7 +75,7 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
     add(format!("{MANUAL_DIR}/holdfast.8"), SERVER_PAGE.to_owned(), true);
     add(format!("{DOC_DIR}/copyright"), COPYRIGHT.to_owned(), false);
     add(format!("{DOC_DIR}/runbook.md"), RUNBOOK.to_owned(), false);
-    let example = render::init_config(Profile::Prod)?.replace(paths::CONFIG_FILE, "provision.toml");
+    let example = render::commented_out_config(None)?.replace(paths::CONFIG_FILE, "provision.toml");
     add(format!("{DOC_DIR}/examples/provision.toml"), example, false);
     Ok(files)
 }

@@ -1,7 +1,6 @@
 //! `provision init-config`: a commented configuration to start from.
 
 use crate::command::CommandError;
-use crate::config::Profile;
 use crate::deploy::commands::starter::{self, StarterArguments};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -13,10 +12,9 @@ pub(crate) fn run(
     arguments: &StarterArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let profile = global.profile.unwrap_or(Profile::Prod);
-    let text = match starter::text(arguments, profile, output)? {
+    let text = match starter::text(arguments, global.profile, output)? {
         Some(cluster_file) => cluster_file,
-        None => render::init_config(profile)?,
+        None => render::commented_out_config(global.profile)?,
     };
     if output.is_json() {
         output.result(serde_json::json!({ "configuration": text }));

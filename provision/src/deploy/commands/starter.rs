@@ -39,7 +39,7 @@ pub(crate) struct StarterArguments {
 /// The text of the file; `None` without `--hosts`.
 pub(crate) fn text(
     arguments: &StarterArguments,
-    profile: Profile,
+    profile: Option<Profile>,
     output: &Output,
 ) -> Result<Option<String>, CommandError> {
     if arguments.hosts.is_empty() {

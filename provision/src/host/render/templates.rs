@@ -496,7 +496,7 @@ pub(super) fn preset(units: &[DesiredUnit]) -> Result<String, RenderError> {
     render_template("60-holdfast.preset", &Preset { units })
 }
 
-/// The commented configuration with a profile's defaults.
+/// The commented configuration with a profile's defaults written out, as releases up to 0.4.0 gave it to users.
 ///
 /// # Errors
 /// When a value cannot be represented in TOML, which does not happen with the defaults.
@@ -518,8 +518,8 @@ pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
     render_template("provision.toml", &template)
 }
 
-/// Like [`init_config`], but with every value commented out except `schema` and a given profile. This is meant for a
-/// host whose values come from other configuration files.
+/// The file that users get: like [`init_config`], but with every value commented out except `schema` and a given profile.
+/// A default that is written out would override the value of the host's image.
 pub(crate) fn commented_out_config(profile: Option<Profile>) -> Result<String, RenderError> {
     let text = init_config(profile.unwrap_or(Profile::Prod))?;
     let stays = |line: &str| {
