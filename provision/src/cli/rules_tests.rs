@@ -41,7 +41,7 @@ fn required_arguments(name: &str) -> &'static str {
         "backup undo" => "x --to 1m",
         "token create" => "--allow x",
         "package" => "--holdfast x",
-        "image install" => "single",
+        "image install" | "image review" => "single",
         "image sign" => "x --key x",
         "image verify" => "x --digests-only",
         "image diff" => "x y",

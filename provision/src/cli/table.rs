@@ -98,6 +98,7 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("image verify", Nothing),
     row("image diff", CallerFiles),
     row("image check", Nothing),
+    row("image review", CallerFiles),
     row("image install", Hosts).locks(&[Host]),
     row("image sysprep", Hosts).locks(&[Host]),
 

@@ -1,6 +1,6 @@
 //! Turns errors of the TOML parser and of the value types into messages that name the value and the correct notation.
 
-use super::nearest::nearest;
+use super::nearest;
 
 /// The maximum number of characters that an error message quotes from a line.
 const LINE_CHARACTERS_MAX: usize = 120;

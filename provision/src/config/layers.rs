@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use provision_base::config_layers::{Origin, merge};
 use toml::{Table, Value};
 
 use super::load::{ConfigError, ConfigIssue, check_syntax, parse};
@@ -16,15 +17,11 @@ pub(crate) struct Layer {
     pub(crate) text: String,
 }
 
-/// A value and its source file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Origin {
-    /// The last file that sets the value.
-    pub(crate) layer: String,
-    /// The value in TOML notation.
-    pub(crate) value: String,
-    /// The earlier files that set the same key, each with its value.
-    pub(crate) overridden: Vec<(String, String)>,
+/// The first line of the file in which an image has its own settings.
+pub(crate) const BAKED_LAYER_HEADER: &str = "# The settings that were baked into this host's image.";
+
+pub(crate) fn is_baked_layer(text: &str) -> bool {
+    text.starts_with(BAKED_LAYER_HEADER)
 }
 
 /// Parses and merges `layers`. `profile` overrides the profile that the files specify.
@@ -45,7 +42,7 @@ pub(crate) fn parse_layers(
         };
         check_syntax(&layer.text).map_err(refuse)?;
         let table: Table = layer.text.parse().expect("its syntax was checked");
-        merge(&mut merged, table, "", &layer.name, &mut origins);
+        merge(&mut merged, table, &layer.name, &mut origins);
     }
     let names: Vec<&str> = layers.iter().map(|layer| layer.name.as_str()).collect();
     // A contradiction between values cannot be attributed to one line or file, so the error names all files and no line
@@ -63,13 +60,7 @@ pub(crate) fn parse_layers(
 /// The values that one file sets, by their whole keys; none if it is not TOML.
 pub(crate) fn values_of(text: &str) -> BTreeMap<String, String> {
     let mut origins = BTreeMap::new();
-    merge(
-        &mut Table::new(),
-        text.parse().unwrap_or_default(),
-        "",
-        "",
-        &mut origins,
-    );
+    merge(&mut Table::new(), text.parse().unwrap_or_default(), "", &mut origins);
     origins.into_iter().map(|(key, origin)| (key, origin.value)).collect()
 }
 
@@ -79,7 +70,7 @@ pub(crate) fn flatten_layers(layers: &[Layer]) -> String {
     let mut merged = Table::new();
     for layer in layers {
         let table = layer.text.parse().expect("its syntax was checked");
-        merge(&mut merged, table, "", &layer.name, &mut BTreeMap::new());
+        merge(&mut merged, table, &layer.name, &mut BTreeMap::new());
     }
 
     // An empty section means the same as none. An empty table inside a section is a value.
@@ -98,49 +89,6 @@ fn dotted_lines(table: &Table, prefix: &str) -> String {
         }
     });
     lines.collect()
-}
-
-fn merge(into: &mut Table, from: Table, above: &str, layer: &str, origins: &mut BTreeMap<String, Origin>) {
-    for (key, value) in from {
-        let path = match above {
-            "" => key.clone(),
-            above => format!("{above}.{key}"),
-        };
-
-        // The other keys of a compaction are valid only with its mode.
-        if path == "storage.compaction"
-            && let (Some(old), Some(new)) = (into.get(&key).and_then(|old| old.get("mode")), value.get("mode"))
-            && old != new
-        {
-            into.remove(&key);
-            origins.retain(|known, _| !known.starts_with(&path) || known == "storage.compaction.mode");
-        }
-
-        match (into.get_mut(&key), value) {
-            (Some(Value::Table(known)), Value::Table(table)) => {
-                merge(known, table, &path, layer, origins);
-            }
-            (_, Value::Table(table)) => {
-                let mut fresh = Table::new();
-                merge(&mut fresh, table, &path, layer, origins);
-                into.insert(key, Value::Table(fresh));
-            }
-            (_, value) => {
-                let mut overridden = Vec::new();
-                if let Some(earlier) = origins.remove(&path) {
-                    overridden = earlier.overridden;
-                    overridden.push((earlier.layer, earlier.value));
-                }
-                let origin = Origin {
-                    layer: layer.to_owned(),
-                    value: value.to_string(),
-                    overridden,
-                };
-                origins.insert(path, origin);
-                into.insert(key, value);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

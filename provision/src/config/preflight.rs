@@ -2,7 +2,7 @@
 
 use super::day::Day;
 use super::load::Validator;
-use super::nearest::nearest;
+use super::nearest;
 use super::raw::{RawPreflight, span_of, spanned_or};
 use super::time_span::Latency;
 use super::{CheckId, Spec};

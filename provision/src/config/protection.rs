@@ -1,5 +1,7 @@
 //! Compares the applied settings with the wanted ones. Every command that changes settings asks here what would be lost.
 
+use std::fmt;
+
 use super::{Backup, HttpUrl, Spec, TlsMode};
 use crate::command::guard::{Consent, Loss};
 
@@ -121,6 +123,12 @@ fn shortened_settings(old: &Backup, new: &Backup) -> impl Iterator<Item = &'stat
         has_shorter_archive.then_some("backup.archive.keep"),
     ];
     keys.into_iter().flatten()
+}
+
+impl fmt::Display for SettingLoss {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} ({})", self.effect, self.key)
+    }
 }
 
 impl SettingLoss {

@@ -11,7 +11,7 @@ use super::remote::{
     ControlDir, Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session,
 };
 use super::secrets::SecretsDir;
-use super::{ClusterFile, DeployError, HostEntry};
+use super::{ClusterFile, DeployError, HostEntry, image_defaults};
 use crate::client::parallel_map;
 use crate::clock;
 use crate::command::locks::Lock;
@@ -186,6 +186,7 @@ impl<'a> Context<'a> {
         if context.options.takes_locks && context.lock_run()? {
             context.on_all("connect", |remote, _| remote.refresh())?;
         }
+        image_defaults::apply(&mut context)?;
         Ok(context)
     }
 

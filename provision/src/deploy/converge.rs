@@ -246,7 +246,7 @@ pub(crate) fn finish(context: &Context<'_>, run: &mut Run, hosts: &[Host]) -> Re
         execute::retire(context, hosts, name, plan.signer.is_some());
     }
     // The members are final here, even if a later step fails.
-    monitoring::update(context, hosts);
+    monitoring::update(context);
     let clients = plan_access(context, hosts, plan).and_then(|access| {
         confirm::require_consent(context, &access.losses, &mut run.intent.consents)?;
         execute::set_clients(context, hosts, &access)

@@ -16,6 +16,7 @@ mod error;
 pub(crate) mod execute;
 mod file;
 mod history;
+mod image_defaults;
 mod kubernetes_size;
 mod monitoring;
 pub(crate) mod observe;
@@ -26,5 +27,6 @@ pub(crate) mod situation;
 mod starter;
 
 pub(crate) use error::DeployError;
+pub(crate) use file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
 pub(crate) use file::{ClusterFile, HostEntry};
 pub(crate) use remote::{LONG_LIMIT, SHORT_LIMIT};

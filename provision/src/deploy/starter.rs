@@ -69,7 +69,12 @@ impl FromStr for HostArgument {
 
 impl Starter {
     /// The file sets only what the caller has chosen, because each of its values overrides that of the hosts' image.
-    pub(crate) fn new(hosts: &[HostArgument], profile: Option<Profile>, token: &str, packages: Vec<PathBuf>) -> Starter {
+    pub(crate) fn new(
+        hosts: &[HostArgument],
+        profile: Option<Profile>,
+        token: &str,
+        packages: Vec<PathBuf>,
+    ) -> Starter {
         let host = |(position, host): (usize, &HostArgument)| {
             let name = host.name.clone().unwrap_or_else(|| match &host.address {
                 Host::Name(name) => name.split('.').next().unwrap_or(name).to_owned(),
@@ -250,7 +255,10 @@ mod tests {
         let starter = starter(&["10.0.0.1"]);
         let file = parse(&starter);
         let is_setting = |key: &&String| !key.starts_with("hosts.") && !key.starts_with("deploy.");
-        assert_eq!(Vec::from_iter(file.entries.keys().filter(is_setting)), ["cluster.token"]);
+        assert_eq!(
+            Vec::from_iter(file.entries.keys().filter(is_setting)),
+            ["cluster.token"]
+        );
 
         let mut text = starter.text();
         for key in ["profile", "quota", "mode"] {

@@ -174,16 +174,32 @@ fn edited_configuration(global: &GlobalArguments, when_missing: WhenMissing) -> 
 
 /// Merges the files of `provision.d` into the configuration, but only if the main file is the target's default
 /// configuration file.
-pub(crate) fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Configuration, CommandError> {
-    let base = Layer {
+fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Configuration, CommandError> {
+    layered_above(global, image_layers(global)?, name, text)
+}
+
+/// The files with the defaults of the target's image.
+pub(crate) fn image_layers(global: &GlobalArguments) -> Result<Vec<Layer>, CommandError> {
+    if is_default(global) {
+        read_drop_ins(global, paths::IMAGE_LAYERS)
+    } else {
+        Ok(Vec::new())
+    }
+}
+
+/// The configuration with the main file `name` above the defaults in `layers`.
+pub(crate) fn layered_above(
+    global: &GlobalArguments,
+    mut layers: Vec<Layer>,
+    name: String,
+    text: String,
+) -> Result<Configuration, CommandError> {
+    layers.push(Layer {
         name: name.clone(),
         text: text.clone(),
-    };
-    let mut layers = vec![base];
+    });
     let mut names = Vec::new();
     if is_default(global) {
-        let below = read_drop_ins(global, paths::IMAGE_LAYERS)?;
-        layers.splice(0..0, below);
         let above = read_drop_ins(global, paths::CONFIG_LAYERS)?;
         let file_name = |layer: &Layer| Some(Path::new(&layer.name).file_name()?.to_owned());
         names.extend(above.iter().filter_map(file_name));

@@ -123,7 +123,7 @@ install_seed() {
     mkdir -p "$tree/etc/holdfast/provision.d" "$tree/var/lib/provision"
     awk -v tree="$tree" '/^  - path: / { file = tree $3 } sub(/^      /, "") { print >file }' "$WORK/seeds/$1.user-data"
     cp "$FIRST_BOOT" "$tree/etc/systemd/system/"
-    ln -s ../provision-first-boot.service "$tree/etc/systemd/system/multi-user.target.wants/"
+    ln -sf ../provision-first-boot.service "$tree/etc/systemd/system/multi-user.target.wants/"
 }
 
 # boot_without_quorum NODE: connects its network, but does not wait for the end of the boot, which needs other members.

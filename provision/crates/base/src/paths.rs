@@ -12,7 +12,7 @@ pub const CLIENTS_DIR: &str = "/etc/holdfast/clients";
 pub const STAGED_CONFIG_PREFIX: &str = "/run/provision/deploy-";
 /// Where cloud-init puts the configuration of a single host.
 pub const USER_DATA_LAYER: &str = "/etc/holdfast/provision.d/50-user-data.toml";
-/// Configuration files shipped in an image; [`CONFIG_FILE`] overrides them.
+/// The settings of an image, and the defaults that fit its machine; [`CONFIG_FILE`] overrides them.
 pub const IMAGE_LAYERS: &str = "/usr/lib/holdfast/provision.d";
 /// A marker file that exists once the first boot has made this host a member.
 pub const FIRST_BOOT_DONE: &str = "/var/lib/provision/first-boot.done";
@@ -47,6 +47,8 @@ pub const SHARE_DIR: &str = "/usr/share/holdfast";
 pub const ALERTS_FILE: &str = "/usr/share/holdfast/alerts.yml";
 /// A dashboard for Grafana.
 pub const DASHBOARD_FILE: &str = "/usr/share/holdfast/dashboard.json";
+/// The binary of Debian's node exporter.
+pub const NODE_EXPORTER: &str = "/usr/bin/prometheus-node-exporter";
 /// Where Debian's node exporter reads text files.
 pub const TEXTFILE_DIR: &str = "/var/lib/prometheus/node-exporter";
 /// The name of the metrics file that we write in [`TEXTFILE_DIR`].
@@ -120,5 +122,5 @@ pub const ADOPTED_FILE: &str = "/var/lib/provision/adopted.json";
 
 /// The service user and its group.
 pub const SERVICE_ACCOUNT: &str = "holdfast";
-/// The main configuration file as an image had it, by which later edits are recognised.
+/// The configuration from which the image was baked, by which later edits are recognised.
 pub const BAKED_CONFIG: &str = "/usr/lib/holdfast/baked.toml";

@@ -51,7 +51,7 @@ pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, RenderError
                 ("where", location),
                 (
                     "after a change",
-                    "provision plan lists the resulting steps, provision apply executes them.".to_owned(),
+                    "systemctl reload holdfast, which names another command if it needs one. provision plan lists the steps.".to_owned(),
                 ),
             ],
         }

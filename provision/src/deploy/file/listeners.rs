@@ -1,11 +1,25 @@
 //! The listeners of a host in a cluster's file.
 
+use std::net::Ipv4Addr;
+
 use toml::Value;
 
 use super::settings::Settings;
 use crate::config::{Host, HttpUrl};
 
 pub(crate) const KEYS: [&str; 3] = ["listen.client", "listen.peer", "listen.metrics"];
+
+/// A cluster's file has its own defaults for these keys, because the list of members follows from them. So an image's
+/// values for them never apply.
+pub(crate) const KEYS_OF_CLUSTER_FILE: [&str; 4] = ["tls.mode", KEYS[0], KEYS[1], KEYS[2]];
+
+/// Whether a cluster's file that lacks `key` gives a host with IPv4 this value, which is in TOML notation.
+pub(crate) fn is_default_of_cluster_file(key: &str, value: &str) -> bool {
+    let defaults = with_defaults(&Host::Ip(Ipv4Addr::LOCALHOST.into()), &Settings::default());
+    defaults
+        .get(key)
+        .is_some_and(|default| value.parse().ok().as_ref() == Some(default))
+}
 
 /// Adds the defaults in which a cluster differs from a single host: TLS is on, and members listen on all addresses.
 pub(super) fn with_defaults(address: &Host, given: &Settings) -> Settings {

@@ -4,7 +4,7 @@
 pub(super) mod listeners;
 pub(super) mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table, Value};
 
-use self::settings::Settings;
+use self::settings::{Key, Settings};
 use super::DeployError;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::clients::{self, ClientEntry};
@@ -68,8 +68,13 @@ pub(crate) struct HostEntry {
     pub(crate) ssh: String,
     /// `[seed]`, with this host's overrides; not validated.
     pub(crate) seed: Table,
+    /// Once the run has logged in, these two include the defaults of the host's image.
     pub(crate) settings: Settings,
     pub(crate) spec: Spec,
+    /// The keys whose values are those of the image.
+    pub(crate) from_image: BTreeSet<Key>,
+    /// Why the image's defaults are not included.
+    pub(crate) image_error: Option<DeployError>,
     pub(crate) secret_files: Vec<SecretFile>,
     /// Whether the settings are those that the host has applied, which the run must not change.
     pub(crate) keeps_settings: bool,
@@ -300,6 +305,8 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
             address: host.address.get_ref().0.clone(),
             secret_files: Vec::new(),
             keeps_settings: false,
+            from_image: BTreeSet::new(),
+            image_error: None,
             ssh: host.destination(),
             seed,
             settings,

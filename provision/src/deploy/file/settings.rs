@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use provision_base::config_layers;
 use toml::{Table, Value};
 
 use crate::config::{self, ConfigIssue, Spec};
 use crate::host::state::Sha256Hex;
-use crate::setup::plan::redact;
+use crate::setup::plan::shown_value;
 
 /// The first line of a configuration that `deploy` wrote. The checksum of all following lines comes after it.
 const HEADER: &str = "# Written by provision deploy; change the cluster's file instead. Checksum: ";
@@ -36,9 +37,8 @@ impl Settings {
     }
 
     /// These settings, overridden by those of `above`.
-    pub(crate) fn merged(mut self, above: &Settings) -> Settings {
-        self.0.extend(above.0.clone());
-        self
+    pub(crate) fn merged(self, above: &Settings) -> Settings {
+        Settings::from_table(config_layers::merged(self.to_table(), above.to_table()))
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&Value> {
@@ -71,12 +71,10 @@ impl Settings {
 
 /// The value as TOML, unless it is a secret.
 pub(crate) fn show(key: &Key, value: Option<&Value>) -> String {
-    let Some(value) = value else {
-        return "the default".to_owned();
-    };
-    let name = key.join("_");
-    let line = redact(&format!("{name}={value}"));
-    line.strip_prefix(&format!("{name}=")).unwrap_or(&line).to_owned()
+    match value {
+        Some(value) => shown_value(&key.join("."), &value.to_string()),
+        None => "the default".to_owned(),
+    }
 }
 
 fn insert(table: &mut Table, key: &[String], value: &Value) {
@@ -125,6 +123,13 @@ mod tests {
         let expected = settings("[a]\nb = 1\nc = [3]\nd = { \"e.f\" = 1, g = 2 }");
         assert_eq!(merged, expected);
         assert_eq!(settings(&merged.to_config()), expected);
+    }
+
+    #[test]
+    fn another_mode_of_compaction_replaces_the_whole_table() {
+        let above = settings("storage.compaction = { mode = 'periodic', retention = '1h' }");
+        let below = settings("storage.compaction = { mode = 'revision', revisions = 5 }");
+        assert_eq!(below.merged(&above), above);
     }
 
     #[test]

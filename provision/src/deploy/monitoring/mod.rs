@@ -22,7 +22,6 @@ use serde_json::json;
 
 use super::HostEntry;
 use super::context::Context;
-use super::observe::{Host, PresentConfig};
 use crate::command::{CommandError, shell_command};
 use crate::config::TlsMode;
 use crate::host::render::{self, RenderError, render_template};
@@ -61,26 +60,15 @@ struct Saved {
 }
 
 /// Brings the directory up to date. A failure is only a warning, because the cluster does not depend on these files.
-pub(super) fn update(context: &Context<'_>, hosts: &[Host]) {
-    if let Err(error) = try_update(context, hosts) {
+pub(super) fn update(context: &Context<'_>) {
+    if let Err(error) = try_update(context) {
         context.warn(PHASE, &format!("the files for Prometheus are not up to date: {error}"));
     }
 }
 
-fn try_update(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError> {
-    // An image has defaults of its own, such as `alerts.textfile_dir`. A host that this run has left out remains a
-    // target, and is assumed to have the image of the first host.
-    let mut entries = context.file.hosts.clone();
-    for entry in &mut entries {
-        let host = hosts.iter().find(|host| host.entry().name == entry.name);
-        let present = PresentConfig::of(&host.unwrap_or(&hosts[0]).state)?;
-        if let Ok(spec) = present.complete(&entry.settings).spec() {
-            entry.spec = spec;
-        }
-    }
-
+fn try_update(context: &Context<'_>) -> Result<(), CommandError> {
     let dir = context.file.path.with_extension("monitoring");
-    let saved = save(&dir, &render_files(&entries)?)?;
+    let saved = save(&dir, &render_files(&context.file.hosts)?)?;
     for name in saved.outdated {
         let path = dir.join(name);
         let text = format!(
@@ -98,7 +86,7 @@ fn try_update(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError>
         .log(StepStatus::Ok, PHASE, &text, json!({ "files": saved.written }));
 
     let tls_dir = dir.join("tls");
-    if needs_tls(&entries) && !tls_dir.exists() {
+    if needs_tls(&context.file.hosts) && !tls_dir.exists() {
         let (file, out) = (context.file_argument(), tls_dir.display());
         let advice = if context.file.tls.mode == TlsMode::ClusterCa {
             shell_command![

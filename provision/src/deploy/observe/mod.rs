@@ -71,7 +71,7 @@ impl Host {
         &self.remote.entry
     }
 
-    /// The configuration that the file gives the host.
+    /// The configuration that the file and its image give the host.
     pub(crate) fn spec(&self) -> &Spec {
         &self.remote.entry.spec
     }
@@ -177,6 +177,10 @@ fn check_return_to_hard_quota(context: &Context<'_>, hosts: &[Host]) -> Result<(
 
 fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, DeployError> {
     let entry = &remote.entry;
+    if let Some(error) = entry.image_error.as_ref().filter(|_| !entry.keeps_settings) {
+        return Err(error.clone());
+    }
+
     // The first script waits for the commands of an earlier run, which may install the package.
     remote.run_with_progress(&Script::Nothing, progress)?;
     if remote.machine().needs_install {
@@ -214,7 +218,6 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, De
             .error(Exit::BadConfiguration, &why.to_string())
             .hint(Hint::text("correct or remove it"))
     })?;
-    remote.stage_config(&present.complete(&entry.settings).to_config())?;
 
     let plan = remote
         .send_with_progress(Request::Plan, progress)?

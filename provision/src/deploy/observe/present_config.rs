@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::host_state::{ConfigFile, HostState};
 use crate::command::CommandError;
-use crate::config::{AdvertisedUrl, Cluster, Spec, TlsMode};
+use crate::config::{AdvertisedUrl, Cluster, Spec, TlsMode, is_baked_layer};
 use crate::deploy::file::DERIVED_KEYS;
-use crate::deploy::file::listeners;
+use crate::deploy::file::listeners::{self, KEYS_OF_CLUSTER_FILE};
 use crate::deploy::file::settings::{Key, Settings, is_from_deploy, show};
 use crate::paths;
 
@@ -18,7 +18,7 @@ use crate::paths;
 pub(crate) struct PresentConfig {
     /// The defaults of an image, which stay in effect.
     image: Settings,
-    /// The settings that `deploy` replaces.
+    /// The settings that `deploy` replaces, and those that the author of the image has chosen.
     pub(crate) own: Settings,
     /// The source of each of these settings that `deploy` did not write.
     manual: BTreeMap<Key, String>,
@@ -56,22 +56,36 @@ impl PresentConfig {
             })?;
             let settings = Settings::from_table(table);
             if file.path.starts_with(paths::IMAGE_LAYERS) {
-                present.image.0.extend(settings.0);
+                present.add_image_layer(file, &settings, state.has_data);
                 continue;
             }
+
             present.exists = true;
             present.has_drop_ins |= file.path.starts_with(paths::CONFIG_LAYERS);
             let is_manual = !is_from_deploy(&file.text);
             present.is_manual |= is_manual && file.path == paths::CONFIG_FILE;
-            for (key, value) in settings.0 {
-                present.manual.remove(&key);
+            for key in settings.0.keys() {
+                present.manual.remove(key);
                 if is_manual {
                     present.manual.insert(key.clone(), file.path.clone());
                 }
-                present.own.0.insert(key, value);
             }
+            present.own = present.own.merged(&settings);
         }
         Ok(present)
+    }
+
+    fn add_image_layer(&mut self, file: &ConfigFile, settings: &Settings, has_data: bool) {
+        self.image = self.image.clone().merged(settings);
+        if !is_baked_layer(&file.text) {
+            return;
+        }
+        self.own = self.own.clone().merged(settings);
+
+        // A cluster's file replaces these even if it does not mention them, which would shut out a member's clients.
+        let is_replaced = |key: &&Key| has_data && KEYS_OF_CLUSTER_FILE.contains(&key.join(".").as_str());
+        let replaced = settings.0.keys().filter(is_replaced);
+        self.manual.extend(replaced.map(|key| (key.clone(), file.path.clone())));
     }
 
     /// The present configuration, if there is a valid one.
@@ -124,8 +138,8 @@ impl PresentConfig {
         self.spec().is_some_and(|spec| spec.cluster == Cluster::Single)
     }
 
-    /// `wanted` with the image's defaults, which a command does not read if it gets `--config`.
-    pub(crate) fn complete(&self, wanted: &Settings) -> Settings {
+    /// `wanted` with the image's defaults.
+    fn complete(&self, wanted: &Settings) -> Settings {
         self.image.clone().merged(wanted)
     }
 
@@ -193,6 +207,7 @@ mod tests {
         };
         let state = HostState {
             config_files: files.iter().map(file).collect(),
+            has_data: true,
             ..HostState::default()
         };
         let present = PresentConfig::of(&state).expect("TOML");
@@ -224,6 +239,25 @@ mod tests {
         let seed = wanted("").to_config();
         let files = [(paths::CONFIG_FILE, &*defaults), (DROP_IN, &*seed)];
         assert_eq!(changes(&files, ""), [""; 0]);
+    }
+
+    #[test]
+    fn baked_settings_are_no_edits_but_a_member_keeps_its_listeners() {
+        let path = format!("{}/90-image.toml", paths::IMAGE_LAYERS);
+        let baked = format!(
+            "{}\nstorage.quota = '1GiB'\nlisten.metrics = ['http://127.0.0.1:9']",
+            crate::config::BAKED_LAYER_HEADER
+        );
+        let seed = wanted("").to_config();
+        let seeded = [(&*path, &*baked), (paths::CONFIG_FILE, "schema = 1"), (DROP_IN, &*seed)];
+        assert_eq!(changes(&seeded, ""), [""; 0]);
+        assert_eq!(
+            changes(&seeded, "storage.quota = '3GiB'"),
+            ["storage.quota \"1GiB\" -> \"3GiB\" (deploy)"]
+        );
+
+        let replaced = format!("listen.metrics [\"http://127.0.0.1:9\"] -> [\"http://0.0.0.0:2381\"] ({path})");
+        assert!(changes(&seeded[..2], "").contains(&replaced));
     }
 
     #[test]

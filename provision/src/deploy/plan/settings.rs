@@ -1,10 +1,13 @@
 //! Refuses settings and packages that a host cannot take, or that would undo a change made on the host.
 
+use std::collections::BTreeSet;
+
 use provision_base::package_manager::PackageManager;
 
 use super::{Intent, Plan};
 use crate::command::{Hint, rerun, shell_command};
 use crate::config::{self, Spec};
+use crate::deploy::file::settings::{Key, show};
 use crate::deploy::observe::{Host, SettingChange};
 use crate::paths;
 
@@ -53,7 +56,11 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
         }
     }
 
-    check_quotas(plan, hosts);
+    // A recovery applies no settings, and a quota has its own note.
+    if hosts.iter().all(|host| !host.entry().keeps_settings) {
+        check_quotas(plan, hosts);
+        plan.notes.extend(differences_between_images(hosts));
+    }
 }
 
 /// A server waits for an address that its host does not have, and the address of another host never comes.
@@ -102,13 +109,47 @@ fn check_drift(plan: &mut Plan<'_>, host: &Host) {
     }
 }
 
+/// A note for each setting that the file leaves to the hosts' images, and in which the hosts would then differ.
+fn differences_between_images(hosts: &[Host]) -> Vec<String> {
+    // The disks in `[node]` belong to one machine.
+    let is_shared = |key: &&Key| key[0] != "node" && key[..] != ["storage", "quota"];
+    let keys = BTreeSet::from_iter(hosts.iter().flat_map(|host| &host.entry().from_image).filter(is_shared));
+
+    let mut notes = Vec::new();
+    for key in keys {
+        let value = |host: &Host| host.entry().settings.0.get(key).cloned();
+        let is_open = |host: &&Host| value(host).is_none() || host.entry().from_image.contains(key);
+        let open = Vec::from_iter(hosts.iter().filter(is_open));
+
+        // An image may write out a default.
+        let differs_in_effect = |pair: &[&Host]| {
+            let mut settings = pair[0].entry().settings.clone();
+            settings.0.remove(key);
+            settings.0.extend(value(pair[1]).map(|value| (key.clone(), value)));
+            value(pair[0]) != value(pair[1]) && settings.spec().ok().as_ref() != Some(pair[0].spec())
+        };
+        if open.windows(2).any(differs_in_effect) {
+            let on_host = |host: &&Host| format!("{} on {}", show(key, value(host).as_ref()), host.name());
+            notes.push(format!(
+                "{} is {}, because their images differ. To make them agree, set it in the file",
+                key.join("."),
+                Vec::from_iter(open.iter().map(on_host)).join(", ")
+            ));
+        }
+    }
+    notes
+}
+
 fn check_quotas(plan: &mut Plan<'_>, hosts: &[Host]) {
     let quota = |host: &Host| host.spec().quota.bytes();
-    let is_from_file = hosts.iter().all(|host| !host.entry().keeps_settings);
-    if is_from_file && hosts.windows(2).any(|pair| quota(&pair[0]) != quota(&pair[1])) {
+    if hosts.windows(2).any(|pair| quota(&pair[0]) != quota(&pair[1])) {
         let quotas: Vec<String> = hosts
             .iter()
-            .map(|host| format!("{} on {}", host.spec().quota, host.name()))
+            .map(|host| {
+                let is_baked = host.entry().from_image.iter().any(|key| key == &["storage", "quota"]);
+                let source = if is_baked { " (from its image)" } else { "" };
+                format!("{} on {}{source}", host.spec().quota, host.name())
+            })
             .collect();
         plan.notes.push(format!(
             "storage.quota is {}, and the first member to reach its quota stops the writes of all. Set it above the \

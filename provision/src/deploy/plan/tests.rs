@@ -745,3 +745,26 @@ fn invariants_find_a_parallel_upgrade() {
 fn invariants_find_a_cluster_created_over_a_survivor() {
     assert_planted_step(Action::Bootstrap, &cluster(&file("abc"), "aBC", "bc"));
 }
+
+#[test]
+fn plan_names_the_settings_in_which_the_images_of_hosts_differ() {
+    let notes = |images: [&str; 3]| {
+        let mut file = file("abc");
+        for (entry, image) in file.hosts.iter_mut().zip(images) {
+            let defaults = crate::deploy::file::settings::Settings::from_table(image.parse().expect("TOML"));
+            *entry = crate::deploy::image_defaults::complete(entry, &defaults, false).expect("valid");
+        }
+        let hosts = cluster(&file, "abc", "");
+        deployment(&hosts, &Intent::default()).expect("a plan").notes
+    };
+
+    let baked = "storage.quota = '1GiB'\ndefrag.on_calendar = 'Sat 02:00'\nprofile = 'prod'";
+    assert_eq!(notes([baked; 3]), [""; 0]);
+    assert_eq!(notes(["profile = 'prod'\nnode.data_disk = 'a'", "", ""]), [""; 0]);
+
+    let [quota, schedule] = &notes([baked, baked, ""])[..] else {
+        panic!("two notes");
+    };
+    assert!(quota.contains("1GiB on b (from its image), 2GiB on c"), "{quota}");
+    assert!(schedule.contains("\"Sat 02:00\" on b, the default on c"), "{schedule}");
+}

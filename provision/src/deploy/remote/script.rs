@@ -25,6 +25,7 @@ const INSTALL_PACKAGE: &str = with_tarball_record!("scripts/install-package.sh")
 const INSTALL_TARBALL: &str = with_tarball_record!("scripts/install-tarball.sh");
 const WRITE_FILE: &str = include_str!("scripts/write-file.sh");
 const READ_FILE: &str = include_str!("scripts/read-file.sh");
+const READ_LAYERS: &str = include_str!("scripts/read-layers.sh");
 const SET_ASIDE: &str = include_str!("scripts/set-aside.sh");
 const UNITS: &str = include_str!("scripts/units.sh");
 const FENCED_MEMBER: &str = include_str!("scripts/fenced-member.sh");
@@ -61,6 +62,8 @@ pub(crate) enum Script<'a> {
     },
     /// Prints nothing if the file is missing.
     ReadFile(&'a str),
+    /// Prints the path and the content of each configuration file in the directory, each followed by a NUL byte.
+    ReadLayers(&'a str),
     /// Prints the SHA-256 and further text, or nothing if the file is missing.
     HashFile(&'a str),
     /// The content goes through standard input, so that no process list shows it.
@@ -115,6 +118,7 @@ impl<'a> Script<'a> {
             Script::FindDir(path) => Call::script(r#"if [ -d "$1" ]; then echo "$1"; fi"#, [path]),
             Script::CreateDir { path, mode } => Call::program(["mkdir", "-p", "-m", mode, path]),
             Script::ReadFile(path) => Call::script(READ_FILE, ["cat", path]),
+            Script::ReadLayers(dir) => Call::script(READ_LAYERS, [dir]),
             Script::HashFile(path) => Call::script(READ_FILE, ["sha256sum", path]),
             Script::WriteFile {
                 path,

@@ -14,6 +14,7 @@ use crate::exit_code::Exit;
 use crate::host::file_error;
 use crate::image::booted_checks::image_verdict;
 use crate::image::builder::exec_builder;
+use crate::image::install::review::{self, ReviewArguments};
 use crate::image::install::{self, InstallArguments};
 use crate::output::Output;
 
@@ -25,6 +26,9 @@ pub(crate) enum ImageCommand {
     Check(CheckArguments),
     /// Inside a guest that is being baked: install the first boot and the configuration, and remove the guest's identity
     Install(InstallArguments),
+    /// Check the configuration and the files of an image in a directory; the image builder runs this
+    #[command(hide = true)]
+    Review(ReviewArguments),
     /// Like install, for earlier templates, which apply the configuration themselves
     #[command(hide = true)]
     Sysprep,
@@ -43,6 +47,7 @@ pub(crate) fn run(command: &ImageCommand, arguments: &[OsString], output: &Outpu
         ImageCommand::Builder(_) => match exec_builder(&arguments[1..])? {},
         ImageCommand::Check(arguments) => check(&arguments.checks, output),
         ImageCommand::Install(arguments) => install::run(arguments, output),
+        ImageCommand::Review(arguments) => review::run(arguments, output),
         ImageCommand::Sysprep => install::run_sysprep(output),
     }
 }

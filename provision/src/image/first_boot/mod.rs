@@ -26,6 +26,7 @@ mod enrollment;
 pub(crate) mod google;
 pub(crate) mod hostname;
 mod identity;
+mod image_defaults;
 mod inputs;
 mod local_disk;
 mod seed;
@@ -88,7 +89,10 @@ pub(crate) fn run(
         }
     };
     let (mut spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
-        Ok(configuration) => (configuration.spec, configuration.drop_ins.is_empty()),
+        Ok(configuration) => {
+            image_defaults::report_overridden(&configuration, output);
+            (configuration.spec, configuration.drop_ins.is_empty())
+        }
         // No boot source provided any settings, so the error means that the host has no configuration yet.
         Err(error) if identity.source == LOCAL_FILES => {
             return unconfigured(&error.to_string(), output);

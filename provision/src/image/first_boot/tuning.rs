@@ -68,7 +68,7 @@ fn quota_path() -> String {
 fn quota_layer(quota: ByteSize) -> String {
     format!(
         "# Written once, at the first boot, to fit this machine's memory and disk.\n\
-         # To change the quota, set it in {}, then run: provision apply\n\
+         # To change the quota, set it in {}, then run: systemctl reload holdfast\n\
          [storage]\n\
          quota = \"{quota}\"\n",
         paths::CONFIG_FILE

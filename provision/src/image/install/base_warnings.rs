@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::image_files::{NODE_EXPORTER, is_masked};
+use super::image_files::is_masked;
+use crate::paths::NODE_EXPORTER;
 
 const TIME_DAEMONS: [&str; 3] = [
     "/usr/sbin/chronyd",

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::clock;
 use crate::host::{HostError, file_error};
 use crate::output::{Output, StepStatus};
-use crate::paths::{IMAGE_LAYERS, UNIT_DIR};
+use crate::paths::{IMAGE_LAYERS, NODE_EXPORTER, UNIT_DIR};
 use crate::setup::first_boot_state::write;
 
 /// Each of these is wanted by `multi-user.target`.
@@ -28,7 +28,6 @@ const UNITS: [(&str, &str); 3] = [
 ];
 /// Services that have nothing to do until the host is a member.
 const MEMBER_SERVICES: [&str; 3] = ["holdfast-metrics", "holdfast-pending", "holdfast-repair"];
-pub(super) const NODE_EXPORTER: &str = "/usr/bin/prometheus-node-exporter";
 const IMAGE_RELEASE: &str = "/usr/lib/holdfast/image-release";
 const APT_CONFIG_DIR: &str = "/etc/apt/apt.conf.d";
 
@@ -48,14 +47,21 @@ pub(super) fn install(output: &Output) -> Result<(), HostError> {
         "/usr/lib/tmpfiles.d/holdfast-console.conf",
         include_str!("files/holdfast-console.conf"),
     )?;
-    if Path::new(NODE_EXPORTER).exists() {
-        let layer = format!("{IMAGE_LAYERS}/10-node-exporter.toml");
-        write_unless_present(&layer, include_str!("files/10-node-exporter.toml"))?;
-    }
+    write_default_settings(Path::new("/"))?;
 
     let text = "installed the first boot, the screen and the greeting";
     output.log(StepStatus::Changed, super::PHASE, text, json!({}));
     Ok(())
+}
+
+/// Writes the settings that follow from the programs in the tree `root`.
+pub(super) fn write_default_settings(root: &Path) -> Result<(), HostError> {
+    let in_tree = |path: &str| root.join(path.trim_start_matches('/'));
+    if !in_tree(NODE_EXPORTER).exists() {
+        return Ok(());
+    }
+    let layer = in_tree(IMAGE_LAYERS).join("10-node-exporter.toml");
+    write_unless_present(&layer.to_string_lossy(), include_str!("files/10-node-exporter.toml"))
 }
 
 fn write_unless_present(path: &str, text: &str) -> Result<(), HostError> {

@@ -4,9 +4,11 @@
 //! this module reads and writes files itself. No unit is needed before the next boot.
 
 mod base_warnings;
-mod commented_config;
 mod image_files;
 mod refusal;
+mod replaced_files;
+pub(crate) mod review;
+mod settings;
 mod sysprep;
 
 use std::path::{Path, PathBuf};
@@ -14,23 +16,22 @@ use std::time::Duration;
 
 use clap::Args;
 use nix::sys::stat::{Mode, umask};
-use provision_base::builder::CLOSED_CLIENT_PORT;
 use provision_base::config_file;
 use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
+use self::settings::ImageSettings;
 use crate::command::confirm::prompt_yes_no;
 use crate::command::{CommandError, Hint};
 use crate::config::{self, ConfigSource};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::lock::FileLock;
-use crate::host::prepare::{Configuration, PreparedTarget, WhenMissing, layered, lock_host, prepare};
+use crate::host::prepare::{PreparedTarget, WhenMissing, lock_host, prepare};
 use crate::host::{HostError, RealHost};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::setup;
-use crate::setup::first_boot_state::write;
 use crate::setup::plan::Goal;
 
 /// The configurations of the released images.
@@ -73,8 +74,7 @@ impl InstallArguments {
         }
     }
 
-    /// The configuration that the image will have, including the guest's files in `provision.d`.
-    fn read_configuration(&self) -> Result<Configuration, CommandError> {
+    fn read_settings(&self) -> Result<ImageSettings, CommandError> {
         let name = self.configuration.display().to_string();
         let bytes = match self.built_in() {
             Some((_, text)) => text.into(),
@@ -84,7 +84,7 @@ impl InstallArguments {
             })?,
         };
         let text = config::text(&ConfigSource::File(name.clone()), &bytes)?;
-        layered(&own_tree(), name, text.to_owned())
+        ImageSettings::new(&own_tree(), name, text.to_owned())
     }
 }
 
@@ -104,8 +104,10 @@ pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit,
     wait_for_cloud_init(output)?;
 
     // Nothing changes until the configuration, the guest and the operator's intent are checked.
-    let candidate = PreparedTarget::gather(&tree, arguments.read_configuration()?)?;
+    let settings = arguments.read_settings()?;
+    let candidate = PreparedTarget::gather(&tree, settings.configuration(&tree)?)?;
     refusal::refuse_used_host(&tree, &candidate)?;
+    replaced_files::refuse_conflicts(&candidate)?;
     if !Path::new(paths::SERVER_BINARY).exists() {
         let cause = format!("the image would have no server: {} is missing", paths::SERVER_BINARY);
         return Err(CommandError::failed(cause).hint(Hint::text("install the package holdfast first")));
@@ -120,23 +122,12 @@ pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit,
     let name = arguments.image_name();
     image_files::install(output)?;
     image_files::write_release(&name)?;
-    let commented = commented_config::with_settings(&candidate.configuration.text)?;
-    write(paths::CONFIG_FILE, &commented, 0o640)?;
-    write(paths::BAKED_CONFIG, &candidate.configuration.text, 0o600)?;
+    let defaults = settings.install()?;
     let mut prepared = prepare(&tree, WhenMissing::Refuse)?;
-    setup::confirm::show_warnings(&prepared, output);
+    review::warn(&prepared, output)?;
     setup::apply_files(&mut prepared, Goal::Configured, output)?;
+    settings::share_with_service(&defaults)?;
 
-    if prepared
-        .configuration
-        .spec
-        .listen
-        .client
-        .iter()
-        .all(config::HttpUrl::is_loopback)
-    {
-        output.log(StepStatus::Warning, PHASE, CLOSED_CLIENT_PORT, json!({}));
-    }
     for warning in base_warnings::find(Path::new("/")) {
         output.log(StepStatus::Warning, "base", &warning, json!({}));
     }

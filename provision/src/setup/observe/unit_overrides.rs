@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::config::Spec;
 use crate::host::facts::unit_name;
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::jobs::{Job, jobs};
@@ -42,6 +43,16 @@ impl Override {
     }
 }
 
+/// Each has a unit, one of its directives, and the setting that gives its value.
+pub(crate) fn directives_with_settings(spec: &Spec) -> Vec<(String, &'static str, String)> {
+    let of_server = SERVER_DIRECTIVES.map(|(directive, key)| (SERVER_UNIT.to_owned(), directive, key.to_owned()));
+    let jobs = jobs(spec);
+    of_server
+        .into_iter()
+        .chain(jobs.iter().flat_map(Job::directives))
+        .collect()
+}
+
 pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
     for Override { phase, text, facts } in find(prepared) {
         output.log(StepStatus::Warning, &phase, &text, facts);
@@ -67,8 +78,6 @@ pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
         ));
     }
 
-    let of_server = SERVER_DIRECTIVES.map(|(directive, key)| (SERVER_UNIT.to_owned(), directive, key.to_owned()));
-    let directives = of_server.into_iter().chain(jobs.iter().flat_map(Job::directives));
     let is_installed = |unit: &str| {
         prepared
             .desired
@@ -76,7 +85,7 @@ pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
             .iter()
             .any(|file| unit_name(&file.path) == Some(unit))
     };
-    for (unit, directive, setting) in directives {
+    for (unit, directive, setting) in directives_with_settings(&prepared.configuration.spec) {
         let drop_ins = unit_drop_ins(&prepared.facts.target, &unit);
         if is_installed(&unit)
             && let Some(found) = drop_ins.iter().rfind(|found| found.key == directive)

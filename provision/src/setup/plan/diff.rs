@@ -98,7 +98,7 @@ fn pem_lines(text: &str) -> BTreeSet<usize> {
 }
 
 /// `line` without its value, if that looks like a secret.
-pub(crate) fn redact(line: &str) -> String {
+fn redact(line: &str) -> String {
     if line.contains("SECRET-KEY-") {
         return REDACTED.to_owned();
     }
@@ -117,6 +117,13 @@ pub(crate) fn redact(line: &str) -> String {
     } else {
         line.to_owned()
     }
+}
+
+/// The value of the setting `key`, unless it is a secret.
+pub(crate) fn shown_value(key: &str, value: &str) -> String {
+    let name = key.replace(['.', '='], "_");
+    let line = redact(&format!("{name}={value}"));
+    line.strip_prefix(&format!("{name}=")).unwrap_or(&line).to_owned()
 }
 
 #[cfg(test)]

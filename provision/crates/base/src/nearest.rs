@@ -4,7 +4,7 @@
 const DISTANCE_DIVISOR: usize = 3;
 
 /// The candidate with the smallest edit distance to `word`, if it is close enough for a typing error.
-pub(crate) fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     candidates
         .into_iter()
         .map(|candidate| (distance(word, candidate), candidate))

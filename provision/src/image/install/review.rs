@@ -1,0 +1,192 @@
+//! `provision image review`: finds the mistakes of an image in a directory with its files, before a guest is booted.
+//!
+//! The image builder runs it. `provision image install` makes the same checks in the guest.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use provision_base::image_review::{Review, ReviewedSetting};
+use serde_json::json;
+
+use super::{image_files, replaced_files};
+use crate::command::CommandError;
+use crate::config::{AdvertisedUrl, Cluster, HttpUrl, Profile, Spec, StartMode, protection};
+use crate::deploy::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
+use crate::exit_code::Exit;
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
+use crate::host::prepare::{Configuration, PreparedTarget, WhenMissing, configuration, prepare};
+use crate::output::{Output, StepStatus};
+use crate::setup::confirm::show_warnings;
+use crate::setup::observe::server_check;
+use crate::setup::plan::shown_value;
+
+#[derive(Debug, Args)]
+pub(crate) struct ReviewArguments {
+    /// A scratch directory with the image's files
+    #[arg(value_name = "TREE")]
+    tree: PathBuf,
+    /// The same for the parent, if the image replaces the parent's configuration
+    #[arg(long, value_name = "TREE")]
+    parent: Option<PathBuf>,
+    /// The image's server, which validates its flags
+    #[arg(long, value_name = "FILE")]
+    server: Option<PathBuf>,
+}
+
+pub(crate) fn run(arguments: &ReviewArguments, output: &Output) -> Result<Exit, CommandError> {
+    image_files::write_default_settings(&arguments.tree)?;
+    let image = prepare(&in_tree(&arguments.tree), WhenMissing::Defaults)?;
+    let spec = &image.configuration.spec;
+
+    replaced_files::refuse_conflicts(&image)?;
+    if let Some(server) = &arguments.server {
+        check_server_flags(spec, server, output)?;
+    }
+
+    let parent = arguments.parent.as_deref();
+    let parent = parent.map(|tree| configuration(&in_tree(tree), WhenMissing::Defaults));
+    match parent.transpose() {
+        Ok(None) => {}
+        Ok(Some(parent)) => warn_about_dropped(&dropped_protections(&parent.spec, spec), output),
+        Err(error) => {
+            let text = format!("the parent's configuration is invalid, so the image may lack its protections: {error}");
+            log_warning(&text, output);
+        }
+    }
+    warn(&image, output)?;
+    for text in replaced_files::hidden_units(&image) {
+        log_warning(&text, output);
+    }
+
+    output.result(json!(Review {
+        settings: settings(&image.configuration)
+    }));
+    Ok(Exit::Done)
+}
+
+/// An image has no name or members yet, so the server gets the flags together with those of a single host.
+fn check_server_flags(image: &Spec, server: &Path, output: &Output) -> Result<(), CommandError> {
+    if image.flags.is_empty() {
+        return Ok(());
+    }
+    let mut host = Spec {
+        cluster: Cluster::Single,
+        start: StartMode::New,
+        ..image.clone()
+    };
+    let listen = &mut host.listen;
+    for url in listen.advertise_client.iter_mut().chain(&mut listen.advertise_peer) {
+        if let AdvertisedUrl::HostName { port, secure } = *url {
+            *url = AdvertisedUrl::Fixed(HttpUrl::on_loopback(port).with_tls(secure));
+        }
+    }
+    let Some(why) = server_check::rejection(&host, server)? else {
+        return Ok(());
+    };
+
+    host.flags.clear();
+    if server_check::rejection(&host, server)?.is_some() {
+        log_warning(&format!("server.flags could not be checked: {why}"), output);
+        return Ok(());
+    }
+    Err(CommandError::bad_configuration(format!(
+        "the server rejects server.flags: {why}"
+    )))
+}
+
+fn in_tree(root: &Path) -> GlobalArguments {
+    GlobalArguments {
+        root: Some(root.to_owned()),
+        ..GlobalArguments::for_this_host(ConfigVersion::Edited)
+    }
+}
+
+/// Names what is valid in `image`, but probably not intended.
+pub(super) fn warn(image: &PreparedTarget, output: &Output) -> Result<(), CommandError> {
+    show_warnings(image, output);
+
+    let spec = &image.configuration.spec;
+    let mut warnings = spec.notes.clone();
+    warnings.extend(replaced_files::misnamed(image)?);
+    if spec.listen.client.iter().all(HttpUrl::is_loopback) {
+        warnings.push(
+            "other machines cannot reach the hosts of this image, because listen.client is on loopback".to_owned(),
+        );
+    }
+    if let Some(url) = protection::open_listener(spec).filter(|_| spec.cluster == Cluster::Single) {
+        warnings.push(format!(
+            "anybody on the network can write to {url} on a host of this image, unless its seed has [[clients]]"
+        ));
+    }
+    if spec.cluster == Cluster::Unset {
+        warnings.extend(keys_for_cluster_file(&image.configuration).map(|key| {
+            format!("seeds and deploy do not take {key} from the image, so also set it in the cluster's file")
+        }));
+    }
+    for text in warnings {
+        log_warning(&text, output);
+    }
+    Ok(())
+}
+
+fn log_warning(text: &str, output: &Output) {
+    output.log(StepStatus::Warning, super::PHASE, text, json!({}));
+}
+
+fn keys_for_cluster_file(configuration: &Configuration) -> impl Iterator<Item = &'static str> {
+    let differs = |key: &&str| {
+        let origin = configuration.origins.get(*key);
+        origin.is_some_and(|origin| !is_default_of_cluster_file(key, &origin.value))
+    };
+    // A seed's token is valid only for the names in the cluster's file.
+    KEYS_OF_CLUSTER_FILE.into_iter().chain(["tls.names"]).filter(differs)
+}
+
+fn warn_about_dropped(dropped: &[String], output: &Output) {
+    if dropped.is_empty() {
+        return;
+    }
+    for effect in dropped {
+        log_warning(&format!("unlike its parent, the image {effect}"), output);
+    }
+    log_warning(
+        "a provision.toml replaces all settings of the parent. To keep them, delete it, and write your own under \
+         [settings] in image.toml",
+        output,
+    );
+}
+
+/// What protects the hosts of `parent`, but not those of `image`.
+fn dropped_protections(parent: &Spec, image: &Spec) -> Vec<String> {
+    let mut dropped = Vec::new();
+    if parent.cluster == Cluster::Unset && image.cluster == Cluster::Single {
+        dropped.push("starts a single member on a host without a seed (cluster.mode)".to_owned());
+    }
+    dropped.extend(protection::losses(parent, image).iter().map(ToString::to_string));
+    if let Some(url) = protection::open_listener(image)
+        && protection::open_listener(parent).is_none()
+    {
+        dropped.push(format!("lets anybody on the network write to {url} (listen.client)"));
+    }
+    if !parent.clients.is_empty() && image.clients.is_empty() {
+        dropped.push("has no users for applications (clients)".to_owned());
+    }
+    if parent.profile == Profile::Prod && image.profile != Profile::Prod {
+        dropped.push("starts on hosts that fail their checks (profile)".to_owned());
+    }
+    if parent.data_disk.is_some() && image.data_disk.is_none() {
+        dropped.push("starts without its data disk (node.data_disk)".to_owned());
+    }
+    dropped
+}
+
+fn settings(configuration: &Configuration) -> Vec<ReviewedSetting> {
+    let origins = configuration.origins.iter().filter(|(key, _)| *key != "schema");
+    origins
+        .map(|(key, origin)| ReviewedSetting {
+            key: key.clone(),
+            value: shown_value(key, &origin.value),
+            file: origin.layer.clone(),
+        })
+        .collect()
+}
