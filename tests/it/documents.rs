@@ -85,7 +85,6 @@ const OFFLINE_COMMANDS: &[&str] = &[
     "holdfast hashkv --data-dir /var/lib/holdfast",
     "holdfast inspect --data-dir /var/lib/holdfast database",
     "holdfast defrag --data-dir /var/lib/holdfast",
-    "provision init-config > /etc/holdfast/provision.toml",
     "provision explain disk.fsync_p99",
     "provision explain 6",
 ];

@@ -33,6 +33,7 @@ mod grpc_libraries;
 mod grpc_protocol;
 mod h2spec;
 mod history;
+mod image_descriptions;
 mod imports;
 mod isolation;
 mod kv;

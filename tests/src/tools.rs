@@ -144,6 +144,15 @@ pub fn provision() -> PathBuf {
     PATH.clone()
 }
 
+/// The image builder: `PROVISION_IMAGE_BIN`, or the binary built next to this test.
+///
+/// # Panics
+/// If the binary is missing. The panic message names the command that builds it.
+pub fn image_builder() -> PathBuf {
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| built_binary("provision-image", "PROVISION_IMAGE_BIN"));
+    PATH.clone()
+}
+
 fn built_binary(name: &str, variable: &str) -> PathBuf {
     if let Some(program) = env::var_os(variable) {
         let program = PathBuf::from(program);

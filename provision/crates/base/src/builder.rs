@@ -283,10 +283,6 @@ pub enum AcceleratorChoice {
     Tcg,
 }
 
-/// The warning about an image whose server listens only on loopback.
-pub const CLOSED_CLIENT_PORT: &str = "other machines cannot reach the hosts of this image, because listen.client is on loopback. \
-    An image's own provision.toml inherits nothing, so add to its [listen]: client = [\"http://0.0.0.0:2379\"], or https with TLS";
-
 /// The minimum memory of a guest. A guest with less memory does not boot.
 const MEMORY_MIB_MIN: i64 = 256;
 

@@ -14,11 +14,11 @@ use crate::artifacts::additions::CustomizationRecord;
 use crate::artifacts::crates;
 use crate::artifacts::manifest::ImageFormat;
 use crate::artifacts::provenance::ImageArtifacts;
-use crate::bake::configuration::check_configuration;
 use crate::bake::download::check_packages;
 use crate::bake::finish::{self, FinishArguments};
 use crate::bake::packer::{self, FinishOptions, PreparedInputs};
 use crate::bake::quick_boot;
+use crate::bake::review::review;
 use crate::bake::template;
 use crate::base::{self, BaseFiles, tools};
 use crate::description::{ImageDescription, lookup};
@@ -117,19 +117,14 @@ pub(crate) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
 }
 
 fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
+    // Before the inputs are replaced, so that a mistake leaves them usable.
+    review(&plan.description, &plan.provisioner, &plan.server)?;
+
     template::migrate(&plan.template)?;
     template::fit_to_packer(&plan.template, packer::version().ok())?;
     let out = absolute(&plan.out)?;
     let dir = out.join("bake");
     create_dir_for_caller(&dir)?;
-    // Before the inputs are replaced, so that a mistake leaves them usable. A missing binary is reported below.
-    if plan.provisioner.is_file() {
-        check_configuration(
-            &plan.description,
-            &plan.description.provision_file(),
-            &absolute(&plan.provisioner)?,
-        )?;
-    }
     PreparedInputs::invalidate(&dir)?;
     let binaries = Step::run("bake", "Preparing the binaries", || {
         let binaries = [
@@ -198,7 +193,7 @@ fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
         plan.description.name.clone(),
         fs::read_to_string(base).map_err(file_error("read", base))?,
         template::text(&plan.template)?,
-        digest::of_file(&plan.description.provision_file())?,
+        String::from_utf8_lossy(&plan.description.configuration.content()?).into_owned(),
         CustomizationRecord::of_inputs(&plan.description.customization)?.json(),
     ];
     for binary in &inputs.binaries {
@@ -251,12 +246,14 @@ fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
         packer = packer.arg(format!("-var-file={}", values.display()));
     }
     let output = finish::work_dir(&inputs.dir, name).join("output");
+    let settings = inputs.dir.join("provision.toml");
+    fs::write(&settings, plan.description.configuration.content()?).map_err(file_error("write", &settings))?;
     let variables = [
         ("base_image", &*inputs.base.disk),
         ("base_checksum", Path::new(&inputs.prepared.base_checksum)),
         ("holdfast_binary", &inputs.binaries[0]),
         ("provision_binary", &inputs.binaries[1]),
-        ("provision_file", &plan.description.provision_file()),
+        ("provision_file", &settings),
         ("ssh_key", &inputs.key.private),
         ("output_dir", &output),
         ("accelerator", Path::new(&inputs.prepared.accelerator)),

@@ -2,11 +2,11 @@
 
 pub(crate) mod build;
 pub(crate) mod commands;
-pub(crate) mod configuration;
 pub(crate) mod download;
 pub(crate) mod finish;
 pub(crate) mod packer;
 mod quick_boot;
+mod review;
 pub(crate) mod stage;
 mod template;
 #[cfg(test)]

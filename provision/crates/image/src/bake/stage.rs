@@ -23,12 +23,13 @@ use provision_base::subprocess::Subprocess;
 
 use super::download;
 use crate::artifacts::additions::{CustomizationRecord, RECORD_PATH};
-use crate::bake::configuration::check_configuration;
 use crate::bake::packer::PreparedInputs;
+use crate::bake::review::review;
 use crate::base::check_mirror;
 use crate::description::ImageDescription;
 use crate::description::customization::Customization;
 use crate::support::error::{ImageError, file_error};
+use crate::support::programs::{find_provisioner, find_server};
 use crate::support::remove::remove;
 
 const INSTALL_SCRIPT: &str = include_str!("install.sh");
@@ -51,7 +52,7 @@ pub(crate) struct StageArguments {
     /// The directory of the image description
     #[arg(long)]
     image: PathBuf,
-    /// Replaces the configuration of the description
+    /// Takes the place of a provision.toml beside the description
     #[arg(long)]
     provision_file: Option<PathBuf>,
     /// The archive to write
@@ -70,11 +71,10 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
     let work = arguments.archive.with_extension("parts");
     remove(&work)?;
     let tree = work.join("tree");
-    let config = (arguments.provision_file.clone()).unwrap_or_else(|| description.provision_file());
-    copy(&config, &tree.join("provision.toml"))?;
+    write(&tree.join("provision.toml"), description.configuration.content()?)?;
     write(&tree.join("install.sh"), INSTALL_SCRIPT)?;
     if let Some(mirror) = &description.customization.mirror {
-        write(&tree.join("mirror.sh"), &mirror.script())?;
+        write(&tree.join("mirror.sh"), mirror.script())?;
     }
 
     let package_files = match &arguments.base {
@@ -84,7 +84,7 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
             Step::run("bake", "Downloading the packages", download)?
         }
         None => {
-            write(&tree.join("packages.list"), &customization.packages.join("\n"))?;
+            write(&tree.join("packages.list"), customization.packages.join("\n"))?;
             customization.package_files.clone()
         }
     };
@@ -101,24 +101,33 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
     remove(&work)
 }
 
-/// With prepared inputs, this also checks the description against their base system and their provisioner.
+/// Also checks the description: with prepared inputs against their base system and their binaries, and otherwise with the
+/// installed binaries.
 fn read_description(arguments: &StageArguments) -> Result<ImageDescription, ImageError> {
-    let (Some(inputs), Some(base)) = (&arguments.inputs, &arguments.base) else {
-        return ImageDescription::read(&arguments.image, &arguments.images.clone().unwrap_or_default());
+    let (mut description, provisioner, server) = match (&arguments.inputs, &arguments.base) {
+        (Some(inputs), Some(base)) => {
+            let description = PreparedInputs::read(inputs)?.description(inputs, &arguments.image, base)?;
+            check_mirror(&description, base)?;
+            (description, inputs.join("provision"), inputs.join("holdfast"))
+        }
+        _ => {
+            let description = ImageDescription::read(&arguments.image, &arguments.images.clone().unwrap_or_default())?;
+            let provisioner = find_provisioner()?;
+            let server = find_server(&provisioner);
+            (description, provisioner, server)
+        }
     };
-    let description = PreparedInputs::read(inputs)?.description(inputs, &arguments.image, base)?;
-    let config = arguments
-        .provision_file
-        .clone()
-        .unwrap_or_else(|| description.provision_file());
-    check_mirror(&description, base)?;
-    check_configuration(&description, &config, &inputs.join("provision"))?;
+
+    if let Some(file) = &arguments.provision_file {
+        description.configuration.replace(file, &description.dir);
+    }
+    review(&description, &provisioner, &server)?;
     Ok(description)
 }
 
 fn stage_files_and_scripts(customization: &Customization, tree: &Path) -> Result<(), ImageError> {
     let record = CustomizationRecord::of_inputs(customization)?;
-    write(&tree.join("files/0"), &record.json())?;
+    write(&tree.join("files/0"), record.json())?;
     // Only root may read the record: the digest of a short secret gives the secret away.
     let mut list = format!("600\0{RECORD_PATH}\0");
     for ((destination, file), number) in customization.files.iter().zip(1..) {
@@ -137,7 +146,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), ImageError> {
     fs::copy(from, to).map(drop).map_err(file_error("copy", from))
 }
 
-fn write(path: &Path, text: &str) -> Result<(), ImageError> {
+fn write(path: &Path, text: impl AsRef<[u8]>) -> Result<(), ImageError> {
     create_parent(path)?;
     fs::write(path, text).map_err(file_error("write", path))
 }

@@ -4,9 +4,11 @@
 pub(crate) mod budget;
 pub(crate) mod built_in;
 pub(crate) mod commands;
+pub(crate) mod configuration;
 pub(crate) mod customization;
 pub(crate) mod lookup;
 pub(crate) mod mirror;
+pub(crate) mod unused_files;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,10 +17,12 @@ use std::path::{Path, PathBuf};
 
 use provision_base::config_file;
 use provision_base::hint::Hint;
+use provision_base::paths::CONFIG_FILE;
 use provision_base::size::ByteSize;
 use serde::Deserialize;
 
 use crate::description::budget::{Budget, RawBudget};
+use crate::description::configuration::{Configuration, Source};
 use crate::description::customization::Customization;
 use crate::description::customization::RawFile;
 use crate::description::mirror::Mirror;
@@ -45,6 +49,7 @@ pub(crate) struct ImageDescription {
     pub(crate) budget: Budget,
     /// The number of guests in the image's cluster test.
     pub(crate) members: usize,
+    pub(crate) configuration: Configuration,
     /// The packages, files and scripts that this image and its parents add to the base system.
     pub(crate) customization: Customization,
     /// The directories of the parent images, the most distant first, and then of this image.
@@ -105,6 +110,8 @@ struct RawDescription {
     #[serde(default)]
     files: Vec<RawFile>,
     script: Option<PathBuf>,
+    /// Keys of `provision.toml`, which add to those of the parent.
+    settings: Option<toml::Table>,
 }
 
 #[derive(Deserialize)]
@@ -137,7 +144,18 @@ struct RawDpkg {
 impl ImageDescription {
     /// Reads the description of an image and of its base system. `images` has the descriptions of this release.
     pub(crate) fn read(dir: &Path, images: &Path) -> Result<Self, ImageError> {
-        Self::read_nested(dir, images, 0)
+        let image = Self::read_nested(dir, images, 0)?;
+        let invalid = |message: &str| ImageError::invalid(&dir.join("image.toml"), message);
+        if image.configuration.sources.is_empty() {
+            return Err(invalid(
+                "needs a parent, a table [settings], or a provision.toml beside it",
+            ));
+        }
+        if image.configuration.has_settings_table() && image.customization.files.contains_key(CONFIG_FILE) {
+            let message = format!("[settings] would have no effect, because [[files]] replaces {CONFIG_FILE}");
+            return Err(invalid(&message).hint(Hint::text("move the content of that file into [settings]")));
+        }
+        Ok(image)
     }
 
     fn read_nested(dir: &Path, images: &Path, depth: usize) -> Result<Self, ImageError> {
@@ -186,6 +204,18 @@ impl ImageDescription {
         if let Some(newer) = &raw.newer_system {
             image.newer = Some(BaseSystem::read(&resolve(newer, dir, images))?);
         }
+
+        let whole_file = dir.join("provision.toml");
+        if whole_file.symlink_metadata().is_ok() {
+            image.configuration.replace(&whole_file, dir);
+            // The released cluster image differs from its parent on purpose.
+            if dir.canonicalize().ok() == images.join("cluster").canonicalize().ok() {
+                image.configuration.replaced.clear();
+            }
+        }
+        let settings = raw.settings.map(|table| Source::Settings(path.clone(), table));
+        image.configuration.sources.extend(settings);
+
         let own = Customization::from_raw(dir, &raw.packages, &raw.files, raw.script.as_deref())
             .map_err(|error| invalid(error.to_string()))?;
         if let Some(budget) = &raw.budget {
@@ -225,13 +255,6 @@ impl ImageDescription {
                 ),
             )),
         }
-    }
-
-    /// The configuration that the provisioner applies in the guest: the image's own, or that of its nearest parent.
-    pub(crate) fn provision_file(&self) -> PathBuf {
-        let mut files = self.dirs.iter().map(|dir| dir.join("provision.toml"));
-        let found = files.rfind(|file| file.exists());
-        found.unwrap_or_else(|| self.dir.join("provision.toml"))
     }
 
     /// The concatenated checks of the base system, the parent images and this image.
@@ -560,7 +583,7 @@ mod tests {
             let description = ImageDescription::read(&dir, &images).expect("image.toml is right");
             let overlay = description.system.overlay().expect("files are there");
             assert!(!overlay.is_empty());
-            assert!(description.provision_file().is_file());
+            assert!(!description.configuration.content().expect("readable").is_empty());
             let checks = description.checks().expect("both can be read");
             let checks = Checks::parse(&checks).expect("they are right");
             assert!(!checks.sealed.is_empty() && !checks.booted.is_empty());
@@ -611,12 +634,12 @@ mod tests {
         let read = |dir: &Path| ImageDescription::read(dir, &images).expect("it is right");
         let (own, cluster) = (read(dir.path()), read(&images.join("cluster")));
         assert_eq!((&*own.name, own.members), ("own", 2));
-        assert_eq!(own.provision_file(), cluster.provision_file());
+        assert_eq!(own.configuration, cluster.configuration);
         assert_eq!(own.checks().expect("readable"), cluster.checks().expect("readable"));
         assert_eq!(own.budget.file_bytes, None);
 
         let own_file = dir.path().join("provision.toml");
         fs::write(&own_file, "").expect("it can be written");
-        assert_eq!(own.provision_file(), own_file);
+        assert_eq!(read(dir.path()).configuration.sources, [Source::File(own_file)]);
     }
 }

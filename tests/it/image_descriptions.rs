@@ -1,0 +1,174 @@
+//! What the builder says about an image description before it boots a guest, and what it hands to the guest.
+
+use std::fs;
+use std::process::Command;
+
+use holdfast_tests::tools::{self, checkout};
+
+/// Runs the first step of a bake on the directory `store` with these files. Returns the exit code, the messages, and the
+/// configuration for the guest.
+fn stage(files: &[(&str, &str)]) -> (i32, String, String) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    fs::create_dir(dir.path().join("store")).expect("a directory");
+    for (name, text) in files {
+        fs::write(dir.path().join("store").join(name), text).expect("a file");
+    }
+
+    // The builder finds the server beside the provisioner.
+    tools::holdfast();
+    let output = Command::new(tools::image_builder())
+        .args(["stage", "--image=store", "--archive=staged.tar", "--images"])
+        .arg(checkout().join("images"))
+        .env("PROVISION_PROGRAM", tools::provision())
+        .current_dir(dir.path())
+        .output()
+        .expect("the builder runs");
+    let configuration = Command::new("tar")
+        .args(["--extract", "--to-stdout", "--file=staged.tar", "./provision.toml"])
+        .current_dir(dir.path())
+        .output()
+        .expect("tar runs");
+
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
+    let code = output.status.code().expect("an exit code");
+    (code, text(output.stderr), text(configuration.stdout))
+}
+
+#[track_caller]
+fn check(files: &[(&str, &str)], expected_code: i32, said: &[&str], not_said: &[&str]) {
+    let (code, messages, _) = stage(files);
+    assert_eq!(code, expected_code, "{messages}");
+    for part in said {
+        assert!(messages.contains(part), "{part} is missing in:\n{messages}");
+    }
+    for part in not_said.iter().chain(&["/tmp/tmp."]) {
+        assert!(!messages.contains(part), "{part} is in:\n{messages}");
+    }
+}
+
+fn like_cluster(more: &str) -> String {
+    format!("name = 'store'\nlike = 'cluster'\n{more}")
+}
+
+fn with_file(destination: &str) -> String {
+    like_cluster(&format!(
+        "files = [{{ source = 'own', destination = '{destination}' }}]"
+    ))
+}
+
+#[test]
+fn settings_add_to_the_parent_and_are_listed_without_secrets() {
+    let image = like_cluster("[settings]\nstorage.quota = '1GiB'\nserver.flags.discovery-password = 'hunter2'");
+    let files = [("image.toml", image.as_str())];
+    let said = [
+        "storage.quota = \"1GiB\"  # store/image.toml [settings]",
+        "tls.mode = \"cluster-ca\"  # ",
+    ];
+    check(&files, 0, &said, &["warn", "hunter2"]);
+
+    let (_, _, configuration) = stage(&files);
+    for line in ["quota = \"1GiB\"", "mode = \"unset\"", "mode = \"cluster-ca\""] {
+        assert!(configuration.contains(line), "{configuration}");
+    }
+}
+
+#[test]
+fn replacing_file_is_baked_as_it_is_and_each_dropped_protection_is_named() {
+    let own = "listen.client = ['http://0.0.0.0:2379']\nprofile = 'dev'";
+    let files = [("image.toml", &*like_cluster("")), ("provision.toml", own)];
+    let said = [
+        "(cluster.mode)",
+        "turns off TLS (tls.mode)",
+        "lets anybody on the network write",
+        "(profile)",
+        "under [settings] in image.toml",
+    ];
+    check(&files, 0, &said, &[]);
+    assert_eq!(stage(&files).2, own);
+}
+
+#[test]
+fn invalid_setting_is_refused_with_its_file() {
+    for (settings, said) in [
+        (
+            "storage.qouta = '1GiB'",
+            "store/image.toml [settings]: unknown key \"qouta\"",
+        ),
+        (
+            "timing.election = '1ms'",
+            "store/image.toml [settings]: timing.election",
+        ),
+        (
+            "server.flags.max-concurrent-streems = '9'",
+            "MAX_CONCURRENT_STREEMS is not a setting",
+        ),
+    ] {
+        let image = like_cluster(&format!("[settings]\n{settings}"));
+        check(&[("image.toml", &image)], 3, &[said], &[]);
+    }
+}
+
+#[test]
+fn misspelt_file_and_invalid_checks_are_refused() {
+    let image = like_cluster("");
+    check(
+        &[("image.toml", &image), ("provison.toml", "")],
+        3,
+        &["did you mean provision.toml?"],
+        &[],
+    );
+    check(
+        &[("image.toml", &image), ("checks.toml", "[[boted]]")],
+        3,
+        &["checks.toml"],
+        &[],
+    );
+}
+
+#[test]
+fn replaced_unit_is_refused_with_the_drop_in_to_write() {
+    let image = with_file("/etc/systemd/system/holdfast-defrag.timer");
+    let unit = "[Timer]\nOnCalendar=daily\nAccuracySec=7s\n[Install]\nWantedBy=timers.target\n";
+    let said = [
+        "for OnCalendar, set defrag.on_calendar instead",
+        "holdfast-defrag.timer.d/50-own.conf:\n  [Timer]\n  AccuracySec=7s\n",
+    ];
+    check(&[("image.toml", &image), ("own", unit)], 3, &said, &[]);
+
+    let image = with_file("/etc/systemd/system/holdfast-defrag.timer.d/50-own.conf");
+    check(
+        &[("image.toml", &image), ("own", "[Timer]\nAccuracySec=7s\n")],
+        0,
+        &[],
+        &["warn"],
+    );
+}
+
+#[test]
+fn added_file_without_effect_is_named() {
+    for destination in [
+        "/usr/lib/systemd/system/holdfast-backup.timer",
+        "/etc/systemd/system/holdfast-defarg.timer.d/own.conf",
+        "/etc/systemd/system/holdfast.service.d/own",
+        "/etc/holdfast/provison.toml",
+        "/etc/holdfast/provision.d/own.conf",
+    ] {
+        check(
+            &[("image.toml", &with_file(destination)), ("own", "")],
+            0,
+            &["has no effect"],
+            &[],
+        );
+    }
+}
+
+#[test]
+fn setting_that_a_cluster_file_replaces_is_named() {
+    let image = like_cluster("settings.listen.metrics = []");
+    check(
+        &[("image.toml", &image)],
+        0,
+        &["do not take listen.metrics from the image"],
+        &[],
+    );
+}
