@@ -15,6 +15,11 @@ const CYCLE_DAYS: usize = 28 * 365 + 7;
 /// The maximum length of an expression. The longest useful expressions have a few dozen characters.
 const CALENDAR_BYTES_MAX: usize = 128;
 
+/// How long a scheduled maintenance command waits for another one.
+pub(crate) const SCHEDULED_LOCK_WAIT: TimeSpan = TimeSpan::from_hours(1);
+/// Extra time that systemd allows a maintenance command beyond the command's own timeout.
+pub(crate) const UNIT_GRACE: TimeSpan = SCHEDULED_LOCK_WAIT.plus(TimeSpan::from_secs(60));
+
 /// A valid systemd.time(7) calendar expression such as `Sun 03:00`. It is validated here, because systemd would reject
 /// an invalid timer only on the host, possibly long after an image was built.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +44,15 @@ impl Calendar {
             Some(minutes) if wanted >= TimeSpan::from_secs(60 * minutes) => TimeSpan::from_secs(60 * (minutes / 2)),
             _ => wanted,
         }
+    }
+
+    /// The least time between two starts of a timer with this schedule and a `wanted` jitter, on any two hosts, or `None`
+    /// if there are too few runs. Daylight saving time is ignored.
+    pub(super) fn shortest_gap(&self, wanted: TimeSpan) -> Option<TimeSpan> {
+        // The seconds of the schedule are unknown, and a timer may be late by its `AccuracySec`.
+        const UNCERTAINTY: TimeSpan = TimeSpan::from_secs(2 * 60);
+        let interval = TimeSpan::from_secs(60 * self.shortest_interval_minutes()?);
+        Some(interval.minus(self.jitter(wanted)).minus(UNCERTAINTY))
     }
 
     fn shortest_interval_minutes(&self) -> Option<u64> {

@@ -41,7 +41,7 @@ mod validated;
 
 pub(crate) use archive::Archive;
 pub(crate) use backup::{Backup, Retention};
-pub(crate) use calendar::Calendar;
+pub(crate) use calendar::{Calendar, SCHEDULED_LOCK_WAIT, UNIT_GRACE};
 pub(crate) use check_id::{CheckId, Checks};
 pub(crate) use clients::ClientEntry;
 pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, size_warning};

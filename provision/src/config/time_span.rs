@@ -58,6 +58,13 @@ impl TimeSpan {
         }
     }
 
+    /// The difference, saturating.
+    pub(crate) const fn minus(self, other: TimeSpan) -> TimeSpan {
+        TimeSpan {
+            millis: self.millis.saturating_sub(other.millis),
+        }
+    }
+
     /// Formats the duration for Go's `time.ParseDuration`, which has no unit for days.
     pub(crate) fn go_duration(self) -> String {
         format_with_units(self.millis, &UNITS[1..])

@@ -147,7 +147,8 @@ impl Spec {
         let (request_max, operations_per_txn_max) = check_limits(&raw.limits, validator);
         // The new name wins, because files from earlier releases spell out the default under the former one.
         let rolling_pause = raw.rolling.pause.or(raw.defrag.settle);
-        let defrag = check_defrag(&raw.defrag, validator);
+        let rolling_pause = rolling_pause.unwrap_or(TimeSpan::from_secs(36));
+        let defrag = check_defrag(&raw.defrag, rolling_pause, validator);
         let backup = check_backup(&raw.backup, &data_dir, validator);
         let drill = check_drill(&raw.drill, backup.enabled, validator);
         let resources = check_resources(&raw.resources, validator);
@@ -176,7 +177,7 @@ impl Spec {
             operations_per_txn_max,
             log_level: raw.log.level.unwrap_or(LogLevel::Info),
             log_format: raw.log.format.unwrap_or(LogFormat::Text),
-            rolling_pause: rolling_pause.unwrap_or(TimeSpan::from_secs(36)),
+            rolling_pause,
             defrag,
             backup,
             drill,

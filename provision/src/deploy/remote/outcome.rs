@@ -15,6 +15,7 @@ use crate::deploy::DeployError;
 use crate::exit_code::Exit;
 use crate::output::{StepEvent, StepStatus};
 use crate::setup::confirm::retention;
+use crate::setup::observe::schedules;
 use crate::setup::observe::unit_overrides::{DISABLED_PHASE, DROP_IN_PHASE};
 use crate::setup::plan::{ConflictFacts, UnitStepFacts};
 
@@ -33,7 +34,7 @@ pub(crate) struct PlanWarning {
 }
 
 impl PlanWarning {
-    pub(crate) const PHASES: [&str; 3] = [retention::PHASE, DISABLED_PHASE, DROP_IN_PHASE];
+    pub(crate) const PHASES: [&str; 4] = [retention::PHASE, schedules::PHASE, DISABLED_PHASE, DROP_IN_PHASE];
 }
 
 /// The output of a `provision --json` command.
@@ -122,7 +123,7 @@ impl Outcome {
         self.parse_events(|event| event["phase"] == ConflictFacts::PHASE)
     }
 
-    /// The warnings of a plan about backups that it would delete, and about settings that systemd overrides.
+    /// The warnings of a plan about backups that it would delete, skipped runs, and settings that systemd overrides.
     pub(crate) fn plan_warnings(&self) -> Result<Vec<PlanWarning>, DeployError> {
         let warnings = self
             .steps()?

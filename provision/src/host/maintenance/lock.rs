@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::command::locks::Lock;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::config::SCHEDULED_LOCK_WAIT;
 use crate::host::arguments::is_run_by_unit;
-use crate::host::render::SCHEDULED_LOCK_WAIT;
 use crate::host::{file_error, lock};
 use crate::output::Output;
 use crate::{clock, paths};

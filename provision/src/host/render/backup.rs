@@ -3,8 +3,8 @@
 use askama::Template;
 
 use super::desired::RenderError;
-use super::templates::{UNIT_GRACE, render_template};
-use crate::config::{Remote, Spec};
+use super::templates::render_template;
+use crate::config::{Remote, Spec, UNIT_GRACE};
 
 #[derive(Template)]
 #[template(path = "etc/systemd/system/holdfast-backup.service")]

@@ -28,7 +28,6 @@ pub(crate) use desired::{
 pub(crate) use monitoring::{alert_rules, dashboard};
 pub(crate) use os_update::reboot_unlock_service;
 pub(crate) use packaged::{PACKAGED, is_packaged_content};
-pub(crate) use templates::SCHEDULED_LOCK_WAIT;
 pub(crate) use templates::{
     PEER_COMMON_NAME, commented_out_config, data_mount, init_config, packaged_server_unit, render_template,
 };

@@ -6,7 +6,7 @@ use super::desired::{DesiredDir, DesiredUnit, RenderError};
 use super::quote::HostNamedText;
 use crate::config::{
     AbsolutePath, AdvertisedUrl, Cluster, Compaction, DataDisk, HttpUrl, LeafRole, NodeName, Profile, Spec, StartMode,
-    TimeSpan, Tls, TlsMode,
+    Tls, TlsMode,
 };
 
 /// Kernel settings, the same for every configuration. Swappiness is low, so that the kernel drops page cache rather
@@ -16,12 +16,6 @@ const SWAPPINESS: u32 = 10;
 const DIRTY_BACKGROUND_BYTES: u64 = 64 << 20;
 /// Connections that can wait to be accepted: enough for all clients of a large cluster to reconnect at once.
 const LISTEN_BACKLOG: u32 = 8192;
-/// How long a scheduled maintenance command waits for another one.
-pub(crate) const SCHEDULED_LOCK_WAIT: TimeSpan = TimeSpan::from_hours(1);
-/// Extra time that systemd allows a maintenance command beyond the command's own timeout.
-pub(super) const UNIT_GRACE: TimeSpan = SCHEDULED_LOCK_WAIT.plus(TimeSpan::from_secs(60));
-/// Largest cluster size that the defrag timeout allows for.
-const MEMBERS_MAX: u32 = 7;
 
 /// The common name of members' peer certificates, so that a client's certificate from the same CA is not accepted as
 /// that of a member.
@@ -427,15 +421,9 @@ fn compaction(compaction: &Compaction) -> (&'static str, String) {
 
 pub(super) fn defrag_service(spec: &Spec) -> Result<String, RenderError> {
     let template = DefragService {
-        timeout: defrag_timeout(spec).systemd(),
+        timeout: spec.defrag.run_limit.systemd(),
     };
     render_template("holdfast-defrag.service", &template)
-}
-
-/// The time limit for defragmenting all members. A single host defragments them one after the other.
-fn defrag_timeout(spec: &Spec) -> TimeSpan {
-    let each = spec.defrag.timeout.plus(spec.rolling_pause);
-    (0..MEMBERS_MAX).fold(UNIT_GRACE, |limit, _| limit.plus(each))
 }
 
 pub(super) fn defrag_timer(spec: &Spec) -> Result<String, RenderError> {

@@ -10,7 +10,7 @@ use serde_json::json;
 
 pub(crate) use self::show::{refuse_conflicts, show};
 use super::execute::DISK_PHASE;
-use super::observe::{hidden_files, overridden_edits, store, unit_overrides};
+use super::observe::{hidden_files, overridden_edits, schedules, store, unit_overrides};
 use super::plan::Plan;
 use super::{Checks, Request, RestartPolicy};
 use crate::checks;
@@ -46,6 +46,7 @@ pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
     unit_overrides::warn(prepared, output);
     overridden_edits::warn(prepared, output);
     hidden_files::warn(prepared, output);
+    schedules::warn(prepared, output);
     if prepared.facts.is_live() {
         retention::warn(prepared, output);
 

@@ -6,7 +6,7 @@ mod listeners;
 mod lowered_quota;
 pub(crate) mod overridden_edits;
 pub(crate) mod sandbox;
-mod schedules;
+pub(crate) mod schedules;
 pub(crate) mod server_check;
 pub(crate) mod store;
 pub(crate) mod unit_overrides;

@@ -1,5 +1,9 @@
-//! Finds the schedules that never fire again, such as a date in the past. systemd accepts them, and their timers look
-//! healthy. Loading a configuration does not check this, because an applied one must stay valid as time passes.
+//! Finds the schedules that do not mean what they say.
+//!
+//! One kind never fires again, such as a date in the past. systemd accepts it, and its timer looks healthy. Loading a
+//! configuration does not check this, because an applied one must stay valid as time passes.
+
+use serde_json::json;
 
 use crate::clock;
 use crate::config::Calendar;
@@ -7,7 +11,23 @@ use crate::host::Entry;
 use crate::host::os_update::window::next_start;
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::jobs::jobs;
+use crate::output::{Output, StepStatus};
 use crate::setup::plan::{Conflict, ConflictKind};
+
+/// `provision deploy` passes on the events of this phase.
+pub(crate) const PHASE: &str = "schedule";
+
+/// Warns if another setting skips scheduled runs.
+pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
+    if let Some(text) = prepared.configuration.spec.defrag.schedule_conflict() {
+        output.log(
+            StepStatus::Warning,
+            PHASE,
+            &text,
+            json!({ "setting": "defrag.min_interval" }),
+        );
+    }
+}
 
 /// Refuses only new schedules: one that has expired on the host must not block a repair or a recovery.
 pub(super) fn conflicts(prepared: &PreparedTarget) -> Vec<Conflict> {
