@@ -39,6 +39,7 @@ use crate::startup::ext4_fast_commit;
 use crate::startup::peer_query::NetworkQuerier;
 use crate::startup::start_error::StartError;
 use crate::sys::{memory, random};
+use crate::tasks::last_reclaim;
 use crate::telemetry::metrics::Metrics;
 use crate::threads::failure::NodeFailure;
 use crate::threads::inputs::{ApplyInput, RaftInput};
@@ -140,6 +141,7 @@ impl Node {
         let (raft, apply) = (wiring.raft.clone(), wiring.apply.clone());
         let checkpoint_file = wiring.checkpoint_file.clone();
         let member = Arc::new(wiring.into_member(transport, copy_marker, origin));
+        last_reclaim::load(&member, &paths.data);
         let _ = peer_handler.member.set(Arc::downgrade(&member));
         Ok(Node {
             member,

@@ -241,6 +241,39 @@ async fn defragment_returns_after_the_file_has_shrunk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_reclaim_is_reported_with_its_cause_and_survives_a_restart() {
+    let record = |member: &Member| {
+        ["timestamp_seconds", "bytes", "requested"]
+            .map(|name| metric(member, &format!("holdfast_space_return_last_{name}")))
+    };
+    for is_automatic in [true, false] {
+        let flag = format!("--space-return={is_automatic}");
+        let mut member = FIXTURE.start_with(Product::Holdfast, &[flag.as_str()]).await;
+        assert_eq!(record(&member), [0.0; 3]);
+
+        // The last value stays at the end of the file, so only a defrag pass can shrink it.
+        let client = member.client();
+        for _ in 0..16 {
+            let put = requests::put("big", vec![7; 1_000_000]);
+            client.kv.clone().put(put).await.expect("a put");
+        }
+        compact(&client).await;
+        if !is_automatic {
+            client.defragment().await.expect("defragmented");
+        }
+        let reported = retry(async || match record(&member) {
+            [time, bytes, requested] if time > 0.0 && bytes > 8e6 && (requested == 0.0) == is_automatic => Ok(time),
+            other => Err(Status::unknown(format!("the record is {other:?}"))),
+        })
+        .await;
+
+        member.restart().await;
+        let [time, bytes, _] = record(&member);
+        assert!(time >= reported && bytes > 8e6, "{bytes} bytes at {time}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nospace_alarm_auto_disarms_only_if_enabled() {
     for wanted in [true, false] {
         let quota = (30 << 20).to_string();

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use super::grpc::READ_TIMEOUT;
 use super::net::{NoResponse, Reason};
-use super::slow_disk::slow_disk;
 use super::view::{ClusterView, MemberView};
-use super::{MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, parallel_map};
+use super::{MemberAddress, MemberClient, MemberError, MemberMetrics, MemberStatus, PeerMember, parallel_map};
 use crate::clock;
 use crate::config::{ClusterId, HttpUrl, MemberId, Spec};
 
@@ -189,7 +188,7 @@ fn inspect_member(listed: PeerMember, reached: Result<ReachedMember, ReachError>
     MemberView {
         listed,
         read_error: reached.read_error(READ_TIMEOUT),
-        slow_disk: slow_disk(&reached.address),
+        slow_disk: MemberMetrics::scrape(&reached.address).slow_disk(),
         address: Some(reached.address),
         status: Ok(reached.status),
     }

@@ -13,10 +13,10 @@ mod hostile_tests;
 mod http_get;
 pub(crate) mod lock;
 mod membership;
+mod metrics;
 pub(crate) mod net;
 mod parallel;
 mod peers;
-pub(crate) mod slow_disk;
 pub(crate) mod srv;
 #[cfg(test)]
 pub(crate) mod test_server;
@@ -38,11 +38,11 @@ pub(crate) use lock::{
     break_lock, ensure_held, holder,
 };
 pub(crate) use membership::MembershipClient;
+pub(crate) use metrics::{MemberMetrics, Reclaim, ReclaimRecord, SlowDisk};
 pub(crate) use parallel::parallel_map;
 pub(crate) use peers::{
     BootstrapReady, PeerListing, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date,
     request_listing,
 };
-pub(crate) use slow_disk::{SlowDisk, slow_disk};
 pub(crate) use view::{ClusterView, MemberHealth, MemberView, no_space_advice};
 pub(crate) use write_refusal::{WriteRefusal, write_refusals};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::backup::Displacement;
 use crate::backup::ahead::Ahead;
 use crate::client::net::NoResponse;
-use crate::client::{MemberHealth, MemberStatus, PeerMember, WriteRefusal};
+use crate::client::{MemberHealth, MemberStatus, PeerMember, ReclaimRecord, WriteRefusal};
 use crate::command::Hint;
 use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::host::maintenance::LastDefrag;
@@ -133,6 +133,9 @@ pub(crate) struct Response {
     pub(crate) read_error: Option<String>,
     /// The bytes that wait for its disk, if that is slow.
     pub(crate) slow_disk_bytes: Option<u64>,
+    /// Releases before 0.5.0 do not send it.
+    #[serde(default)]
+    pub(crate) last_reclaim: ReclaimRecord,
     pub(crate) conditions: Conditions,
 }
 

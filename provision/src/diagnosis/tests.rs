@@ -36,6 +36,7 @@ fn healthy_probe(index: usize) -> Probe {
         latency: Duration::from_micros(1500),
         read_error: None,
         slow_disk_bytes: None,
+        last_reclaim: crate::client::ReclaimRecord::Empty,
         conditions: Conditions::default(),
     };
     let listed = PeerMember {

@@ -15,6 +15,7 @@ mod drop_ins;
 pub(crate) mod facts;
 #[cfg(test)]
 pub(crate) mod fake;
+pub(crate) mod journal;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod os_update;

@@ -9,6 +9,7 @@ mod essential_keys;
 #[cfg(test)]
 mod model_tests;
 mod put_effect;
+pub(crate) mod reclaim;
 mod report;
 pub(crate) mod rule;
 pub(crate) mod scan;
@@ -20,11 +21,12 @@ use arc_swap::{ArcSwap, Guard};
 use mvcc::{MvccError, View};
 use proto::etcdserverpb::PutRequest;
 use proto::holdfastpb::{FillingPrefix, QuotaRecord};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 pub(crate) use self::budgets::Budgets;
 pub(crate) use self::essential_keys::last_kubernetes_compaction;
 use self::put_effect::PutEffect;
+use self::reclaim::Reclaim;
 use self::rule::{Growth, Quota};
 use crate::config::PrefixBudget;
 
@@ -49,6 +51,8 @@ pub(crate) struct SpaceGuard {
     tracking: RwLock<Tracking>,
     /// Wakes the leader's task when [`SpaceGuard::is_scan_due`].
     pub(crate) scan_request: Notify,
+    /// The space that this process last reclaimed.
+    pub(crate) last_reclaim: watch::Sender<Option<Reclaim>>,
 }
 
 #[derive(Default)]
@@ -80,6 +84,7 @@ impl SpaceGuard {
             has_budgets: AtomicBool::new(!budgets.is_empty()),
             tracking: RwLock::default(),
             scan_request: Notify::new(),
+            last_reclaim: watch::Sender::new(None),
         }
     }
 

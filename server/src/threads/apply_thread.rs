@@ -168,6 +168,7 @@ impl ApplyThread {
             slow_apply,
         } = init;
         let metrics = channels.metrics;
+        let last_reclaim = channels.space.last_reclaim.clone();
         let alarms = AlarmReport::new(apply_loop.machine().alarms(), metrics.clone());
         ApplyThread {
             id,
@@ -197,7 +198,7 @@ impl ApplyThread {
             compaction_steps: channels.compaction_steps,
             compaction_results: channels.compaction_results,
             compaction_report: CompactionReport::new(metrics.clone()),
-            defrag_scheduler: DefragScheduler::new(defrag_pace, metrics.clone()),
+            defrag_scheduler: DefragScheduler::new(defrag_pace, metrics.clone(), last_reclaim),
             checkpoints: channels.checkpoints,
             metrics,
         }

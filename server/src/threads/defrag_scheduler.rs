@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use storage::{Committed, DefragPass};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::config::DefragPace;
+use crate::space::reclaim::{Reclaim, ReclaimTracker};
+use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
 
 /// No defrag pass starts automatically while fewer bytes than this are free.
@@ -73,6 +75,10 @@ pub(crate) struct DefragScheduler {
     defrag_waiters: Vec<oneshot::Sender<()>>,
     /// The Defragment run in progress.
     defrag: Option<DefragRun>,
+    reclaims: ReclaimTracker,
+    /// Whether the last pass has packed leaves, which enlarges the file until the next pass.
+    has_just_packed: bool,
+    last_reclaim: watch::Sender<Option<Reclaim>>,
 }
 
 struct DefragRun {
@@ -83,7 +89,11 @@ struct DefragRun {
 
 impl DefragScheduler {
     /// Creates a scheduler with no defrag pass in progress.
-    pub(crate) fn new(pace: DefragPace, metrics: Arc<Metrics>) -> DefragScheduler {
+    pub(crate) fn new(
+        pace: DefragPace,
+        metrics: Arc<Metrics>,
+        last_reclaim: watch::Sender<Option<Reclaim>>,
+    ) -> DefragScheduler {
         DefragScheduler {
             pace,
             metrics,
@@ -98,6 +108,9 @@ impl DefragScheduler {
             is_out_of_space: false,
             defrag_waiters: Vec::new(),
             defrag: None,
+            reclaims: ReclaimTracker::default(),
+            has_just_packed: false,
+            last_reclaim,
         }
     }
 
@@ -143,7 +156,12 @@ impl DefragScheduler {
                 self.pass = Some(later);
                 None
             }
-            None => self.start_pass(now, committed),
+            None => {
+                if !std::mem::take(&mut self.has_just_packed) {
+                    self.record_reclaim();
+                }
+                self.start_pass(now, committed)
+            }
         };
         self.is_in_flight = due.is_some();
         let pages = match self.defrag {
@@ -203,6 +221,7 @@ impl DefragScheduler {
             self.pass = Some((pass, now + pause.min(PAUSE_MAX)));
             return;
         }
+        self.has_just_packed = pass.is_dense();
         if pass.is_dense() {
             self.slack_kept = pass.slack_kept();
             self.pack_not_before = Some(now + PACK_INTERVAL_MIN);
@@ -226,6 +245,7 @@ impl DefragScheduler {
                 self.pass = Some((DefragPass::new(committed, false), now));
                 return;
             }
+            self.record_reclaim();
             let defrag = self.defrag.take().expect("a Defragment run is in progress");
             for waiting in defrag.waiting {
                 // The caller may have stopped waiting, so a send error is ignored.
@@ -261,6 +281,7 @@ impl DefragScheduler {
         self.pass = None;
         self.backoff = None;
         self.slack_kept = 0;
+        self.reclaims = ReclaimTracker::default();
         if let Some(defrag) = self.defrag.take() {
             self.defrag_waiters.extend(defrag.waiting);
         }
@@ -273,6 +294,13 @@ impl DefragScheduler {
     /// Bytes that packing leaves would probably free.
     fn reclaimable_slack(&self, committed: &Committed) -> u64 {
         committed.slack().saturating_sub(self.slack_kept)
+    }
+
+    fn record_reclaim(&mut self) {
+        let now = clock::since_unix_epoch().as_secs();
+        if let Some(reclaim) = self.reclaims.observe(self.size, now, self.defrag.is_some()) {
+            self.last_reclaim.send_replace(Some(reclaim));
+        }
     }
 
     fn record_size(&mut self, committed: &Committed) {

@@ -7,8 +7,8 @@ use crate::backup::ahead;
 use crate::client::contact::{other_peer_urls, own_peer};
 use crate::client::net::{NoResponse, Reason};
 use crate::client::{
-    MemberAddress, MemberClient, MemberStatus, PeerListing, PeerMember, ReachedMember, parallel_map, peer_address,
-    reach_member, request_listing, slow_disk, write_refusals,
+    MemberAddress, MemberClient, MemberMetrics, MemberStatus, PeerListing, PeerMember, ReachedMember, parallel_map,
+    peer_address, reach_member, request_listing, write_refusals,
 };
 use crate::clock;
 use crate::config::protection;
@@ -260,12 +260,14 @@ fn query(member: &mut ReachedMember) -> Response {
         Ok(reported) => (reported, None),
         Err(error) => (ConditionsResponse::default(), can_report.then(|| error.to_string())),
     };
+    let metrics = MemberMetrics::scrape(&member.address);
     Response {
         url: member.address.to_string(),
         status: member.status.clone(),
         latency: member.latency,
         read_error,
-        slow_disk_bytes: slow_disk(&member.address).map(|disk| disk.unsynced_bytes),
+        slow_disk_bytes: metrics.slow_disk().map(|disk| disk.unsynced_bytes),
+        last_reclaim: metrics.reclaim_record(),
         conditions: Conditions {
             error,
             ..parse_conditions(&member.status, reported)

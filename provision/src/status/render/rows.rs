@@ -10,6 +10,7 @@ use crate::cluster::fragmentation;
 use crate::config::ByteSize;
 use crate::diagnosis::observation::{Conditions, Observed, Response, Unit};
 use crate::diagnosis::{Observation, State};
+use crate::host::maintenance::describe_last_reclaim;
 use crate::host::render::REPAIR_TIMER;
 use crate::output::{StepEvent, StepStatus};
 use crate::paths::SERVER_UNIT;
@@ -420,10 +421,13 @@ impl Rows<'_> {
             self.add_result("archive", archive, json!({}));
         }
 
+        let response = self.observation.response();
+        let record = response.map(|response| response.last_reclaim).unwrap_or_default();
         match last_defrag {
             Some(Ok(last)) => {
                 let text = format!(
-                    "last run {}: {} to {}, took {:.3} s",
+                    "{}; last run {}: {} to {}, took {:.3} s",
+                    describe_last_reclaim(record, Some(*last)),
                     timespec::format_utc(last.unix_seconds),
                     ByteSize::from_bytes(last.size_before).rounded(),
                     ByteSize::from_bytes(last.size_after).rounded(),
@@ -431,8 +435,8 @@ impl Rows<'_> {
                 );
                 self.add(true, "defrag", &text, json!({ "last": last }));
             }
-            Some(Err(error)) => self.warn("defrag", error),
-            None => self.add(true, "defrag", "not needed so far", json!({})),
+            Some(Err(error)) => self.warn("defrag", &format!("{}; {error}", describe_last_reclaim(record, None))),
+            None => self.add(true, "defrag", &describe_last_reclaim(record, None), json!({})),
         }
     }
 }

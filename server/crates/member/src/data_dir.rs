@@ -7,6 +7,7 @@
 //! DATA/member/index-checkpoint            a cache of the key index
 //! DATA/member/damaged                     why the member must not start
 //! DATA/member/diverged                    why the member must not serve
+//! DATA/member/last-reclaim                when space was last reclaimed
 //! DATA/member/origin                      the data from which the log began
 //! DATA/member/v2-skipped                  how far keys of the v2 API need no consent
 //! DATA/member/wal/                        the log, or --wal-dir

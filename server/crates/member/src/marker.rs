@@ -32,6 +32,14 @@ impl Marker {
         }
     }
 
+    /// Says when space of the database was last reclaimed, and how much.
+    #[must_use]
+    pub fn last_reclaim(data: &Path) -> Marker {
+        Marker {
+            path: data.join("member/last-reclaim"),
+        }
+    }
+
     /// Begins with the index up to which v2 keys in the log need no consent; see [`crate::stored_v2_keys`].
     pub(crate) fn v2_skipped(data: &Path) -> Marker {
         Marker {

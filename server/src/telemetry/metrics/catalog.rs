@@ -560,6 +560,10 @@ pub(crate) struct SpaceMetrics {
     pub moved_pages: Counter,
     /// Bytes truncated from the end of the database file.
     pub truncated_bytes: Counter,
+    /// The parts of the last [`crate::space::reclaim::Reclaim`].
+    pub last_reclaim_time: UnsignedGauge,
+    pub last_reclaim_bytes: UnsignedGauge,
+    pub last_reclaim_requested: Gauge,
     /// NOSPACE alarms cleared because the database was below its limit again.
     pub alarms_cleared: Counter,
     /// Writes that the quota guard or a budget has refused.
@@ -579,6 +583,15 @@ impl SpaceMetrics {
             truncated_bytes: r.counter(
                 "holdfast_space_return_cut_bytes",
                 "Bytes truncated from the end of the database file",
+            ),
+            last_reclaim_time: r.gauge(
+                "holdfast_space_return_last_timestamp_seconds",
+                "When space of the database was last reclaimed, also before a restart; 0 if there is no record",
+            ),
+            last_reclaim_bytes: r.gauge("holdfast_space_return_last_bytes", "Bytes that were last reclaimed"),
+            last_reclaim_requested: r.gauge(
+                "holdfast_space_return_last_requested",
+                "Whether a Defragment call last reclaimed space, as opposed to the server itself",
             ),
             refused_writes: r.counter(
                 "holdfast_space_refused_writes",
@@ -714,6 +727,9 @@ pub(super) mod tests {
         ("holdfast_space_scan_seconds_total", "counter"),
         ("holdfast_space_return_bytes_to_go", "gauge"),
         ("holdfast_space_return_cut_bytes_total", "counter"),
+        ("holdfast_space_return_last_bytes", "gauge"),
+        ("holdfast_space_return_last_requested", "gauge"),
+        ("holdfast_space_return_last_timestamp_seconds", "gauge"),
         ("holdfast_space_return_moved_pages_total", "counter"),
         ("etcd_cluster_version", "gauge"),
         ("etcd_disk_backend_commit_duration_seconds", "histogram"),

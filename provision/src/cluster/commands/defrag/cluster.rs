@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip};
+use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_done, report_skip};
 use crate::client::{
-    self, AcquireResult, Alarm, ClusterLock, ClusterView, MemberAddress, MemberClient, MemberError, MemberStatus,
-    MemberView, acquire_lock, inspect_cluster_without,
+    self, AcquireResult, Alarm, ClusterLock, ClusterView, MemberAddress, MemberClient, MemberError, MemberMetrics,
+    MemberStatus, MemberView, acquire_lock, inspect_cluster_without, parallel_map,
 };
 use crate::cluster::defrag_policy::{DefragDecision, DefragInputs, decide_defrag};
 use crate::cluster::rolling::turn::no_space_message;
@@ -22,7 +22,7 @@ use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, MemberId, Spec};
 use crate::exit_code::Exit;
 use crate::host::maintenance;
-use crate::host::maintenance::LastDefrag;
+use crate::host::maintenance::{LastDefrag, describe_last_reclaim};
 use crate::output::{Output, StepStatus};
 use crate::{clock, paths};
 
@@ -35,6 +35,7 @@ pub(super) const HEADROOM_THRESHOLD_PERCENT: u64 = 90;
 
 pub(super) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, CommandError> {
     let output = job.output;
+    job.log_last_reclaims(view);
     if job.arguments.plan {
         return Ok(job.show_plan(view));
     }
@@ -105,6 +106,20 @@ impl<'a> ClusterDefrag<'a> {
     /// Logs a line that has no JSON facts.
     pub(super) fn log(&self, status: StepStatus, text: &str) {
         self.output.log(status, PHASE, text, json!({}));
+    }
+
+    fn log_last_reclaims(&self, view: &ClusterView) {
+        let records = parallel_map(&view.members, |member| {
+            let metrics = member.address.as_ref().map(MemberMetrics::scrape);
+            metrics.map(|metrics| metrics.reclaim_record()).unwrap_or_default()
+        });
+        for (member, record) in view.members.iter().zip(records) {
+            let id = member.listed.id;
+            let text = describe_last_reclaim(record, self.history.get(&id).copied());
+            let facts = json!({ "member": id.to_string(), "last_reclaim": record });
+            self.output
+                .log(StepStatus::Ok, PHASE, &format!("{}: {text}", member.name()), facts);
+        }
     }
 
     fn selected_member(&self, view: &ClusterView) -> Option<MemberId> {
@@ -242,15 +257,16 @@ impl<'a> ClusterDefrag<'a> {
         };
         let mut report_result = |done: &DefragResult| {
             let text = format!(
-                "{}: {} to {}, in use {}, took {:.3} s",
+                "{}: {} to {}, in use {}, {} reclaimed, took {:.3} s",
                 done.name,
                 done.before.rounded(),
                 done.after.rounded(),
                 done.in_use.rounded(),
+                ByteSize::from_bytes(done.before.bytes().saturating_sub(done.after.bytes())).rounded(),
                 done.elapsed.as_secs_f64()
             );
             let facts = json!({ "member": done.member.to_string(), "size": done.after.bytes() });
-            self.output.log(StepStatus::Changed, PHASE, &text, facts);
+            report_done(self.arguments, self.output, &text, facts);
             self.record_history(done, own);
         };
         rolling::defragment(&mut cluster, &run, &mut report_step, &mut report_result)

@@ -3,16 +3,19 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::config::{ByteSize, HttpUrl, Spec};
 use crate::exit_code::Exit;
+use crate::host::arguments::is_run_by_unit;
 use crate::host::space::FileSystem;
+use crate::host::{journal, systemd};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 
 /// The phase label of this command's log lines.
 pub(super) const PHASE: &str = "defrag";
+const SERVICE: &str = "holdfast-defrag.service";
 
 #[derive(Debug, Args)]
 pub(crate) struct DefragArguments {
@@ -44,6 +47,19 @@ pub(super) fn free_disk_space(spec: &Spec, arguments: &DefragArguments) -> Optio
         return None;
     }
     Some(FileSystem::of(spec.data_dir.as_path()).ok()?.available)
+}
+
+/// Reports a completed defragmentation. That of an operator also goes to the journal of the timer's service.
+pub(super) fn report_done(arguments: &DefragArguments, output: &Output, text: &str, facts: Value) {
+    output.log(StepStatus::Changed, PHASE, text, facts);
+
+    let is_of_this_host = arguments.state_dir == Path::new(paths::MAINTENANCE_DIR) && systemd::is_running();
+    if is_of_this_host
+        && !is_run_by_unit()
+        && let Err(error) = journal::log_for_unit(SERVICE, &format!("{PHASE}: manual run: {text}"))
+    {
+        output.progress(&format!("This run could not be recorded in the journal: {error}"));
+    }
 }
 
 /// Reports the decision of `--plan` to defragment.

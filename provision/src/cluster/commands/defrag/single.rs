@@ -5,16 +5,16 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::common::{
-    DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip, report_would_run,
+    DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_done, report_skip, report_would_run,
 };
-use crate::client::{self, Alarm, MemberAddress, MemberClient, MemberError, MemberStatus};
+use crate::client::{self, Alarm, MemberAddress, MemberClient, MemberError, MemberMetrics, MemberStatus};
 use crate::cluster::defrag_policy::{DefragDecision, DefragInputs, decide_defrag, fragmentation};
 use crate::cluster::rolling::RollingError;
 use crate::command::CommandError;
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
 use crate::host::maintenance;
-use crate::host::maintenance::LastDefrag;
+use crate::host::maintenance::{LastDefrag, describe_last_reclaim};
 use crate::output::{Output, StepStatus};
 use crate::{clock, paths};
 
@@ -60,7 +60,7 @@ pub(super) fn run(
             }
             let facts = json!({ "decision": "run", "forecast_s": forecast.as_secs_f64() });
             output.log(StepStatus::Ok, PHASE, &text, facts);
-            defragment(&mut client, spec, &status, &history, output)
+            defragment(&mut client, spec, &status, arguments, output)
         }
     }
 }
@@ -87,6 +87,10 @@ fn log_before(url: &MemberAddress, inputs: &DefragInputs<'_>, output: &Output) {
         inputs.quota.rounded()
     );
     output.log(StepStatus::Ok, PHASE, &text, sizes(status));
+
+    let record = MemberMetrics::scrape(url).reclaim_record();
+    let text = describe_last_reclaim(record, inputs.last);
+    output.log(StepStatus::Ok, PHASE, &text, json!({ "last_reclaim": record }));
 }
 
 fn sizes(status: &MemberStatus) -> Value {
@@ -97,23 +101,23 @@ fn defragment(
     client: &mut MemberClient,
     spec: &Spec,
     before: &MemberStatus,
-    history: &Path,
+    arguments: &DefragArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let began = clock::now();
     client.defragment(spec.defrag.timeout.as_duration())?;
     let took = began.elapsed();
     let after = client.status()?;
-    let returned = before.size.bytes().saturating_sub(after.size.bytes());
-    let returned = ByteSize::from_bytes(returned);
+    let reclaimed = before.size.bytes().saturating_sub(after.size.bytes());
+    let reclaimed = ByteSize::from_bytes(reclaimed);
     let text = format!(
-        "after: size {}, in use {}, {} returned to the disk, took {:.3} s",
+        "after: size {}, in use {}, {} reclaimed, took {:.3} s",
         after.size.rounded(),
         after.in_use.rounded(),
-        returned.rounded(),
+        reclaimed.rounded(),
         took.as_secs_f64()
     );
-    output.log(StepStatus::Changed, PHASE, &text, sizes(&after));
+    report_done(arguments, output, &text, sizes(&after));
     let defrag = LastDefrag {
         unix_seconds: clock::unix_seconds(),
         size_before: before.size.bytes(),
@@ -121,7 +125,7 @@ fn defragment(
         in_use: after.in_use.bytes(),
         took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
     };
-    maintenance::record_defrag(history, defrag)?;
+    maintenance::record_defrag(&history_path(&arguments.state_dir), defrag)?;
     output.result(json!({
         "decision": "run",
         "size_before": defrag.size_before,
