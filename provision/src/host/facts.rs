@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::{Failure, Hint};
 use crate::config::Stage;
+use crate::host::render::jobs::PERSISTENT_TIMERS;
 use crate::host::render::{Access, DesiredState};
 use crate::host::running_settings::RunningSettings;
 use crate::host::state::{State, StateError};
-use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts};
+use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts, systemd};
 use crate::paths;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
     pub(crate) target: Target,
     pub(crate) can_set_owners: bool,
-    /// What exists at each path that the configuration or an earlier run names.
+    /// What exists at each path that the configuration or an earlier run names, and at those of the timers' stamps.
     pub(crate) entries: BTreeMap<String, Entry>,
     pub(crate) service_ids: Option<ServiceIds>,
     pub(crate) units: BTreeMap<String, UnitFacts>,
@@ -60,6 +61,8 @@ impl Facts {
         paths.extend(desired.files.iter().map(|file| file.path.as_str()));
         let dirs = desired.folders.iter().chain(&desired.drop_ins);
         paths.extend(dirs.map(|dir| dir.path.as_str()));
+        let stamps = PERSISTENT_TIMERS.map(systemd::stamp_path);
+        paths.extend(stamps.iter().map(String::as_str));
         let mut entries = BTreeMap::new();
         for path in paths {
             entries.insert(path.to_owned(), host.entry(path)?);

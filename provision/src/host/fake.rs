@@ -287,6 +287,10 @@ impl Host for FakeHost {
         Ok(())
     }
 
+    fn reset_timer(&mut self, name: &str) -> Result<(), HostError> {
+        self.record_call(format!("reset {name}"))
+    }
+
     fn reload_server(&mut self) -> Result<(), HostError> {
         self.record_call("hangup".to_owned())?;
         self.report_settings();

@@ -208,6 +208,8 @@ pub(crate) trait Host {
     /// Enables, disables, starts, restarts or stops a unit. Starting does not wait for readiness; systemd notices
     /// enabled and disabled units at the next reload.
     fn act_on_unit(&mut self, name: &str, action: UnitAction) -> Result<(), HostError>;
+    /// Sets a persistent timer's last run to the present time, from which systemd computes the next run.
+    fn reset_timer(&mut self, name: &str) -> Result<(), HostError>;
     /// Makes the running server read its environment file again, and waits until the values are in force.
     fn reload_server(&mut self) -> Result<(), HostError>;
     /// Applies the kernel settings in a sysctl.d file.

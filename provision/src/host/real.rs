@@ -275,6 +275,17 @@ impl Host for RealHost {
         systemd::run_unit_action(&self.target, name, action)
     }
 
+    fn reset_timer(&mut self, name: &str) -> Result<(), HostError> {
+        let stamp = systemd::stamp_path(name);
+
+        // Removing the stamp would not do: systemd 252 then counts from the timer's previous start.
+        self.replace_file(&stamp, b"", Access::root(0o644))?;
+        if self.unit(name)?.active {
+            systemd::restart_timer(name)?;
+        }
+        Ok(())
+    }
+
     fn reload_server(&mut self) -> Result<(), HostError> {
         super::running_settings::reload(self)
     }

@@ -315,6 +315,17 @@ pub(super) fn describe_failure(state: &ServerState) -> Option<String> {
     Some(format!("{word} ({why})"))
 }
 
+/// The file whose modification time is the last run of a timer with `Persistent=`.
+pub(crate) fn stamp_path(timer: &str) -> String {
+    format!("/var/lib/systemd/timers/stamp-{timer}")
+}
+
+/// Restarts a running timer, so that it reads its stamp again. Unlike [`run_unit_action`], it waits.
+pub(super) fn restart_timer(name: &str) -> Result<(), HostError> {
+    control().args(["try-restart", name]).run()?;
+    Ok(())
+}
+
 /// Whether systemd has yet to start or restart one of our timers.
 pub(crate) fn has_timer_jobs() -> Result<bool, HostError> {
     let jobs = systemctl(&Target::Live).args(["list-jobs", "--no-legend", "--plain", "holdfast-*.timer"]);

@@ -6,6 +6,10 @@ use super::desired::{
 };
 use crate::config::{Calendar, Spec};
 
+/// The timers that make up for a missed run, and whose schedule is a setting. That of the OS updates makes up for none,
+/// and its command does nothing outside the window.
+pub(crate) const PERSISTENT_TIMERS: [&str; 4] = [DEFRAG_TIMER, BACKUP_TIMER, DRILL_TIMER, CHECK_TIMER];
+
 pub(crate) struct Job<'a> {
     /// The timer, or the service of a job that runs all the time.
     pub(crate) unit: &'static str,

@@ -312,6 +312,8 @@ fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Resu
             });
             host.remove_file(path)
         }
+        // A rollback keeps the reset, which is as valid for the previous schedule.
+        Step::ResetTimer { timer } => host.reset_timer(timer),
         Step::ReloadServer => {
             undos.push(Undo::ReloadServer);
             host.reload_server()

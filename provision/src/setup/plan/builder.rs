@@ -8,6 +8,7 @@ use super::diff::FileDiff;
 use super::disabled_units::disabled_by_operator;
 use super::server_change::{RestartCause, ServerChange, ServerInputs, server_change};
 use super::step::{FinalStep, Phase, Step, WriteReason};
+use super::timer_resets::timers_to_reset;
 use crate::client::MemberAddress;
 use crate::command::guard::Loss;
 use crate::host::facts::{Facts, unit_name};
@@ -313,6 +314,11 @@ impl PlanBuilder<'_> {
     }
 
     fn unit_files(&mut self, desired: &DesiredState) -> Reload {
+        for timer in timers_to_reset(desired, self.facts) {
+            let timer = timer.to_owned();
+            self.steps.push(Step::ResetTimer { timer });
+        }
+
         let mut removed = self.removals(desired);
         let is_unit = |role| matches!(role, FileRole::Unit { .. });
         for file in desired.files.iter().filter(|file| is_unit(file.role)) {

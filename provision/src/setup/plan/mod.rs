@@ -11,6 +11,7 @@ mod server_change;
 mod step;
 #[cfg(test)]
 mod tests;
+mod timer_resets;
 
 pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
 pub(crate) use compare::{Conflict, ConflictFacts, ConflictKind};

@@ -1,10 +1,13 @@
 //! Plans for a server that can reload its settings, and for units that the operator has disabled.
 
-use super::tests::{apply, plan_for, serving};
+use super::tests::{apply, create, plan_for, serving};
 use super::{Goal, RestartCause, Step};
+use crate::config::{Profile, Spec};
 use crate::host::facts::{recorded_state, write_state};
 use crate::host::fake::FakeHost;
-use crate::host::render::{BACKUP_TIMER, DEFRAG_TIMER};
+use crate::host::render::jobs::jobs;
+use crate::host::render::{BACKUP_TIMER, DEFRAG_TIMER, desired_for};
+use crate::host::systemd::stamp_path;
 use crate::setup::execute::ApplyError;
 
 const RELOADABLE: &str = "storage.quota = '4GiB'\ndefrag.on_calendar = 'Mon 01:00'\n";
@@ -100,4 +103,70 @@ fn timers_return_after_a_teardown() {
     assert!(host.enabled.contains(BACKUP_TIMER));
     apply(&mut host, "", Goal::Serving).expect("started");
     assert!(host.active.contains(BACKUP_TIMER));
+}
+
+/// Adds the stamps that systemd creates when it starts the timers.
+fn with_stamps(mut host: FakeHost) -> FakeHost {
+    for job in jobs(&Spec::defaults(Profile::Prod)) {
+        create(&mut host, &stamp_path(job.unit), b"", 0o644);
+    }
+    host
+}
+
+fn reset_timers(host: &FakeHost, config: &str) -> Vec<String> {
+    let steps = plan_for(host, config, Goal::Configured).steps;
+    let timer = |step| match step {
+        Step::ResetTimer { timer } => Some(timer),
+        _ => None,
+    };
+    steps.into_iter().filter_map(timer).collect()
+}
+
+#[test]
+fn every_persistent_timer_is_reset_before_its_new_schedule_is_written() {
+    for job in jobs(&Spec::defaults(Profile::Prod)) {
+        let Some((section, _)) = job.schedule else {
+            continue;
+        };
+        let (mut host, timer) = (with_stamps(serving("os_updates.enabled = true")), job.unit);
+        let changed = format!("os_updates.enabled = true\n{section}.on_calendar = 'Wed 01:23'");
+        let path = format!("/etc/systemd/system/{timer}");
+        let files = desired_for(&changed).files;
+        let unit = files.iter().find(|file| file.path == path).expect(timer);
+        if !unit.content.contains("\nPersistent=true") {
+            continue;
+        }
+        assert_eq!(reset_timers(&host, &changed), [timer]);
+
+        apply(&mut host, &changed, Goal::Configured).expect("applied");
+        let position = |call: String| host.calls.iter().position(|made| *made == call).expect(&call);
+        assert!(position(format!("reset {timer}")) < position(format!("write {path}")));
+        assert_eq!(reset_timers(&host, &changed), [""; 0]);
+    }
+}
+
+#[test]
+fn timer_is_reset_only_by_a_new_schedule_or_when_it_is_turned_on() {
+    let check = |old: &str, new: &str| reset_timers(&with_stamps(serving(old)), new);
+    assert_eq!(check("", "defrag.jitter = '5m'"), [""; 0]);
+    assert_eq!(check("", RELOADABLE), [DEFRAG_TIMER]);
+    assert_eq!(check("defrag.enabled = false", ""), [DEFRAG_TIMER]);
+}
+
+#[test]
+fn resumed_run_resets_a_timer_whose_schedule_is_not_loaded_yet() {
+    let mut complete = with_stamps(host_that_reloads());
+    apply(&mut complete, RELOADABLE, Goal::Configured).expect("applied");
+    let before_reload = complete.calls.iter().position(|call| call == "reload");
+    for changes in 0..=before_reload.expect("a reload") {
+        let mut host = with_stamps(host_that_reloads());
+        host.cut_power_after(changes);
+        apply(&mut host, RELOADABLE, Goal::Configured).expect_err("interrupted");
+        host.cut_power_after(usize::MAX);
+        assert_eq!(
+            reset_timers(&host, RELOADABLE),
+            [DEFRAG_TIMER],
+            "after {changes} changes"
+        );
+    }
 }

@@ -67,6 +67,9 @@ pub(crate) enum Step {
     RemoveFile {
         path: String,
     },
+    ResetTimer {
+        timer: String,
+    },
     ReloadManager,
     ReloadServer,
     RequestStore {
@@ -134,7 +137,7 @@ impl Step {
             Step::SetAccess { phase, .. } | Step::UnitCommand { phase, .. } => *phase,
             Step::SetKernelSettings => Phase::Files,
             Step::MakeCertificates(_) => Phase::Pki,
-            Step::RemoveFile { .. } | Step::ReloadManager => Phase::Units,
+            Step::RemoveFile { .. } | Step::ResetTimer { .. } | Step::ReloadManager => Phase::Units,
             Step::RequestStore { .. } => Phase::Start,
             Step::ReloadServer => Phase::Reload,
             Step::WaitUntilServing { .. } => Phase::Wait,
@@ -162,6 +165,7 @@ impl Step {
             Step::RequestStore { data_dir } => json!({"action": "create-store", "path": data_dir}),
             // Without the key `unit`, for which earlier releases of `deploy` know only the actions of systemctl.
             Step::ReloadServer => json!({"action": "reload-server"}),
+            Step::ResetTimer { timer } => json!({"action": "reset-timer", "timer": timer}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),
             Step::UnitCommand { unit, action, .. } => {
                 json!(UnitStepFacts {
@@ -253,6 +257,9 @@ impl fmt::Display for Step {
                 "let the server create a new, empty store if {data_dir} has none"
             ),
             Step::ReloadServer => formatter.write_str("reload the server's settings, without a restart"),
+            Step::ResetTimer { timer } => {
+                write!(formatter, "reset {timer}, so that it waits for its next scheduled time")
+            }
             Step::ReloadManager => formatter.write_str("reload systemd's units"),
             Step::UnitCommand { unit, action, .. } => write!(formatter, "{} {unit}", action.verb()),
             Step::WaitUntilServing { client, timeout } => {

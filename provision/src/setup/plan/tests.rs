@@ -51,7 +51,7 @@ fn root_owned(mode: u32) -> FileAttributes {
 }
 
 /// Creates a file that belongs to root.
-fn create(host: &mut FakeHost, path: &str, content: &[u8], mode: u32) {
+pub(super) fn create(host: &mut FakeHost, path: &str, content: &[u8], mode: u32) {
     let file = Entry::File {
         content: content.to_vec(),
         attributes: root_owned(mode),
