@@ -2,6 +2,7 @@
 
 pub(crate) mod ahead;
 pub(crate) mod archive;
+pub(crate) mod before_upgrade;
 pub(crate) mod catalog;
 pub(crate) mod commands;
 mod confirmation;

@@ -11,7 +11,7 @@ use super::ahead::Records;
 use super::catalog::{BackupRepository, HostIdentity, Incarnation};
 use super::retention::Expired;
 use super::store::StoreError;
-use super::{BackupError, BackupName, RemoteBackups, UnixTime, snapshot};
+use super::{BackupError, BackupName, RemoteBackups, UnixTime, before_upgrade, snapshot};
 use crate::command::Failure;
 use crate::config::{Retention, Spec, StoragePrefix};
 use crate::output::{Output, StepStatus};
@@ -20,7 +20,14 @@ use crate::progress::ProgressLine;
 
 const PHASE: &str = "backup";
 
-pub(super) fn expired_in_dir(spec: &Spec, dir: &Path, retention: Retention) -> Result<Expired, BackupError> {
+/// The backups that the configured retention removes.
+pub(super) fn expired_in_dir(spec: &Spec, dir: &Path) -> Result<Expired, BackupError> {
+    let expired = removable_in_dir(spec, dir, spec.backup.retention)?;
+    Ok(before_upgrade::except_marked(expired, dir, UnixTime::now()))
+}
+
+/// The backups that may go under `retention`. For lack of space, that includes those from before an upgrade.
+pub(super) fn removable_in_dir(spec: &Spec, dir: &Path, retention: Retention) -> Result<Expired, BackupError> {
     let mut expired = snapshot::expired(dir, retention)?;
 
     // An archive in a bucket has its base backups there.
@@ -34,7 +41,7 @@ pub(super) fn expired_in_dir(spec: &Spec, dir: &Path, retention: Retention) -> R
 
 /// Returns the names of the removed backups.
 pub(super) fn prune_dir(spec: &Spec, dir: &Path, output: &Output) -> Result<Vec<String>, BackupError> {
-    let expired = expired_in_dir(spec, dir, spec.backup.retention)?;
+    let expired = expired_in_dir(spec, dir)?;
     snapshot::remove_expired(dir, &expired)?;
     for name in expired.names() {
         output.log(

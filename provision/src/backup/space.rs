@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::pruning::{expired_in_dir, prune_dir};
+use super::pruning::{prune_dir, removable_in_dir};
 use super::retention::Expired;
 use super::{BackupError, BackupInfo, UnixTime, snapshot};
 use crate::config::{ByteSize, Retention, Spec, StoragePrefix};
@@ -219,7 +219,7 @@ impl JobSpace<'_> {
         if !self.is_configured_dir() {
             return Ok(Candidates::default());
         }
-        let removable = expired_in_dir(self.spec, self.dir, NO_RETENTION)?;
+        let removable = removable_in_dir(self.spec, self.dir, NO_RETENTION)?;
         let names = removable.names();
         let mut backups = snapshot::list(self.dir)?;
         backups.retain(|backup| names.contains(&backup.name));

@@ -32,7 +32,7 @@ use crate::deploy::commands::{
 };
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
-use crate::image::commands::{grow_data, image, package, seeds};
+use crate::image::commands::{grow_data, image, package, package_hook, seeds};
 use crate::image::first_boot;
 use crate::membership::commands::{join, remove, repair};
 use crate::output::{Output, print_clap_error};
@@ -149,6 +149,9 @@ enum Command {
     Image(image::ImageCommand),
     /// Build the Debian packages, a tarball or a container image
     Package(package::PackageArguments),
+    /// Prepare an upgrade, and print the next step for this host; run by the package's scripts
+    #[command(hide = true)]
+    PackageHook(package_hook::HookArguments),
     /// Explain a check, a setting or an exit code, or print the runbook
     Explain(explain::command::ExplainArguments),
     /// Print the completion script for a shell
@@ -295,6 +298,7 @@ fn execute(
         Command::Token(command) => token::run(global, command, output),
         Command::Image(command) => image::run(command, words, output),
         Command::Package(arguments) => package::run(arguments, &definition(), output),
+        Command::PackageHook(arguments) => package_hook::run(global, arguments, output),
         Command::Explain(arguments) => explain::command::run(arguments, output),
         Command::Completion(arguments) => manual::completion(arguments, &definition(), output),
         Command::Man(arguments) => manual::man(arguments, &definition(), output),

@@ -47,6 +47,7 @@ fn required_arguments(name: &str) -> &'static str {
         "image diff" => "x y",
         "init-config --import" => "--hosts x",
         "completion" => "bash",
+        "package-hook" => "installed",
         "recovery-step" => "check",
         // Only with this flag does it accept `--plan`.
         "check" => "--fix",

@@ -85,6 +85,7 @@ pub(super) const COMMANDS: &[Properties] = &[
 
     row("seeds", CallerFiles),
     row("package", CallerFiles),
+    row("package-hook", Hosts).reads(Applied).locks(&[Host, Maintenance]),
     row("image base", CallerFiles),
     row("image inputs", CallerFiles),
     row("image build", CallerFiles),

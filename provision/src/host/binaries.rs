@@ -7,8 +7,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use provision_base::subprocess::Subprocess;
+use serde::{Deserialize, Serialize};
 
-use super::{HostError, Ownership, file_error, replace_file, sync_parent, systemd};
+use super::{HostError, Ownership, file_error, replace_file, state_file, sync_parent, systemd};
 use crate::host::state::Sha256Hex;
 use crate::paths::{self, SERVER_UNIT};
 use crate::version;
@@ -23,6 +24,33 @@ pub(crate) struct ServerBinary {
     pub(crate) hash: Sha256Hex,
     /// The version, as reported by `--version`.
     pub(crate) version: String,
+}
+
+/// The server from before the last upgrade, whether `provision upgrade` or a package has made that upgrade.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PreviousServer {
+    /// Its stored copy.
+    pub(crate) binary: PathBuf,
+    /// If a package has replaced it: identifies the unit's last start before that installation. While this is still the
+    /// last start, the package's server has never run.
+    pub(crate) last_start: Option<String>,
+}
+
+impl PreviousServer {
+    /// `None` if no upgrade is recorded, or its binary was removed. Releases up to 0.4.0 do that without knowing the record.
+    pub(crate) fn read() -> Result<Option<PreviousServer>, HostError> {
+        let record: Option<PreviousServer> = state_file::read(Path::new(paths::PREVIOUS_SERVER))?;
+        Ok(record.filter(|record| record.binary.exists()))
+    }
+
+    fn write(&self) -> Result<(), HostError> {
+        let content = serde_json::to_vec(self).expect("the paths of stored binaries are UTF-8");
+        replace_file(
+            Path::new(paths::PREVIOUS_SERVER),
+            &content,
+            Ownership::current_user(0o644),
+        )
+    }
 }
 
 /// Labels a binary `bin_t`: with SELinux, systemd does not execute files with this directory's default data label.
@@ -63,6 +91,15 @@ impl ServerBinary {
         let process = systemd::main_pid(SERVER_UNIT)?;
         let path = process.map(|process| PathBuf::from(format!("/proc/{process}/exe")));
         path.map(|path| ServerBinary::from_path(&path)).transpose()
+    }
+
+    /// The binary that the package's `preinst` has saved; `None` outside an installation.
+    ///
+    /// # Errors
+    /// As [`ServerBinary::from_path`].
+    pub(crate) fn replaced() -> Result<Option<ServerBinary>, HostError> {
+        let path = Path::new(paths::REPLACED_BINARY);
+        path.exists().then(|| ServerBinary::from_path(path)).transpose()
     }
 
     /// Whether the server runs from the installed file, which has not been replaced since. In this common case, a caller
@@ -120,14 +157,32 @@ impl ServerBinary {
         {
             return Ok(kept);
         }
-        let content = std::fs::read(&self.path).map_err(file_error("read", self.path.display()))?;
-        let ownership = Ownership {
-            ids: Some((0, 0)),
-            mode: 0o755,
-        };
-        replace_file(&to, &content, ownership)?;
+
+        if self.path == Path::new(paths::REPLACED_BINARY) {
+            // It is a copy already, and the disk may have no space for another.
+            std::fs::rename(&self.path, &to).map_err(file_error("rename to", to.display()))?;
+            sync_parent(&to)?;
+        } else {
+            let content = std::fs::read(&self.path).map_err(file_error("read", self.path.display()))?;
+            let ownership = Ownership {
+                ids: Some((0, 0)),
+                mode: 0o755,
+            };
+            replace_file(&to, &content, ownership)?;
+        }
         set_selinux_label(&to)?;
         ServerBinary::from_path(&to)
+    }
+
+    /// Stores a copy, and records it as the [`PreviousServer`].
+    ///
+    /// # Errors
+    /// When the copy or the record cannot be written.
+    pub(crate) fn keep_as_previous(&self, last_start: Option<String>) -> Result<ServerBinary, HostError> {
+        let stored = self.store_copy()?;
+        let binary = stored.path.clone();
+        PreviousServer { binary, last_start }.write()?;
+        Ok(stored)
     }
 
     /// Returns this binary at a path that a unit can use. The binary of the package or image stays where it is; any
@@ -170,6 +225,11 @@ impl ServerBinary {
     /// Whether the unit runs a binary on trial.
     pub(crate) fn is_on_trial() -> bool {
         Path::new(paths::TRIAL_DROP_IN).exists()
+    }
+
+    /// Whether a drop-in selects the binary, so that a new package does not change what the unit runs.
+    pub(crate) fn is_pinned() -> bool {
+        Path::new(paths::PROGRAM_DROP_IN).exists() || ServerBinary::is_on_trial()
     }
 
     fn write_drop_in(&self, path: &str) -> Result<(), HostError> {

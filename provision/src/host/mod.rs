@@ -41,7 +41,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use account::{service_can_access, service_can_read};
-pub(crate) use binaries::{ServerBinary, remove_binaries_except};
+pub(crate) use binaries::{PreviousServer, ServerBinary, remove_binaries_except};
 pub(crate) use data_disk::{
     DiskStep, attach_data_disk, check_data_disk, disk_steps, grow_data_disk, is_blank, is_data_disk_unmounted,
     pending_data_device,

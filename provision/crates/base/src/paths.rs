@@ -111,6 +111,10 @@ pub const UNIT_DIR: &str = "/etc/systemd/system";
 /// Server binaries that belong neither to the package nor to the image: the ones replaced by an upgrade, and the ones
 /// that `provision upgrade FILE` installed.
 pub const PROGRAMS_DIR: &str = "/var/lib/provision/programs";
+/// The server's binary from before an installation, between the package's `preinst` and its `postinst`.
+pub const REPLACED_BINARY: &str = "/var/lib/provision/programs/replaced";
+/// Names the binary in [`PROGRAMS_DIR`] to which `provision upgrade --back` returns.
+pub const PREVIOUS_SERVER: &str = "/var/lib/provision/previous-server.json";
 /// The drop-in that makes the server's unit run a binary in [`PROGRAMS_DIR`] instead of [`SERVER_BINARY`].
 pub const PROGRAM_DROP_IN: &str = "/etc/systemd/system/holdfast.service.d/50-program.conf";
 /// A drop-in that overrides [`PROGRAM_DROP_IN`] until the next boot.

@@ -1,6 +1,7 @@
 //! `provision backup create`, and the backups that other commands make.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,7 @@ pub(crate) struct SavedBackup {
 enum Occasion {
     Regular,
     BeforeChange,
+    BeforeUpgrade,
 }
 
 pub(super) fn run(
@@ -99,6 +101,44 @@ pub(crate) fn before_change(
     output: &Output,
 ) -> Result<(), CommandError> {
     let configuration = configuration(global, WhenMissing::Refuse)?;
+    let lock_wait = configuration.spec.backup.timeout.as_duration();
+    save_locally(
+        &configuration,
+        endpoint,
+        server,
+        lock_wait,
+        Occasion::BeforeChange,
+        output,
+    )
+    .map(drop)
+}
+
+/// Like [`before_change`], for a backup that the next ones do not displace. Returns its path.
+pub(crate) fn before_upgrade(
+    configuration: &Configuration,
+    server: &Path,
+    lock_wait: Duration,
+    output: &Output,
+) -> Result<PathBuf, CommandError> {
+    let endpoint = MemberAddress::local(&configuration.spec);
+    save_locally(
+        configuration,
+        &endpoint,
+        server,
+        lock_wait,
+        Occasion::BeforeUpgrade,
+        output,
+    )
+}
+
+fn save_locally(
+    configuration: &Configuration,
+    endpoint: &MemberAddress,
+    server: &Path,
+    lock_wait: Duration,
+    occasion: Occasion,
+    output: &Output,
+) -> Result<PathBuf, CommandError> {
     // On a host that is not a member yet, the backup directory and the maintenance directory do not exist.
     let dirs = [
         configuration.spec.backup.dir.as_path(),
@@ -118,10 +158,12 @@ pub(crate) fn before_change(
             server: server.to_owned(),
         },
     };
-    let timeout = configuration.spec.backup.timeout.as_duration();
-    let _lock = wait_for_maintenance_lock(&arguments.test_paths.state_dir, timeout, output)?;
-    save(&configuration, &arguments, endpoint, Occasion::BeforeChange, output)?;
-    Ok(())
+    let _lock = wait_for_maintenance_lock(&arguments.test_paths.state_dir, lock_wait, output)?;
+    let path = save(configuration, &arguments, endpoint, occasion, output)?.path;
+    if occasion == Occasion::BeforeUpgrade {
+        backup::before_upgrade::mark(&path)?;
+    }
+    Ok(path)
 }
 
 /// Makes the base backup of a log archive.
@@ -220,7 +262,7 @@ fn save(
     // An upgrade or a restore must not cost older backups. The next regular one gives the server its share back.
     let (space, size) = (JobSpace { spec, dir }, client.status().map_err(BackupError::from)?.size);
     let id = client.position().map_err(BackupError::from)?.storage_prefix();
-    let displaced = if occasion == Occasion::BeforeChange || space.follows_restore(id, 1)? {
+    let displaced = if occasion != Occasion::Regular || space.follows_restore(id, 1)? {
         space.check_headroom(size, output)?;
         None
     } else {

@@ -12,7 +12,7 @@ mod prune;
 mod undo;
 mod verify;
 
-pub(crate) use create::{before_change, fix_ownership};
+pub(crate) use create::{before_change, before_upgrade, fix_ownership};
 pub(crate) use prune::expired_backups;
 
 use clap::Subcommand;

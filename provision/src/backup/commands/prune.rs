@@ -72,7 +72,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
 
     let count = backup::list(dir)?.len();
     let removed = if arguments.plan {
-        let mut expired = expired_in_dir(spec, dir, spec.backup.retention)?.names();
+        let mut expired = expired_in_dir(spec, dir)?.names();
         show(&expired, "");
         let displaced = space
             .in_servers_share()?
@@ -120,7 +120,7 @@ pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<S
         return Ok(BTreeSet::new());
     }
 
-    let local = expired_in_dir(spec, dir, spec.backup.retention)?.names();
+    let local = expired_in_dir(spec, dir)?.names();
     let mut expired: BTreeSet<String> = local.iter().map(|name| dir.join(name).display().to_string()).collect();
 
     if let Some(id) = own_incarnation(spec, dir, paths::MAINTENANCE_DIR.as_ref())? {

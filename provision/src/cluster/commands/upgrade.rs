@@ -3,7 +3,7 @@
 //! As with `provision restart`, every host runs this command, and the cluster's lock lets one host work at a time. If
 //! a version does not become healthy on one host, it is rolled back there, and the other hosts do not try it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -23,7 +23,9 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
 use crate::host::render::{ARCHIVE_UNIT, PKI_UNIT};
-use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except, systemd};
+use crate::host::{
+    Host, HostError, PreviousServer, RealHost, ServerBinary, UnitAction, remove_binaries_except, systemd,
+};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::version;
@@ -37,6 +39,9 @@ pub(crate) struct UpgradeArguments {
     /// The new binary; defaults to the one that the package or the image installed in /usr/bin
     #[arg(value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Go back to the server from before the last upgrade, also if a package and a restart have made that upgrade
+    #[arg(long, conflicts_with = "program")]
+    back: bool,
     /// Wait for this host's turn; run the command on every host, in parallel if you like
     #[arg(long)]
     rolling: bool,
@@ -65,9 +70,10 @@ pub(crate) fn run(
     arguments: &UpgradeArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    let configuration = configuration(global, WhenMissing::Refuse)?;
+    let spec = &configuration.spec;
     let environment = std::fs::read_to_string(paths::ENVIRONMENT_FILE).unwrap_or_default();
-    if would_require_client_certs(&spec, &environment) {
+    if would_require_client_certs(spec, &environment) {
         let text = format!(
             "tls.client_auth is false, but {} was written by an earlier version, and with it this server would \
              reject clients without a certificate",
@@ -75,15 +81,21 @@ pub(crate) fn run(
         );
         return Err(CommandError::usage(text).hint(Hint::run("first", shell_command!["provision", "apply"])));
     }
-    let endpoint = MemberAddress::local(&spec);
+    let endpoint = MemberAddress::local(spec);
     let installed = PathBuf::from(paths::SERVER_BINARY);
-    let new = ServerBinary::from_path(arguments.program.as_ref().unwrap_or(&installed))?;
-    let running = ServerBinary::running()?;
+    let new = if arguments.back {
+        previous_binary()?
+    } else {
+        ServerBinary::from_path(arguments.program.as_ref().unwrap_or(&installed))?
+    };
+    // A server that crashes or hangs while it starts serves nobody, and its turn would never come.
+    let is_stuck = arguments.back && systemd::server_state(SERVER_UNIT)?.active_state == "activating";
+    let running = if is_stuck { None } else { ServerBinary::running()? };
     // A version on trial is not proven, so the return to the selected one is not a downgrade.
     let proven = running.clone().filter(|_| !ServerBinary::is_on_trial());
     let present = proven.or_else(ServerBinary::selected);
     if let Some(present) = &present
-        && !arguments.downgrade
+        && !(arguments.downgrade || arguments.back)
         && version::is_older(&new.version, &present.version)
     {
         let text = format!(
@@ -95,19 +107,19 @@ pub(crate) fn run(
         return Err(CommandError::refused(text).hint(rerun::hint("to go back", &["--downgrade"])));
     }
     if present.is_some_and(|present| hard_quota::loses_reserve(&present.version, &new.version)) {
-        hard_quota::check_return_to(&format!("version {}", new.version), &spec, output)?;
+        hard_quota::check_return_to(&format!("version {}", new.version), spec, output)?;
     }
 
     let has_outdated_services = restart_outdated_services(arguments.plan, output)?;
     let Some(old) = running else {
-        return start_stopped_server(global, arguments, &spec, new, output);
+        return start_stopped_server(global, arguments, spec, new, output);
     };
     if new.hash == old.hash && ServerBinary::is_on_trial() {
-        return end_trial(global, arguments.plan, &spec, &new, output);
+        return end_trial(global, arguments.plan, spec, &new, output);
     }
     if new.hash == old.hash {
         // The unit may run a stored copy of the binary that is installed by now.
-        let is_pinned = std::path::Path::new(paths::PROGRAM_DROP_IN).exists();
+        let is_pinned = Path::new(paths::PROGRAM_DROP_IN).exists();
         if is_pinned && new.path == installed && !arguments.plan {
             let _host = lock_host(global)?;
             new.select()?;
@@ -128,7 +140,11 @@ pub(crate) fn run(
         let is_pending = has_outdated_services && arguments.plan;
         return Ok(if is_pending { Exit::ChangesPending } else { Exit::Done });
     }
-    let view = inspect_cluster(&spec, &endpoint)?;
+    let view = inspect_cluster(spec, &endpoint).map_err(|error| {
+        let stop = shell_command!["systemctl", "stop", "holdfast"];
+        let hint = Hint::run("to go back without waiting for a turn, first run", stop);
+        CommandError::from(error).with_hints(arguments.back.then_some(hint))
+    })?;
     let work = format!(
         "restart holdfast.service with version {} ({}) instead of {}, which is kept",
         new.version,
@@ -145,25 +161,31 @@ pub(crate) fn run(
     } else {
         Duration::ZERO
     };
-    let lock = turn::wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
+    let lock = turn::wait_for_turn(spec, &endpoint, limit, PHASE, output)?;
     let failed = format!("{FAILED_PREFIX}{}", new.hash.as_str());
     if !arguments.again {
         refuse_failed(&endpoint, &failed, &new)?;
     }
+    let timeout = spec.backup.timeout.as_duration();
     if !arguments.no_backup {
         // The new version is not proven yet, so the backup is made with the old binary.
-        commands::before_change(global, &endpoint, &old.path, output)?;
+        commands::before_upgrade(&configuration, &old.path, timeout, output)?;
     }
     let _host = lock_host(global)?;
-    let timeout = spec.backup.timeout.as_duration();
     let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, output)?;
+    // A second --back must change nothing, instead of returning to the version that the first one has left.
+    let old = if arguments.back {
+        old.store_copy()?
+    } else {
+        old.keep_as_previous(None)?
+    };
     let mut swap = BinarySwap {
-        old: old.store_copy()?,
+        old,
         new: new.ensure_installed()?,
         endpoint: &endpoint,
         trial: arguments.trial.as_duration(),
     };
-    let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut swap);
+    let mut cluster = LiveCluster::new(spec, &endpoint, &lock, output, &mut swap);
     let outcome = rolling::restart_or_roll_back(&mut cluster, spec.rolling_pause.as_duration());
     if let Err(RollingError::RolledBack(_)) = &outcome {
         let value = serde_json::to_vec(&LockHolder::this_process(PHASE)).expect("strings serialize");
@@ -187,14 +209,31 @@ pub(crate) fn run(
         "leadership_to": outcome.new_leader,
         "kept": old.path,
     }));
-    let is_older = version::is_older(&old.version, &new.version);
-    let roll_back = if is_older {
-        shell_command!["provision", "upgrade", "--downgrade", old.path.display()]
+    if arguments.back {
+        show_way_forward(output);
     } else {
-        shell_command!["provision", "upgrade", old.path.display()]
-    };
-    output.line(&format!("To roll back: {roll_back}"));
+        output.line(&format!(
+            "To roll back: {}",
+            shell_command!["provision", "upgrade", "--back"]
+        ));
+    }
     Ok(Exit::Done)
+}
+
+fn previous_binary() -> Result<ServerBinary, CommandError> {
+    let Some(previous) = PreviousServer::read()? else {
+        let purpose = format!("to run another binary, such as one in {}", paths::PROGRAMS_DIR);
+        let named = shell_command!["provision", "upgrade", "--downgrade", "FILE"];
+        return Err(CommandError::usage("this host has no record of a previous server").hint(Hint::run(purpose, named)));
+    };
+    Ok(ServerBinary::from_path(&previous.binary)?)
+}
+
+fn show_way_forward(output: &Output) {
+    output.line(&format!(
+        "This version stays, also after a reboot or a new package. To run the installed one: {}",
+        shell_command!["provision", "upgrade"]
+    ));
 }
 
 /// Restarts the services that still run a replaced `provision`, and returns whether there are any. They serve no
@@ -249,8 +288,7 @@ fn end_trial(
     let mut blockers = find_blockers(&view, GateStep::HealthCheck);
     if !blockers.is_empty() {
         blockers.push(format!("version {} stays on trial until the next boot", new.version));
-        let purpose = format!("to roll back now, with the binary in {}", paths::PROGRAMS_DIR);
-        let roll_back = Hint::run(purpose, shell_command!["provision", "upgrade", "FILE"]);
+        let roll_back = Hint::run("to roll back now", shell_command!["provision", "upgrade", "--back"]);
         return Err(CommandError::from(RollingError::Deferred(blockers)).hint(roll_back));
     }
     new.clone().ensure_installed()?.select()?;
@@ -293,6 +331,14 @@ fn start_stopped_server(
     let timeout = spec.backup.timeout.as_duration();
     let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, output)?;
     let program = new.ensure_installed()?;
+    // A full disk must not prevent the start.
+    if !arguments.back
+        && let Some(old) = ServerBinary::selected().filter(|selected| selected.hash != program.hash)
+        && let Err(error) = old.keep_as_previous(None)
+    {
+        let text = format!("version {} is not kept: {error}", old.version);
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
     start(
         || program.select(),
         &MemberAddress::local(spec),
@@ -302,6 +348,9 @@ fn start_stopped_server(
     let facts = json!({ "to": program.version });
     output.log(StepStatus::Changed, PHASE, &text, facts);
     output.result(json!({ "changed": true, "version": program.version }));
+    if arguments.back {
+        show_way_forward(output);
+    }
     Ok(Exit::Done)
 }
 

@@ -74,7 +74,8 @@ impl DiskUsage {
 
         // The backup directory may have unrelated files too.
         let mut set_aside = entries(backups, |name| {
-            name.starts_with("before-recovery-") || name.starts_with("given-up-")
+            let prefixes = ["before-recovery-", "before-upgrade-", "given-up-"];
+            prefixes.iter().any(|prefix| name.starts_with(prefix))
         });
         for own in [data, &log] {
             let prefix = format!("{}.", own.file_name().unwrap_or_default().display());

@@ -3,4 +3,5 @@
 pub(crate) mod grow_data;
 pub(crate) mod image;
 pub(crate) mod package;
+pub(crate) mod package_hook;
 pub(crate) mod seeds;

@@ -12,7 +12,8 @@ use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 
 /// The maintainer scripts of the package for hosts, by the names that dpkg expects.
-const SCRIPTS: [(&str, &str); 3] = [
+const SCRIPTS: [(&str, &str); 4] = [
+    ("preinst", include_str!("../../../../../packaging/debian/preinst")),
     ("postinst", include_str!("../../../../../packaging/debian/postinst")),
     ("prerm", include_str!("../../../../../packaging/debian/prerm")),
     ("postrm", include_str!("../../../../../packaging/debian/postrm")),

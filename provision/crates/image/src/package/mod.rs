@@ -105,7 +105,7 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
     }
     if wants(PackageFormat::Deb) {
         let packages = deb::build(request, version, work)?;
-        let advice = ". Next, on a host: apt install ./FILE, then provision check";
+        let advice = ". Next, on a host: apt install ./FILE, then provision bootstrap";
         add("package", packages.hosts, advice);
         if let Some(builder) = packages.builder {
             add("image_package", builder, ", for machines that bake images");
