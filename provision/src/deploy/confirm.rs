@@ -120,7 +120,9 @@ pub(crate) fn show_notes(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>)
             .into_iter()
             .chain(shared_ca_note(&host.spec().tls, &host.spec().flags))
     });
-    for note in plan.notes.iter().chain(&size).chain(&BTreeSet::from_iter(of_hosts)) {
+    let of_clients = context.file.clients.iter().flat_map(|client| client.warnings());
+    let others = BTreeSet::from_iter(of_hosts.chain(of_clients));
+    for note in plan.notes.iter().chain(&size).chain(&others) {
         context.warn("cluster", note);
     }
 }

@@ -34,6 +34,9 @@ pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, De
     }
     let problem = |finding: &&FindingEvent| format!("{}: {}", host.name(), finding_text(finding));
     let hint = |finding: &&FindingEvent| {
+        if finding.required {
+            return Hint::text(format!("to accept it, remove {} from preflight.require", finding.check));
+        }
         Hint::text(format!(
             "to accept it, add to [preflight]: skip = [{{ name = {:?}, reason = \"...\" }}]",
             finding.check

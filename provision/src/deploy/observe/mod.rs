@@ -60,7 +60,8 @@ pub(crate) struct Host {
 impl Host {
     /// Whether a check leaves the disk alone: the member runs, and its `provision` has the flag for that.
     pub(crate) fn checks_only_settings(&self) -> bool {
-        self.state.member.is_some() && self.state.protocol >= 3
+        // A required check of the disk's speed probes the disk, which members must do one after the other.
+        self.state.member.is_some() && self.state.protocol >= 3 && !self.spec().requires_disk_probes()
     }
 
     pub(crate) fn name(&self) -> &str {
