@@ -174,6 +174,11 @@ fn dropped_protections(parent: &Spec, image: &Spec) -> Vec<String> {
     if parent.profile == Profile::Prod && image.profile != Profile::Prod {
         dropped.push("starts on hosts that fail their checks (profile)".to_owned());
     }
+    let optional = parent
+        .required_checks
+        .iter()
+        .filter(|check| !image.required_checks.contains(check));
+    dropped.extend(optional.map(|check| format!("does not require the check {} (preflight.require)", check.name())));
     if parent.data_disk.is_some() && image.data_disk.is_none() {
         dropped.push("starts without its data disk (node.data_disk)".to_owned());
     }
