@@ -149,7 +149,7 @@ pub(crate) fn parse(text: &str, profile: Option<Profile>) -> Result<Spec, Vec<Co
 }
 
 /// Checks that `text` is valid TOML with known keys and values of the right types.
-pub(super) fn check_syntax(text: &str) -> Result<(), Vec<ConfigIssue>> {
+pub(crate) fn check_syntax(text: &str) -> Result<(), Vec<ConfigIssue>> {
     toml::from_str::<RawSpec>(text)
         .map(drop)
         .map_err(|error| vec![syntax_issue(text, &error)])

@@ -7,7 +7,9 @@ use std::time::Duration;
 use provision_base::subprocess::Subprocess;
 use serde_json::Value;
 
-use super::inputs::Seed;
+use super::cloud_config::{SeedFile, UserData};
+use super::inputs::{Seed, read_seed_file};
+use super::parts::{Format, Part, unpack};
 use crate::clock;
 use crate::output::Output;
 
@@ -16,7 +18,8 @@ const STATUS: &str = "/run/cloud-init/status.json";
 /// Exists once its last stage has ended.
 const RESULT: &str = "/run/cloud-init/result.json";
 const INSTANCE_DATA: &str = "/run/cloud-init/instance-data.json";
-/// Has `user-data.txt` and `vendor-data.txt`, whatever the data source.
+/// Whatever the data source, this has the data as it came (`user-data.txt`), as MIME with the included URLs
+/// (`user-data.txt.i`), and its merged cloud-config (`cloud-config.txt`). The same goes for vendor data.
 const INSTANCE_DIR: &str = "/var/lib/cloud/instance";
 const LOG: &str = "/var/log/cloud-init.log";
 /// Where netplan renders the seed's network configuration.
@@ -25,6 +28,8 @@ const RENDERED_NETWORKS: &str = "/run/systemd/network";
 const INTERFACE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A mirror that does not respond must not keep the server from starting.
 const PACKAGES_TIMEOUT: Duration = Duration::from_secs(600);
+/// Starting Python takes many seconds in an emulated guest.
+const RENDER_TIMEOUT: Duration = Duration::from_secs(120);
 /// The console shows no more than this much of a warning.
 const WARNING_CHARS_MAX: usize = 300;
 
@@ -37,10 +42,128 @@ pub(super) fn has_our_settings() -> bool {
     Path::new("/etc/cloud/cloud.cfg.d/10-holdfast.cfg").exists()
 }
 
-/// The seed's `user-data` or `vendor-data`.
-pub(super) fn data(name: &str) -> Option<String> {
-    let text = std::fs::read_to_string(format!("{INSTANCE_DIR}/{name}.txt"));
-    text.ok().filter(|_| has_run())
+/// The parts of the seed's `user-data`, `vendor-data` or `vendor-data2`, as cloud-init has received them.
+pub(super) fn stored_parts(name: &str) -> Vec<Part> {
+    if !has_run() {
+        return Vec::new();
+    }
+
+    // On our base, cloud-init runs only if the machine has a data source. Its fallback then means that it could not read it.
+    if name == "user-data" && has_our_settings() && status()["v1"]["datasource"] == "DataSourceNone" {
+        let why = format!("cloud-init could not read this machine's data source; see {LOG}, and reboot to try again");
+        return vec![Part::undecodable(why)];
+    }
+
+    let path = format!("{INSTANCE_DIR}/{name}.txt");
+    match read_seed_file(path.as_ref()) {
+        Ok(Some(data)) => unpack(&data),
+        Ok(None) if errors().is_empty() => Vec::new(),
+        Ok(None) => vec![Part::undecodable(format!(
+            "cloud-init failed before it stored it; see {LOG}"
+        ))],
+        Err(error) => vec![Part::undecodable(error.to_string())],
+    }
+}
+
+/// Adds what only cloud-init knows: the included URLs, the launch index, and the variables of templates. A part that it
+/// cannot resolve stays as it is.
+pub(super) fn resolve(name: &str, mut parts: Vec<Part>) -> Vec<Part> {
+    if !has_run() {
+        return parts;
+    }
+
+    // A seed disk may have been changed since cloud-init read it.
+    let has_include = parts.iter().any(|part| part.format == Format::Include);
+    if has_include
+        && stored_parts(name) == parts
+        && let Some(fetched) = fetched_parts(name)
+    {
+        parts = fetched;
+    }
+
+    if let Some(own_index) = launch_index() {
+        parts.retain(|part| launch_index_of(part).is_none_or(|index| index == own_index));
+    }
+
+    let render_template = |part: Part| {
+        if part.format == Format::Template {
+            render(&part.text).unwrap_or_else(|| vec![part])
+        } else {
+            vec![part]
+        }
+    };
+    parts.into_iter().flat_map(render_template).collect()
+}
+
+/// `None` if cloud-init has failed to fetch a URL.
+fn fetched_parts(name: &str) -> Option<Vec<Part>> {
+    let (raw, fetched) = (
+        format!("{INSTANCE_DIR}/{name}.txt"),
+        format!("{INSTANCE_DIR}/{name}.txt.i"),
+    );
+
+    // Each boot writes the two files in this order, so an older one is from an earlier boot.
+    let modified = |path: &str| std::fs::metadata(path).and_then(|it| it.modified()).ok();
+    if modified(&fetched)? < modified(&raw)? {
+        return None;
+    }
+    match read_seed_file(fetched.as_ref()) {
+        Ok(data) => Some(unpack(&data?)),
+        Err(error) => Some(vec![Part::undecodable(error.to_string())]),
+    }
+}
+
+/// cloud-init does not keep a rendered template, unless it is in one of its own formats.
+fn render(template: &str) -> Option<Vec<Part>> {
+    let command = Subprocess::new("cloud-init").args(["devel", "render", "/dev/stdin"]);
+    let rendered = command.input(template).timeout(RENDER_TIMEOUT).run().ok()?;
+    Some(unpack(&rendered.stdout))
+}
+
+/// This instance's number among those that were launched together, on Amazon and OpenStack.
+fn launch_index() -> Option<u64> {
+    let data: Value = serde_json::from_slice(&std::fs::read(INSTANCE_DATA).ok()?).ok()?;
+    let number = |key: &&str| {
+        let index = &data["ds"]["meta_data"][*key];
+        index.as_u64().or_else(|| index.as_str()?.parse().ok())
+    };
+    ["ami-launch-index", "launch-index", "launch_index"]
+        .iter()
+        .find_map(number)
+}
+
+fn launch_index_of(part: &Part) -> Option<u64> {
+    if part.launch_index.is_none() && part.format == Format::CloudConfig {
+        UserData::parse(&part.text).ok()?.launch_index
+    } else {
+        part.launch_index
+    }
+}
+
+/// Whether cloud-init has written this file of the seed. That the file exists is not enough: the image may have it.
+pub(super) fn has_written(file: &SeedFile) -> bool {
+    // Only one list takes effect: that of the first of these that has one.
+    let merged = ["cloud-config", "vendor2-cloud-config", "vendor-cloud-config"]
+        .iter()
+        .filter_map(|name| std::fs::read_to_string(format!("{INSTANCE_DIR}/{name}.txt")).ok())
+        .find(|text| text.contains("\nwrite_files:"));
+    let is_listed = merged.is_some_and(|text| text.contains(&format!(" path: {}\n", file.path)));
+
+    let has_had_its_turn = !file.is_deferred || Path::new(RESULT).exists();
+    let has_failed = errors().iter().any(|it| it.replace('-', "_").contains("write_files"));
+    has_run() && is_listed && has_had_its_turn && !has_failed && Path::new(&file.path).exists()
+}
+
+fn status() -> Value {
+    serde_json::from_slice(&std::fs::read(STATUS).unwrap_or_default()).unwrap_or_default()
+}
+
+/// The errors of the stages that precede the first boot.
+fn errors() -> Vec<String> {
+    let status = status();
+    let lists = ["init-local", "init"].map(|stage| status["v1"][stage]["errors"].as_array());
+    let errors = lists.into_iter().flatten().flatten().filter_map(Value::as_str);
+    errors.map(str::to_owned).collect()
 }
 
 /// The host's name in the seed, without its domain. Amazon's is only the address in other words.
@@ -79,16 +202,7 @@ fn latest_boot(log: &str) -> &str {
 pub(super) fn problems() -> Vec<String> {
     let log = std::fs::read(LOG).unwrap_or_default();
     let mut problems = warnings(&String::from_utf8_lossy(&log));
-    let status = std::fs::read(STATUS).unwrap_or_default();
-    let status: Value = serde_json::from_slice(&status).unwrap_or_default();
-    for stage in ["init-local", "init"] {
-        let errors = status["v1"][stage]["errors"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str);
-        problems.extend(errors.map(shorten));
-    }
+    problems.extend(errors().iter().map(|error| shorten(error)));
     problems.dedup();
     let mut unused = Vec::new();
     clock::wait_for(INTERFACE_TIMEOUT, || {
@@ -105,9 +219,10 @@ fn warnings(log: &str) -> Vec<String> {
     let messages = latest_boot(log)
         .lines()
         .filter_map(|line| Some(line.split_once("[WARNING]: ")?.1));
-    // cloud-init does not know our format, and applies deprecated keys.
+    // cloud-init does not know our format, also as the result of a template, and applies deprecated keys.
     messages
-        .filter(|it| !it.contains("#provision") && !it.starts_with("DEPRECATED"))
+        .filter(|it| !it.ends_with("sub-handler for type None"))
+        .filter(|it| !it.to_ascii_lowercase().contains("#provision") && !it.starts_with("DEPRECATED"))
         .map(shorten)
         .collect()
 }

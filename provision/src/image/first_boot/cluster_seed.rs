@@ -1,7 +1,7 @@
 //! Unpacks the user data of `provision seeds`.
 
-use super::cloud_config::UserData;
 use super::inputs::BootInputs;
+use super::seed_files::of_cluster_seed;
 use crate::command::CommandError;
 use crate::host::file_error;
 use crate::image::seed::SeedDocument;
@@ -18,15 +18,14 @@ pub(super) fn unpack(inputs: &mut BootInputs) -> Result<Option<SeedDocument>, Co
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         read => Some(read.map_err(file_error("read", SEED_FILE))?),
     };
-    // Errors in the user data are reported when its SSH keys are applied.
-    if let Some(Ok(Some(UserData { files, .. }))) = inputs.seed.user_data.as_deref().map(UserData::parse)
-        && let (Some(Some(config)), Some(Some(seed))) = (files.get(USER_DATA_LAYER), files.get(SEED_FILE))
+    let files = inputs.seed.files();
+    if let Some((config, seed)) = of_cluster_seed(&files)
         // Only once: `provision deploy` may have changed the configuration since.
-        && stored.as_ref() != Some(seed)
+        && stored.as_deref() != Some(seed)
     {
         write(USER_DATA_LAYER, config, 0o640)?;
         write(SEED_FILE, seed, 0o600)?;
-        stored = Some(seed.clone());
+        stored = Some(seed.to_owned());
     }
     let Some(text) = stored else {
         return Ok(None);

@@ -3,10 +3,11 @@
 
 use super::cloud_config::{UserData, yaml};
 use super::hostname::set_host_name;
+use super::parts::{Format, unpack};
 use super::seed_disk::{find_device, read_files};
+use super::seed_files::{combine, of_cluster_seed};
 use crate::host::HostError;
 use crate::output::Output;
-use crate::paths::{SEED_FILE, USER_DATA_LAYER};
 use crate::setup::first_boot_state::write;
 
 /// The units of cloud-init have a condition on this file.
@@ -21,7 +22,7 @@ pub(super) fn run(output: &Output) -> Result<(), HostError> {
     };
     let files = read_files(&device, ["user-data", "meta-data", "vendor-data", "network-config"])?;
     if let [Some(user_data), Some(meta_data), None, None] = files
-        && let Some(name) = host_of_plain_seed(&user_data, &meta_data)
+        && let Some(name) = host_of_plain_seed(&user_data, &String::from_utf8_lossy(&meta_data))
     {
         // Before the network starts, so that the DHCP server learns the name.
         set_host_name(&name)?;
@@ -32,23 +33,28 @@ pub(super) fn run(output: &Output) -> Result<(), HostError> {
 }
 
 /// The host's name, if the seed has only what `provision seeds` writes.
-fn host_of_plain_seed(user_data: &str, meta_data: &str) -> Option<String> {
-    let (user_data, meta_data) = (UserData::parse(user_data).ok()??, yaml(meta_data).ok()?);
-    let has_file = |path: &str| matches!(user_data.files.get(path), Some(Some(_)));
+fn host_of_plain_seed(user_data: &[u8], meta_data: &str) -> Option<String> {
+    let [part] = unpack(user_data).try_into().ok()?;
+    if part.format != Format::CloudConfig {
+        return None;
+    }
+
+    let (user_data, meta_data) = (UserData::parse(&part.text).ok()?, yaml(meta_data).ok()?);
     let is_plain = user_data.keys.iter().all(|key| USER_DATA_KEYS.contains(&key.as_str()))
         && meta_data
             .as_object()?
             .keys()
             .all(|key| META_DATA_KEYS.contains(&key.as_str()))
         && user_data.files.len() == 2
-        && has_file(SEED_FILE)
-        && has_file(USER_DATA_LAYER);
+        && of_cluster_seed(&combine(&user_data.files)).is_some();
     user_data.host_name.filter(|_| is_plain)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::wrapping_tests::{gzip, multipart};
     use super::*;
+    use crate::paths::{SEED_FILE, USER_DATA_LAYER};
 
     #[test]
     fn only_an_unchanged_seed_does_without_cloud_init() {
@@ -58,12 +64,17 @@ mod tests {
             file(USER_DATA_LAYER)
         );
         let (plain, meta_data) = (format!("{start}{}", file(SEED_FILE)), "instance-id: db-1\n");
-        assert_eq!(host_of_plain_seed(&plain, meta_data).as_deref(), Some("db-1"));
-        assert_eq!(host_of_plain_seed(&plain, "public-keys: [key]\n"), None);
-        assert_eq!(host_of_plain_seed(&start, meta_data), None);
+        let part = ("Content-Type: text/cloud-config", plain.as_bytes());
+        for seed in [plain.clone().into_bytes(), gzip(&multipart("B", &[part]))] {
+            assert_eq!(host_of_plain_seed(&seed, meta_data).as_deref(), Some("db-1"));
+        }
+        let with_script = multipart("B", &[part, ("", b"#!/bin/sh\n")]);
+        assert_eq!(host_of_plain_seed(&with_script, meta_data), None);
+        assert_eq!(host_of_plain_seed(plain.as_bytes(), "public-keys: [key]\n"), None);
+        assert_eq!(host_of_plain_seed(start.as_bytes(), meta_data), None);
         for added in [&file("/etc/motd"), "runcmd: [date]\n", "users: [admin]\n", "["] {
             assert_eq!(
-                host_of_plain_seed(&format!("{plain}{added}"), meta_data),
+                host_of_plain_seed(format!("{plain}{added}").as_bytes(), meta_data),
                 None,
                 "{added}"
             );

@@ -1,13 +1,14 @@
 //! Derives the host's configuration files from the boot inputs.
 
-use super::cloud_config::UserData;
 use super::hostname::IMAGE_HOST_NAME;
 use super::inputs::BootInputs;
 use crate::command::CommandError;
 use crate::config::MemberName;
+use crate::paths;
 
-/// The first line of user data meant for provision. User data for cloud-init starts with `#cloud-config`.
-const USER_DATA_HEADER: &str = "#provision";
+/// The names of the files for the `#provision` parts, without their ends.
+const VENDOR_DATA_STEM: &str = "48-vendor-data";
+const USER_DATA_STEM: &str = "50-user-data";
 
 /// The identity derived from the [`BootInputs`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +16,7 @@ pub(super) struct Identity {
     /// A description of where the identity came from, which is shown to the operator.
     pub(super) source: &'static str,
     /// Configuration files by their names in `provision.d`.
-    pub(super) layers: Vec<(&'static str, String)>,
+    pub(super) layers: Vec<(String, String)>,
 }
 
 /// The source label when the identity comes only from files that the host already has.
@@ -40,49 +41,50 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, CommandError> {
     if let Some(name) = on_command_line {
         let text = name_layer(name, "provision.name of the kernel's command line")?;
         // The name of this file sorts first, so the other sources override the kernel command line.
-        layers.push(("40-command-line.toml", text));
+        layers.push(("40-command-line.toml".to_owned(), text));
         source = "the kernel's command line";
     }
     // The configuration in a cluster's seed has the name, and stays the host's only file.
     let seed = Some(&inputs.seed).filter(|_| !inputs.has_cluster_seed);
-    let user_data = seed.and_then(|seed| seed.user_data.as_deref());
 
-    // As in cloud-init, the user data's name comes first. Parse errors were reported earlier. Without metadata, VMware's
-    // data source reports the name that the guest already has.
-    if let Some(Ok(Some(parsed))) = user_data.map(UserData::parse)
-        && let Some(name) = parsed.host_name
-    {
-        let text = name_layer(&name, "hostname of the seed's user-data")?;
-        layers.push(("45-meta-data.toml", text));
+    // As in cloud-init, the user data's name comes first. Without metadata, VMware's data source reports the name that the
+    // guest already has.
+    if let Some(name) = seed.and_then(|seed| seed.user_data.host_name()) {
+        let text = name_layer(name, "hostname of the seed's user-data")?;
+        layers.push(("45-meta-data.toml".to_owned(), text));
         source = "the seed's user-data";
     } else if let Some(name) = seed.and_then(|seed| seed.host_name.as_deref())
         && (name != IMAGE_HOST_NAME || on_command_line.is_none())
     {
         let text = name_layer(name, "local-hostname of the seed's meta-data")?;
-        layers.push(("45-meta-data.toml", text));
+        layers.push(("45-meta-data.toml".to_owned(), text));
         source = "the seed's meta-data";
     }
 
     // Proxmox replaces its own user data, with the name and the keys, by a custom one; vendor data is added to it.
-    let vendor_data = inputs.seed.vendor_data.as_deref();
-    if let Some(text) = vendor_data.filter(|text| is_provision_data(text)) {
-        layers.push(("48-vendor-data.toml", text.to_owned()));
-        source = "the seed's vendor-data";
-    }
-    if let Some(text) = user_data.filter(|text| is_provision_data(text)) {
-        layers.push(("50-user-data.toml", text.to_owned()));
-        source = "the seed's user-data";
+    let files = inputs.seed.files();
+    for (data, stem, label) in [
+        (&inputs.seed.vendor_data, VENDOR_DATA_STEM, "the seed's vendor-data"),
+        (&inputs.seed.user_data, USER_DATA_STEM, "the seed's user-data"),
+    ] {
+        // A part must not replace a file of `write_files`, such as that of `provision seeds`.
+        let is_free = |name: &String| !files.contains_key(&format!("{}/{name}", paths::CONFIG_LAYERS));
+        let names = (1..).map(|number| part_name(stem, number)).filter(is_free);
+        layers.extend(names.zip(data.settings.iter().cloned()));
+        if !data.settings.is_empty() {
+            source = label;
+        }
     }
     if inputs.has_user_data {
         source = "user data";
     }
     if let Some(config) = &inputs.credential_config {
-        layers.push(("60-credential.toml", config.clone()));
+        layers.push(("60-credential.toml".to_owned(), config.clone()));
         source = "the credential provision.config";
     }
     if let Some(name) = &inputs.credential_name {
         let text = name_layer(name, "the credential provision.name")?;
-        layers.push(("61-credential-name.toml", text));
+        layers.push(("61-credential-name.toml".to_owned(), text));
         if inputs.credential_config.is_none() {
             source = "the credential provision.name";
         }
@@ -90,14 +92,27 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, CommandError> {
     Ok(Identity { source, layers })
 }
 
-/// Whether user data or vendor data is a part of the configuration.
-pub(super) fn is_provision_data(text: &str) -> bool {
-    text.lines().next().map(str::trim_end) == Some(USER_DATA_HEADER)
+/// The names sort in the order of their numbers.
+fn part_name(stem: &str, number: usize) -> String {
+    if number == 1 {
+        format!("{stem}.toml")
+    } else {
+        format!("{stem}_part{number:03}.toml")
+    }
+}
+
+/// Whether this file in `provision.d` is from a second or later `#provision` part.
+pub(super) fn is_further_part(name: &str) -> bool {
+    let number = |stem: &str| name.strip_prefix(stem)?.strip_prefix("_part")?.strip_suffix(".toml");
+    let mut numbers = [VENDOR_DATA_STEM, USER_DATA_STEM].into_iter().filter_map(number);
+    numbers.any(|number| number.parse::<usize>().is_ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::inputs::Seed;
+    use super::super::parts::unpack;
+    use super::super::seed_data::SeedData;
     use super::*;
     use crate::config::{Layer, parse_layers};
 
@@ -115,7 +130,7 @@ mod tests {
             .layers
             .iter()
             .map(|(name, text)| Layer {
-                name: (*name).to_owned(),
+                name: name.clone(),
                 text: text.clone(),
             })
             .collect();
@@ -154,7 +169,7 @@ mod tests {
     fn node_name_from_seed_prefers_provision_config_then_cloud_config_then_meta_data() {
         let seeded = |user_data: &str, host_name: Option<&str>| {
             let seed = Seed {
-                user_data: Some(user_data.to_owned()),
+                user_data: SeedData::new("user-data", &unpack(user_data.as_bytes())),
                 host_name: host_name.map(str::to_owned),
                 ..Seed::default()
             };

@@ -5,8 +5,8 @@
 //!
 //! 1. credentials of the unit, from SMBIOS, `fw_cfg` or a container manager: `provision.config`, a part of the
 //!    configuration, and `provision.name`;
-//! 2. files in `/etc/holdfast/provision.d` from `write_files`, or a seed's user data or vendor data, if its first line
-//!    is `#provision`;
+//! 2. files in `/etc/holdfast/provision.d` from `write_files`, or the parts of a seed's user data or vendor data
+//!    whose first line is `#provision`;
 //! 3. the host name in the seed's user data, or `local-hostname` in its metadata;
 //! 4. `provision.name=` on the kernel command line, which every user of the host can read.
 //!
@@ -29,10 +29,15 @@ mod identity;
 mod image_defaults;
 mod inputs;
 mod local_disk;
+mod parts;
 mod seed;
+mod seed_data;
 pub(crate) mod seed_disk;
+mod seed_files;
 mod static_address;
 mod tuning;
+#[cfg(test)]
+mod wrapping_tests;
 
 use clap::Args;
 
@@ -42,7 +47,7 @@ use crate::config::{Cluster, Spec, TimeSpan};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration, lock_host, prepare};
-use crate::host::{Host, UnitAction};
+use crate::host::{Host, HostError, UnitAction, remove_if_present};
 use crate::image::first_boot::hostname::set_host_name;
 use crate::image::seed::SeedDocument;
 use crate::membership::JoinMode;
@@ -57,9 +62,9 @@ use crate::setup::{Request, converge, summary};
 use certificates::get_certificates;
 use console::{announce, announce_failed_checks, announce_failure, unconfigured};
 use enrollment::{Enrolled, confirm, enroll};
-use identity::{Identity, LOCAL_FILES, identify};
+use identity::{Identity, LOCAL_FILES, identify, is_further_part};
 use inputs::{BootInputs, read_boot_inputs};
-use seed::apply_seed;
+use seed::{apply_seed, authorize_keys_of_refused_seed};
 use tuning::{forget_quota, tune};
 
 /// How long the initial members of a cluster wait for each other: hosts may be created one after the other.
@@ -148,15 +153,52 @@ pub(crate) fn run(
 /// Reads the seed and the credentials, and writes the configuration that they contain.
 fn apply_inputs(output: &Output) -> Result<(BootInputs, Option<SeedDocument>, Identity), CommandError> {
     let mut inputs = read_boot_inputs()?;
+    let data = inputs.seed.data().into_iter();
+    let mut refusals: Vec<String> = data.flat_map(|(_, data)| data.refusals.clone()).collect();
+    let files = inputs.seed.files();
+    refusals.extend(seed_files::refusals(&files));
+    if refusals.is_empty() {
+        remove_further_parts(&inputs)?;
+        seed_files::write_missing(&files)?;
+    }
+
+    // Also with an invalid seed, so that its address and SSH keys work.
     let cluster_seed = cluster_seed::unpack(&mut inputs);
-    // Also with an invalid seed, so that its SSH keys work.
-    apply_seed(&mut inputs, cluster_seed.as_ref().ok().and_then(Option::as_ref), output)?;
+    apply_seed(
+        &inputs.seed,
+        cluster_seed.as_ref().ok().and_then(Option::as_ref),
+        output,
+    )?;
+    if !refusals.is_empty() {
+        authorize_keys_of_refused_seed(&inputs.seed)?;
+        return Err(CommandError::bad_configuration(format!(
+            "the server does not start, because the seed cannot be applied: {}",
+            refusals.join("; ")
+        )));
+    }
+
     let cluster_seed = cluster_seed?;
     let identity = identify(&inputs)?;
     for (name, text) in &identity.layers {
         write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
     }
     Ok((inputs, cluster_seed, identity))
+}
+
+/// A corrected seed may have fewer `#provision` parts than the one of an earlier attempt.
+fn remove_further_parts(inputs: &BootInputs) -> Result<(), HostError> {
+    // Without the seed, as after its disk was detached, the files are all that is left of it.
+    if inputs.seed.data().iter().all(|(_, data)| data.settings.is_empty()) {
+        return Ok(());
+    }
+
+    // An unreadable directory is reported when the configuration is read.
+    for entry in std::fs::read_dir(paths::CONFIG_LAYERS).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_some_and(is_further_part) {
+            remove_if_present(&entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {

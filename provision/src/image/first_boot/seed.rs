@@ -4,10 +4,9 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use super::cloud_config::UserData;
+use super::cloud_config::is_our_file;
 use super::console::announce_seed_problems;
-use super::identity::is_provision_data;
-use super::inputs::BootInputs;
+use super::inputs::Seed;
 use super::{cloud_init, static_address};
 use crate::host::{HostError, file_error};
 use crate::image::seed::SeedDocument;
@@ -15,37 +14,27 @@ use crate::output::Output;
 use crate::paths;
 use crate::setup::first_boot_state::write;
 
-/// What cannot be applied does not stop the first boot: the host should at least be reachable.
-pub(super) fn apply_seed(
-    inputs: &mut BootInputs,
-    cluster_seed: Option<&SeedDocument>,
-    output: &Output,
-) -> Result<(), HostError> {
+/// What cannot be applied here does not concern Holdfast, so it does not stop the first boot.
+pub(super) fn apply_seed(seed: &Seed, cluster_seed: Option<&SeedDocument>, output: &Output) -> Result<(), HostError> {
     if let Some(network) = cluster_seed.and_then(|seed| seed.network_config.as_ref()) {
         static_address::apply(network)?;
     }
     let has_cloud_init = cloud_init::has_run();
     let is_our_base = cloud_init::has_our_settings();
     let mut problems = Vec::new();
-    let seed = &inputs.seed;
-    for (name, text) in [("vendor-data", &seed.vendor_data), ("user-data", &seed.user_data)] {
-        let Some(text) = text.as_deref().filter(|text| !text.trim().is_empty()) else {
-            continue;
-        };
+    for (_, data) in seed.data() {
+        problems.extend_from_slice(&data.problems);
+        if !has_cloud_init {
+            problems.extend_from_slice(&data.left_to_cloud_init);
+        }
+    }
+
+    let documents = seed.data().into_iter().flat_map(|(name, data)| {
+        let documents = data.documents.iter();
+        documents.map(move |document| (name, document))
+    });
+    for (name, document) in documents {
         let mut report = |problem: String| problems.push(format!("{name}: {problem}"));
-        let document = match UserData::parse(text) {
-            Ok(Some(document)) => document,
-            Ok(None) if has_cloud_init || is_provision_data(text) => continue,
-            Ok(None) => {
-                report("its first line is neither #cloud-config nor #provision".to_owned());
-                continue;
-            }
-            Err(why) => {
-                // The further lines quote the text, which may have secrets.
-                report(format!("not YAML: {}", why.lines().next().unwrap_or_default()));
-                continue;
-            }
-        };
 
         // The cloud-init of another base may have any modules, and reports its own problems.
         let mut unused = document.unused_keys(has_cloud_init);
@@ -71,28 +60,34 @@ pub(super) fn apply_seed(
             }
         }
 
-        for (path, content) in document.files.iter().filter(|_| cluster_seed.is_none()) {
-            let is_config = Path::new(path).parent() == Some(paths::CONFIG_LAYERS.as_ref());
-            // With `defer`, cloud-init writes a file only after the server has started.
-            if has_cloud_init && (!is_config || Path::new(path).exists()) {
-                continue;
-            }
-            match content {
-                Some(content) if is_config => {
-                    write(path, content, 0o640)?;
-                    inputs.has_user_data = true;
-                }
-                _ if has_cloud_init => report(format!("{path} is not written yet; later, run: provision apply")),
-                _ => report(format!("writing {path} needs cloud-init")),
+        if !has_cloud_init {
+            for file in document.files.iter().filter(|file| !is_our_file(&file.path)) {
+                report(format!("writing {} needs cloud-init", file.path));
             }
         }
     }
+
     if has_cloud_init {
         problems.extend(cloud_init::problems());
     } else if seed.has_network_config {
         problems.push("network-config: it needs cloud-init, which has not run".to_owned());
     }
     announce_seed_problems(&problems, output)
+}
+
+/// Lets the operator log in to a host whose seed is refused. The same mistake may have kept cloud-init from installing
+/// the keys. On another base, root may not be meant to log in.
+pub(super) fn authorize_keys_of_refused_seed(seed: &Seed) -> Result<(), HostError> {
+    if !cloud_init::has_our_settings() {
+        return Ok(());
+    }
+    for (_, data) in seed.data() {
+        authorize_root_keys(&data.recovered_keys)?;
+        for document in &data.documents {
+            authorize_root_keys(&document.root_keys)?;
+        }
+    }
+    Ok(())
 }
 
 /// Adds keys to root's `authorized_keys`.

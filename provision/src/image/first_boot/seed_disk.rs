@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 
 use provision_base::subprocess::Subprocess;
 
+use super::inputs::read_seed_file;
 use crate::host::{HostError, file_error};
 
 /// The file system label, in the spellings that tools for ISO images and for FAT write.
 const LABELS: [&str; 2] = ["cidata", "CIDATA"];
 const MOUNT_POINT: &str = "/run/provision/seed";
-/// The size limit for a file on the seed disk.
-const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// The contents of the files `names` on the seed disk, in the same order; `None` without a seed disk.
 ///
@@ -19,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 256 << 10;
 /// When the seed disk cannot be mounted or read.
 pub(crate) fn read_seed<const COUNT: usize>(
     names: [&str; COUNT],
-) -> Result<Option<[Option<String>; COUNT]>, HostError> {
+) -> Result<Option<[Option<Vec<u8>>; COUNT]>, HostError> {
     // During boot, the links to disks may not exist yet, so wait for udev first.
     let _ = Subprocess::new("udevadm")
         .args(["settle", "--timeout=30"])
@@ -36,33 +35,18 @@ pub(super) fn find_device() -> Option<PathBuf> {
 pub(super) fn read_files<const COUNT: usize>(
     device: &Path,
     names: [&str; COUNT],
-) -> Result<[Option<String>; COUNT], HostError> {
+) -> Result<[Option<Vec<u8>>; COUNT], HostError> {
     let dir = Path::new(MOUNT_POINT);
     std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     Subprocess::new("mount")
         .args(["-o", "ro,nosuid,nodev,noexec"])
         .args([device, dir])
         .run()?;
-    let texts = names.map(|name| read(&dir.join(name)));
+    let contents = names.map(|name| read_seed_file(&dir.join(name)));
     Subprocess::new("umount").arg(dir).run()?;
     let mut found = [const { None }; COUNT];
-    for (slot, text) in found.iter_mut().zip(texts) {
-        *slot = text?;
+    for (slot, content) in found.iter_mut().zip(contents) {
+        *slot = content?;
     }
     Ok(found)
-}
-
-fn read(path: &Path) -> Result<Option<String>, HostError> {
-    match std::fs::metadata(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Ok(metadata) if metadata.len() > FILE_BYTES_MAX => {
-            let error = std::io::Error::other("it is longer than 256 KiB");
-            return Err(file_error("read", path.display())(error));
-        }
-        _ => {}
-    }
-    // cloud-init also accepts compressed data.
-    std::fs::read(path)
-        .map(|bytes| Some(String::from_utf8_lossy(&bytes).into_owned()))
-        .map_err(file_error("read", path.display()))
 }

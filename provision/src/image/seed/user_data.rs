@@ -14,7 +14,7 @@ use crate::deploy::HostEntry;
 use crate::paths::{SEED_FILE, USER_DATA_LAYER};
 use crate::pki::{self, SIGNER_PORT, TokenSecret};
 
-/// The first boot reads no longer file.
+/// The limit of Google's metadata, and of the first boot of 0.4.0.
 const USER_DATA_BYTES_MAX: usize = 256 << 10;
 
 /// The inputs of a set of seeds that do not come from the cluster file.
