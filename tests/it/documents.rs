@@ -471,7 +471,7 @@ fn documented_configurations_are_accepted() {
                 .next()
                 .is_some_and(|line| line.ends_with("/image.toml"))
             {
-                // provision/tests/images/bake-own-image bakes it.
+                // `image_descriptions` or provision/tests/images/bake-own-image checks it.
                 continue;
             }
             if block.text.contains("[[hosts]]") {

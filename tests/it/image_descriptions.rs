@@ -1,8 +1,10 @@
 //! What the builder says about an image description before it boots a guest, and what it hands to the guest.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
+use holdfast_tests::markdown::Page;
 use holdfast_tests::tools::{self, checkout};
 
 /// Runs the first step of a bake on the directory `store` with these files. Returns the exit code, the messages, and the
@@ -41,7 +43,8 @@ fn check(files: &[(&str, &str)], expected_code: i32, said: &[&str], not_said: &[
     for part in said {
         assert!(messages.contains(part), "{part} is missing in:\n{messages}");
     }
-    for part in not_said.iter().chain(&["/tmp/tmp."]) {
+    // The scratch directory, in which the settings are checked, means nothing to the reader.
+    for part in not_said.iter().chain(&["/image/usr/lib/", "/image/etc/"]) {
         assert!(!messages.contains(part), "{part} is in:\n{messages}");
     }
 }
@@ -171,4 +174,21 @@ fn setting_that_a_cluster_file_replaces_is_named() {
         &["do not take listen.metrics from the image"],
         &[],
     );
+}
+
+#[test]
+fn description_in_the_guide_gives_the_documented_listing() {
+    let page = Page::read(&checkout(), Path::new("docs/guides/images.md"));
+    let block = |start: &str| {
+        let found = page.blocks.iter().find(|block| block.text.starts_with(start));
+        found.expect(start).text.as_str()
+    };
+
+    // A checkout has its own copy of the parent.
+    let listing = block("...      bake").replace(
+        "built-in ",
+        &format!("{}/images/", checkout().canonicalize().expect("a path").display()),
+    );
+    let files = [("image.toml", block("# store/image.toml"))];
+    check(&files, 0, &Vec::from_iter(listing.lines()), &["warn"]);
 }
