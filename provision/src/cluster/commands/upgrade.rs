@@ -169,7 +169,8 @@ pub(crate) fn run(
     let timeout = spec.backup.timeout.as_duration();
     if !arguments.no_backup {
         // The new version is not proven yet, so the backup is made with the old binary.
-        commands::before_upgrade(&configuration, &old.path, timeout, output)?;
+        commands::before_upgrade(&configuration, &old.path, timeout, output)
+            .map_err(|error| error.hint(rerun::hint("to continue without a backup", &["--no-backup"])))?;
     }
     let _host = lock_host(global)?;
     let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, output)?;
