@@ -152,6 +152,7 @@ fn added_file_without_effect_is_named() {
     for destination in [
         "/usr/lib/systemd/system/holdfast-backup.timer",
         "/etc/systemd/system/holdfast-defarg.timer.d/own.conf",
+        "/etc/systemd/system/holdfst.service.d/own.conf",
         "/etc/systemd/system/holdfast.service.d/own",
         "/etc/holdfast/provison.toml",
         "/etc/holdfast/provision.d/own.conf",

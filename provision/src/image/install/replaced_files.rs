@@ -162,7 +162,9 @@ pub(super) fn misnamed(image: &PreparedTarget) -> Result<Vec<String>, HostError>
     };
     let mut warnings = Vec::new();
 
-    for dir in names_in(UNIT_DIR)?.iter().filter(|name| name.starts_with("holdfast")) {
+    let is_for_holdfast =
+        |name: &&String| nearest(name.split(['.', '-']).next().unwrap_or_default(), ["holdfast"]).is_some();
+    for dir in names_in(UNIT_DIR)?.iter().filter(is_for_holdfast) {
         let Some(unit) = dir.strip_suffix(".d") else {
             continue;
         };

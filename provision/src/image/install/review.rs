@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{image_files, replaced_files};
 use crate::command::CommandError;
-use crate::config::{AdvertisedUrl, Cluster, HttpUrl, Profile, Spec, StartMode, protection};
+use crate::config::{AdvertisedUrl, CheckId, Cluster, HttpUrl, Profile, Spec, StartMode, protection};
 use crate::deploy::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
@@ -114,11 +114,29 @@ pub(super) fn warn(image: &PreparedTarget, output: &Output) -> Result<(), Comman
         );
     }
     if let Some(url) = protection::open_listener(spec).filter(|_| spec.cluster == Cluster::Single) {
+        // [[clients]] turns TLS on only where nothing else sets its mode.
+        let has_mode = image.configuration.origins.contains_key("tls.mode");
+        let remedy = if has_mode {
+            "turns on TLS with client certificates"
+        } else {
+            "has [[clients]]"
+        };
         warnings.push(format!(
-            "anybody on the network can write to {url} on a host of this image, unless its seed has [[clients]]"
+            "anybody on the network can write to {url} on a host of this image, unless its seed {remedy}"
         ));
     }
     if spec.cluster == Cluster::Unset {
+        if let Some(name) = spec.fixed_name() {
+            warnings.push(format!(
+                "node.name would be {name} on every host whose seed does not set it"
+            ));
+        }
+        if spec.required_checks.contains(&CheckId::ClockOffset) {
+            warnings.push(
+                "preflight.require has clock.offset, which is not determined until other members run, so no host could start"
+                    .to_owned(),
+            );
+        }
         warnings.extend(keys_for_cluster_file(&image.configuration).map(|key| {
             format!("seeds and deploy do not take {key} from the image, so also set it in the cluster's file")
         }));

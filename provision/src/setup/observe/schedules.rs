@@ -6,7 +6,7 @@
 use serde_json::json;
 
 use crate::clock;
-use crate::config::Calendar;
+use crate::config::{Calendar, Cluster};
 use crate::host::Entry;
 use crate::host::os_update::window::next_start;
 use crate::host::prepare::PreparedTarget;
@@ -32,12 +32,16 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
 /// Refuses only new schedules: one that has expired on the host must not block a repair or a recovery.
 pub(super) fn conflicts(prepared: &PreparedTarget) -> Vec<Conflict> {
     let (spec, desired) = (&prepared.configuration.spec, &prepared.desired);
-    let schedules = jobs(spec).into_iter().filter_map(|job| Some((job.unit, job.schedule?)));
+    let schedules = jobs(spec)
+        .into_iter()
+        .filter_map(|job| Some((job.unit, job.is_enabled, job.schedule?)));
 
     let mut conflicts = Vec::new();
-    for (timer, (section, schedule)) in schedules {
+    for (timer, is_wanted, (section, schedule)) in schedules {
         let path = format!("/etc/systemd/system/{timer}");
-        let is_enabled = desired.units.iter().any(|unit| unit.name == timer && unit.enabled);
+        // The timers of a cluster image are enabled only on its hosts.
+        let is_enabled = desired.units.iter().any(|unit| unit.name == timer && unit.enabled)
+            || (is_wanted && spec.cluster == Cluster::Unset);
         let is_applied = matches!(prepared.facts.entries.get(&path), Some(Entry::File { content, .. })
             if String::from_utf8_lossy(content).contains(&format!("\nOnCalendar={schedule}\n")));
         if is_enabled && !is_applied && has_ended(schedule) {
