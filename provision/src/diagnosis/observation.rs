@@ -64,6 +64,8 @@ pub(crate) struct Observation {
     pub(crate) last_repair: Option<LastRepair>,
     pub(crate) image: Option<ImageRelease>,
     pub(crate) kernel_problem: Option<String>,
+    /// `None` unless the host is from an image, and its first boot explains why it is no member yet.
+    pub(crate) first_boot: Option<FirstBoot>,
     pub(crate) extended: Extended,
     /// The stored writes that its serving member lacks, unless the operator has given them up.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -88,6 +90,14 @@ pub(crate) enum Condition {
     Unreachable,
     /// Something responds, but its state cannot be read, for this reason. The member may be serving.
     Unknown(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum FirstBoot {
+    Running,
+    /// It has stopped for this reason.
+    SeedRefused(String),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -398,3 +398,33 @@ fn report_and_verdict_of_release_0_3_0_count() {
         "Next, on a: provision status",
     );
 }
+
+#[test]
+fn host_in_its_first_boot_is_not_advised_to_bootstrap_or_recover() {
+    use super::observation::FirstBoot;
+    let refused = FirstBoot::SeedRefused("no header".to_owned());
+    for condition in [Condition::Empty, Condition::Stopped] {
+        for (first_boot, words, next) in [
+            (
+                FirstBoot::Running,
+                "still running",
+                "Next, if that lasts: journalctl -u provision-first-boot",
+            ),
+            (
+                refused.clone(),
+                "refused the seed on a (no header)",
+                "Next, after you correct the seed, and give it a new instance-id: systemctl reboot",
+            ),
+        ] {
+            let mut host = healthy_host();
+            stop(&mut host);
+            (host.condition, host.first_boot) = (condition.clone(), Some(first_boot));
+            check(
+                &Situation::new(None, vec![Member::observed("a", host)]),
+                Exit::Unhealthy,
+                words,
+                next,
+            );
+        }
+    }
+}

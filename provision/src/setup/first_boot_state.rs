@@ -14,6 +14,10 @@ use crate::paths;
 /// The server does not start while this file exists.
 const BAKED_MARKER: &str = "/var/lib/provision/baked";
 
+/// Says why the first boot has not applied the seed. It outlasts a reboot, like the seed itself.
+const SEED_REFUSAL: &str = "/var/lib/provision/seed.refused";
+const UNIT: &str = "provision-first-boot.service";
+
 /// In an image: marks its settings as not being those of a host. The marker is recorded like a file that is no longer
 /// needed, so the first plan on the host removes it, and a rollback brings it back.
 pub(crate) fn mark_baked() -> Result<(), CommandError> {
@@ -39,6 +43,29 @@ pub(crate) fn is_pending() -> bool {
     Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists()
 }
 
+/// Whether the first boot is at work now. If systemd does not say, it is not known to be.
+pub(crate) fn is_running() -> bool {
+    is_pending() && systemd::unit_state(UNIT).as_deref() == Some("active")
+}
+
+pub(crate) fn record_seed_refusal(reason: &str) -> Result<(), HostError> {
+    write(SEED_REFUSAL, reason, 0o600)
+}
+
+pub(crate) fn clear_seed_refusal() -> Result<(), HostError> {
+    remove_if_present(Path::new(SEED_REFUSAL)).map(drop)
+}
+
+/// Why the seed was not applied, while the first boot is pending.
+pub(crate) fn seed_refusal() -> Option<String> {
+    match std::fs::read_to_string(SEED_REFUSAL) {
+        _ if !is_pending() => None,
+        Ok(reason) => Some(reason),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => Some(format!("the reason in {SEED_REFUSAL} cannot be read: {error}")),
+    }
+}
+
 /// Marks the first boot as done, however the host became a member. Does nothing on hosts that are not from an image.
 pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
     if !is_pending() {
@@ -47,10 +74,9 @@ pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
     let done = json!({ "source": source }).to_string();
     write(paths::FIRST_BOOT_DONE, &format!("{done}\n"), 0o644)?;
     clear_announcement();
+    clear_seed_refusal()?;
     // The unit may have given up earlier. If this fails, systemd only lists it as failed until the next boot.
-    let _ = systemd::control()
-        .args(["reset-failed", "provision-first-boot.service"])
-        .run();
+    let _ = systemd::control().args(["reset-failed", UNIT]).run();
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use crate::client::contact::own_peer;
 use crate::command::Failure;
 use crate::config::{ByteSize, Spec, TlsMode, shared_ca_note};
 use crate::diagnosis::observation::{
-    Backup, Backups, Certificate, Disk, Observed, Obstacles, Renewal, Settings, Unit, Validity,
+    Backup, Backups, Certificate, Disk, FirstBoot, Observed, Obstacles, Renewal, Settings, Unit, Validity,
 };
 use crate::diagnosis::{BackupAge, Observation};
 use crate::host::addresses::missing_address;
@@ -26,6 +26,7 @@ use crate::host::{is_data_disk_unmounted, maintenance, service_can_read, systemd
 use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{CertDir, CertificateStatus, ProblemKind};
+use crate::setup::first_boot_state;
 use crate::{backup, checks, clock, paths, pki};
 
 pub(super) fn observe(observer: Observer<'_>) -> Observation {
@@ -69,6 +70,7 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
         last_repair: LastRepair::read().ok().flatten(),
         image: ImageRelease::of_host(),
         kernel_problem: kernel_fallback::problem(),
+        first_boot: first_boot(),
         ..Observation::default()
     };
 
@@ -81,6 +83,13 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
         observation.obstacles.taken_port = checks::taken_port(spec);
     }
     observation
+}
+
+fn first_boot() -> Option<FirstBoot> {
+    if first_boot_state::is_running() {
+        return Some(FirstBoot::Running);
+    }
+    first_boot_state::seed_refusal().map(FirstBoot::SeedRefused)
 }
 
 fn units(spec: &Spec) -> Observed<Vec<Unit>> {

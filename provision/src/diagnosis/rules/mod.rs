@@ -6,6 +6,7 @@
 mod certificates;
 mod deployment;
 mod disk;
+mod first_boot;
 mod maintenance;
 mod membership;
 mod network;
@@ -53,6 +54,10 @@ impl Situation {
 
     /// Why members do not serve, or soon will not.
     fn availability(&self) -> Vec<Finding> {
+        if let Some(first_boot) = self.first_boot() {
+            return vec![first_boot];
+        }
+
         // A host without data is set up again, whatever else it lacks.
         let mut findings = Vec::new();
         for (member, observation) in self

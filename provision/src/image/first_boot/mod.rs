@@ -55,7 +55,7 @@ use crate::membership::host::{self, MembershipArguments};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::request_store;
-use crate::setup::first_boot_state::{accept_baked_settings, clear_announcement, mark_done, write};
+use crate::setup::first_boot_state::{self, accept_baked_settings, clear_announcement, mark_done, write};
 use crate::setup::plan::Goal;
 use crate::setup::{self, observe::store};
 use crate::setup::{Request, converge, summary};
@@ -89,10 +89,12 @@ pub(crate) fn run(
     let (inputs, cluster_seed, identity) = match apply_inputs(output) {
         Ok(applied) => applied,
         Err(error) => {
+            first_boot_state::record_seed_refusal(&error.to_string())?;
             announce_failure("its seed or credentials", &error)?;
             return Err(error);
         }
     };
+    first_boot_state::clear_seed_refusal()?;
     let (mut spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
         Ok(configuration) => {
             image_defaults::report_overridden(&configuration, output);

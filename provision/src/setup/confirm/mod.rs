@@ -12,7 +12,7 @@ pub(crate) use self::show::{refuse_conflicts, show};
 use super::execute::DISK_PHASE;
 use super::observe::{hidden_files, overridden_edits, schedules, store, unit_overrides};
 use super::plan::Plan;
-use super::{Checks, Request, RestartPolicy};
+use super::{Checks, Request, RestartPolicy, first_boot_state};
 use crate::checks;
 use crate::command::{CommandError, Hint, guard, shell_command};
 use crate::config::{CheckId, ClientEntry, Cluster, protection};
@@ -85,6 +85,8 @@ pub(super) fn refuse_change(prepared: &PreparedTarget, plan: &Plan, request: &Re
         return reload::refusal(prepared, plan).map_or(Ok(()), Err);
     }
 
+    refuse_open_start_without_seed(prepared, request)?;
+
     // Configuration management may ask for a plan before it installs the server, or frees a port.
     if request.is_plan {
         return Ok(());
@@ -94,6 +96,30 @@ pub(super) fn refuse_change(prepared: &PreparedTarget, plan: &Plan, request: &Re
     }
     refuse_clients_without_member(prepared, request)?;
     refuse_taken_port(prepared, plan)
+}
+
+/// A seed that was not applied may be the one that was to secure the host.
+fn refuse_open_start_without_seed(prepared: &PreparedTarget, request: &Request) -> Result<(), CommandError> {
+    let wanted = &prepared.configuration;
+    if request.starts_member()
+        && prepared.facts.is_live()
+        && !wanted.is_from_deploy()
+        && let Some(url) = protection::open_listener(&wanted.spec)
+        && let Some(reason) = first_boot_state::seed_refusal()
+    {
+        let cause = format!(
+            "without its seed, this host would let anybody on the network write to {url}. The first boot said: {reason}"
+        );
+        return Err(CommandError::refused(cause)
+            .hint(Hint::text(format!(
+                "correct the seed and reboot, or write its settings to {}",
+                paths::CONFIG_FILE
+            )))
+            .hint(Hint::text(
+                "to start an open host, set listen.accept_unauthenticated = true",
+            )));
+    }
+    Ok(())
 }
 
 /// The users are in the store, and a later start of the server would not change them.
