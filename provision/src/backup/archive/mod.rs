@@ -9,15 +9,17 @@
 mod chain;
 mod download;
 pub(super) mod format_v2;
+mod read_only;
 mod segment;
 mod storage;
 mod writer;
 
 pub(crate) use chain::SegmentChain;
 pub(crate) use download::{DownloadError, download};
+pub(crate) use read_only::is_read_only;
 pub(crate) use segment::{EntryChecksum, Segment, SegmentChecksum};
 pub(crate) use storage::{ArchiveStore, open};
 pub(crate) use writer::SegmentWriter;
 
-/// Once no entries have arrived for this long, empty segments are written only once per this interval.
+/// Once no change has arrived for this long, segments are written only once per this interval.
 pub(crate) const IDLE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);

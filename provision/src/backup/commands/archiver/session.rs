@@ -270,7 +270,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             self.check_incarnation(message.incarnation)?;
             let (last_index, complete_until) = (message.last_index, message.complete_until);
             let now = clock::now();
-            if !message.entries.is_empty() {
+            if !message.entries.iter().all(archive::is_read_only) {
                 changed = now;
             }
             if let Err(error) = self.claim_space(message.encoded_len()) {
@@ -278,7 +278,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 return Err(error.into());
             }
             writer.push(message)?;
-            let is_idle = now - changed > IDLE_INTERVAL && !writer.has_entries();
+            let is_idle = now - changed > IDLE_INTERVAL;
             let due = if is_idle { interval.max(IDLE_INTERVAL) } else { interval };
             // Allow for jitter: messages arrive about once a second.
             let is_store_due =
