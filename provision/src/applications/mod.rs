@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use self::users::{ManagedUser, access_changes, lost_access};
+pub(crate) use self::users::{ManagedUser, implied_users};
+use self::users::{access_changes, lost_access};
 use crate::client::access::{AccessChange, AccessState};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::guard::{Consent, Loss};
@@ -48,19 +49,6 @@ impl WantedClients {
         }
     }
 
-    /// The changes of users, and the access that they take away. `connecting` has the names that the members have seen.
-    pub(crate) fn compare(
-        &self,
-        state: &AccessState,
-        connecting: &[String],
-    ) -> Result<(Vec<AccessChange>, Vec<Loss>), CommandError> {
-        let changes = access_changes(state, &self.users)?;
-        if changes.contains(&AccessChange::Enable) {
-            refuse_lockout(connecting, state, &self.users)?;
-        }
-        Ok((changes, revocations(connecting, state, &self.users)))
-    }
-
     /// Makes the changes through this host's member.
     pub(crate) fn execute(&self, spec: &Spec, revocations: Revocations, output: &Output) -> Result<(), CommandError> {
         let client = MemberClient::connect(&MemberAddress::local(spec))?;
@@ -84,6 +72,19 @@ impl WantedClients {
         }
         Ok(())
     }
+}
+
+/// The changes of users, and the access that they take away. `connecting` has the names that the members have seen.
+pub(crate) fn compare_access(
+    state: &AccessState,
+    wanted: &[ManagedUser],
+    connecting: &[String],
+) -> Result<(Vec<AccessChange>, Vec<Loss>), CommandError> {
+    let changes = access_changes(state, wanted)?;
+    if changes.contains(&AccessChange::Enable) {
+        refuse_lockout(connecting, state, wanted)?;
+    }
+    Ok((changes, revocations(connecting, state, wanted)))
 }
 
 /// A member forgets its clients at a restart, so a client that none has seen may still be in use, and counts too.

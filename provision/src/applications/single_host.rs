@@ -4,7 +4,7 @@ use provision_base::text::list_words;
 use serde_json::json;
 
 use super::files::ApplicationFiles;
-use super::{Revocations, WantedClients, users};
+use super::{Revocations, WantedClients, compare_access, users};
 use crate::client::access::AccessState;
 use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::clock;
@@ -62,7 +62,7 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
         });
     };
 
-    let (changes, losses) = wanted.compare(&state, &connecting)?;
+    let (changes, losses) = compare_access(&state, &wanted.users, &connecting)?;
     let mut changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
     if spec.tls.mode == TlsMode::ClusterCa && !has_current_files(spec, &wanted).unwrap_or(false) {
         changes.push(format!("update the files in {CLIENTS_DIR}"));
@@ -80,7 +80,7 @@ pub(crate) fn execute(
     let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
     if revocations == Revocations::Execute {
         let (state, connecting) = read_access(spec)?;
-        guard::require_flags(&wanted.compare(&state, &connecting)?.1, consents)?;
+        guard::require_flags(&compare_access(&state, &wanted.users, &connecting)?.1, consents)?;
     }
     wanted.execute(spec, revocations, output)?;
     if spec.tls.mode != TlsMode::ClusterCa {

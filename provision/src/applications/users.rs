@@ -9,7 +9,7 @@ use crate::command::{CommandError, Hint, shell_command};
 use crate::config::ClientEntry;
 
 /// The user of a client.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ManagedUser {
     pub(super) name: String,
     grants: BTreeSet<Grant>,
@@ -88,6 +88,16 @@ pub(crate) fn lost_access<'a>(state: &'a AccessState, wanted: &[ManagedUser]) ->
         losses.extend((!lost.is_empty()).then(|| (name.as_str(), lost.join(", and "))));
     }
     losses
+}
+
+/// The users for which the managed roles exist. That is all that a host knows about the `[[clients]]` of its cluster.
+pub(crate) fn implied_users(state: &AccessState) -> Vec<ManagedUser> {
+    let user = |(name, grants): (&String, &BTreeSet<Grant>)| ManagedUser {
+        name: name.clone(),
+        grants: grants.clone(),
+        is_root: state.users.get(name).is_some_and(|roles| roles.contains(ROOT)),
+    };
+    state.managed.iter().map(user).collect()
 }
 
 /// The state in which exactly these users exist.

@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::history::History;
 use super::observe::Host;
+use crate::config::ClientEntry;
 use crate::diagnosis::{Deployed, Member, Situation};
 
 pub(crate) fn of_hosts(context: &Context<'_>, hosts: &[Host]) -> Situation {
@@ -20,7 +21,9 @@ pub(crate) fn of_hosts(context: &Context<'_>, hosts: &[Host]) -> Situation {
 pub(crate) fn of_members(context: &Context<'_>, members: Vec<Member>, history: &History) -> Situation {
     let (file, last) = (&context.file, history.last());
     let is_new = |name: &String| last.is_some_and(|last| !last.entries.contains_key(&format!("hosts.{name}.address")));
+    let is_deployed = history.unfinished().is_none() && last.is_some_and(|last| last.entries == file.entries);
     let deployed = Deployed {
+        users: is_deployed.then(|| file.clients.iter().map(ClientEntry::user).collect()),
         // After a total loss, only this machine remembers.
         has_existed: history.last_finished().is_some() || context.secrets.cluster_id().is_ok_and(|id| id.is_some()),
         unfinished: history.unfinished(),

@@ -4,6 +4,7 @@ use provision_base::text::list_words;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
+use super::evidence::JudgedClaim;
 use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
 use crate::exit_code::Exit;
 
@@ -18,8 +19,10 @@ pub(crate) enum State {
     RolledBack,
     DiskFull,
     CertificateExpired,
-    /// The server has failed, cannot start, or hangs.
+    /// The server has failed, cannot start, or is frozen.
     ServerFailed,
+    /// The server runs, but it could not start again.
+    CannotStart,
     /// No member is seen to serve, but some cannot be observed.
     Unknown,
     NotSetUp,
@@ -40,12 +43,19 @@ pub(crate) enum State {
     HostUnobserved,
     /// A member serves, but another host cannot connect to one of its ports.
     Network,
+    /// A member has a leader, but a proposal through it is not committed.
+    WritesStalled,
+    CrashLoop,
+    /// The users, their permissions or the switch for authentication differ from `[[clients]]`.
+    AccessDiffers,
     /// It can make the archive seem old, and a bucket reject requests.
     ClockSkew,
     /// The database is above its quota, and only the reserve of the quota guard keeps it writable.
     ReserveInUse,
     /// Any other failure, such as that of a timer or of the log archive.
     Degraded,
+    /// A claim is neither proven nor refuted.
+    Unproven,
     ChangesPending,
     /// The member is alone, although its configuration lists others.
     MembersMissing,
@@ -293,6 +303,8 @@ pub(crate) struct Diagnosis {
     pub(crate) serving: String,
     /// The most causal first.
     pub(crate) findings: Vec<Finding>,
+    /// Empty unless the evidence was gathered.
+    pub(crate) claims: Vec<JudgedClaim>,
 }
 
 impl Diagnosis {
@@ -326,6 +338,9 @@ impl Diagnosis {
             return format!("Healthy: {}.", self.serving);
         };
         match self.exit() {
+            Exit::Done if self.find(State::Unproven).is_some() => {
+                format!("Not proven healthy: {}, but {first}.", self.serving)
+            }
             Exit::Done => format!("Healthy, with warnings: {}, but {first}.", self.serving),
             Exit::Unhealthy => format!("Needs attention: {first}."),
             _ => format!("Needs attention: {}, but {first}.", self.serving),
@@ -355,6 +370,7 @@ impl Diagnosis {
             "sentence": self.sentence(),
             "command": first.map(|first| &first.remedy.command),
             "findings": self.findings,
+            "claims": self.claims,
         })
     }
 }

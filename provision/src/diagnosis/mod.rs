@@ -5,6 +5,7 @@
 //! 2. A [`Situation`] combines the reports of one host or of all.
 //! 3. [`Situation::diagnose`] turns them into findings, without I/O.
 
+pub(crate) mod evidence;
 mod finding;
 mod gather;
 pub(crate) mod observation;

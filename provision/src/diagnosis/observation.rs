@@ -9,6 +9,7 @@ use std::time::Duration;
 use provision_base::image_release::ImageRelease;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::evidence::{DeniedPath, Evidence};
 use crate::backup::Displacement;
 use crate::backup::ahead::Ahead;
 use crate::client::net::NoResponse;
@@ -66,6 +67,12 @@ pub(crate) struct Observation {
     pub(crate) kernel_problem: Option<String>,
     /// `None` unless the host is from an image, and its first boot explains why it is no member yet.
     pub(crate) first_boot: Option<FirstBoot>,
+    /// Why its configuration cannot be read. Nothing else is then known.
+    pub(crate) configuration_error: Option<String>,
+    /// The errors of the records that could not be read. Their parts of the report are empty.
+    pub(crate) read_errors: Vec<String>,
+    /// The server's last log lines, if it runs but does not respond, or commits nothing.
+    pub(crate) log_lines: Vec<String>,
     pub(crate) extended: Extended,
     /// The stored writes that its serving member lacks, unless the operator has given them up.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -221,6 +228,8 @@ pub(crate) struct Obstacles {
     pub(crate) dirs_with_wrong_owner: Vec<String>,
     /// The certificates and keys that its user cannot read.
     pub(crate) unreadable_files: Vec<String>,
+    /// All that its user may not use, if that can be tested. Releases before 0.5.0 send only `unreadable_files`.
+    pub(crate) denied: Vec<DeniedPath>,
     /// Whether a signal has suspended the server's process.
     pub(crate) is_suspended: bool,
     pub(crate) is_disk_unmounted: bool,
@@ -321,6 +330,7 @@ pub(crate) struct Extended {
     pub(crate) bucket: Option<Observed<String>>,
     /// What the log archive can restore, or why it is not current.
     pub(crate) archive: Option<Observed<String>>,
+    pub(crate) evidence: Option<Evidence>,
 }
 
 /// The differences between the host and its configuration.

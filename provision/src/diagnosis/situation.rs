@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::observation::{Probe, Response};
 use super::{Condition, Observation, Peer};
+use crate::applications::ManagedUser;
 use crate::command::ShellCommand;
 use crate::config::{ClusterId, Spec, quorum};
 use crate::exit_code::Exit;
@@ -43,6 +44,8 @@ pub(crate) struct Deployed {
     pub(crate) has_changes: bool,
     /// The hosts that the last deployed file lacks.
     pub(crate) new_hosts: Vec<String>,
+    /// The users of the file's `[[clients]]`, if this file is the one whose deployment has finished last.
+    pub(crate) users: Option<Vec<ManagedUser>>,
 }
 
 impl AsRef<str> for Member {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::evidence::{Access, AccessFix, Claim, DeniedPath, Evidence, Verdict};
 use super::observation::{Conditions, Drift, FillingPrefix, Probe, Response, Settings, Unit};
 use super::*;
 use crate::client::net::Reason;
@@ -427,4 +428,122 @@ fn host_in_its_first_boot_is_not_advised_to_bootstrap_or_recover() {
             );
         }
     }
+}
+
+fn proven_host() -> Observation {
+    let mut host = healthy_host();
+    host.extended.evidence = Some(Evidence {
+        commit: Verdict::Proven,
+        crashes: Some(Ok(0)),
+        denied: Some(Ok(Vec::new())),
+        access: Ok(Access::default()),
+        is_in_bucket: Some(Ok(true)),
+    });
+    host
+}
+
+fn judge(change: impl Fn(&mut Evidence)) -> Diagnosis {
+    let mut host = proven_host();
+    change(host.extended.evidence.as_mut().expect("evidence"));
+    Situation::new(None, vec![Member::observed("a", host)]).diagnose_with_claims()
+}
+
+fn claims_in_doubt(diagnosis: &Diagnosis) -> Vec<Claim> {
+    let in_doubt = diagnosis
+        .claims
+        .iter()
+        .filter(|judged| judged.verdict != Verdict::Proven);
+    in_doubt.map(|judged| judged.claim).collect()
+}
+
+#[test]
+fn any_missing_evidence_withholds_healthy() {
+    let proven = judge(|_| {});
+    assert_eq!(proven.headline(), "Healthy: 1 of 1 member serving.");
+    assert_eq!((proven.claims.len(), claims_in_doubt(&proven)), (7, vec![]));
+
+    let why = || "no access".to_owned();
+    for (claim, diagnosis) in [
+        (
+            Claim::Commits,
+            judge(|evidence| evidence.commit = Verdict::Unknown(why())),
+        ),
+        (Claim::StaysUp, judge(|evidence| evidence.crashes = Some(Err(why())))),
+        (Claim::CanStart, judge(|evidence| evidence.denied = Some(Err(why())))),
+        (Claim::Applications, judge(|evidence| evidence.access = Err(why()))),
+        (
+            Claim::Backups,
+            judge(|evidence| evidence.is_in_bucket = Some(Err(why()))),
+        ),
+    ] {
+        let sentence = diagnosis.sentence();
+        assert!(
+            sentence.starts_with("Not proven healthy") && sentence.contains(&why()),
+            "{sentence}"
+        );
+        assert_eq!(
+            (claims_in_doubt(&diagnosis), diagnosis.exit()),
+            (vec![claim], Exit::Done)
+        );
+    }
+
+    let earlier_release = Hosts::healthy().seen_with_file(3).diagnose_with_claims();
+    assert!(earlier_release.sentence().starts_with("Not proven healthy"));
+    assert_eq!(earlier_release.findings.len(), 1);
+}
+
+#[test]
+fn refuted_claim_of_a_serving_member_is_never_met_with_a_restart() {
+    let key = DeniedPath {
+        path: "/etc/holdfast/pki/server.key".to_owned(),
+        fix: AccessFix::GroupMode,
+    };
+    let without_user = |evidence: &mut Evidence| {
+        let state = &mut evidence.access.as_mut().expect("access").state;
+        state.is_enabled = true;
+        state.managed.insert("web".to_owned(), [].into());
+    };
+    let stalled = Verdict::Refuted("timed out".to_owned());
+    for (claim, diagnosis, command) in [
+        (
+            Claim::Commits,
+            judge(|evidence| evidence.commit = stalled.clone()),
+            "journalctl -u holdfast",
+        ),
+        (
+            Claim::StaysUp,
+            judge(|evidence| evidence.crashes = Some(Ok(3))),
+            "journalctl -u holdfast",
+        ),
+        (
+            Claim::CanStart,
+            judge(|evidence| evidence.denied = Some(Ok(vec![key.clone()]))),
+            "chmod g+rX /etc/holdfast/pki/server.key",
+        ),
+        (Claim::Applications, judge(without_user), "provision status"),
+    ] {
+        assert_eq!(
+            (claims_in_doubt(&diagnosis), diagnosis.exit()),
+            (vec![claim], Exit::Unhealthy)
+        );
+        assert_eq!(diagnosis.findings[0].remedy.command.words().join(" "), command);
+    }
+}
+
+#[test]
+fn silent_server_is_unknown_and_shows_its_log() {
+    let mut host = healthy_host();
+    (host.condition, host.member) = (Condition::NoLeader, None);
+    host.probe.as_mut().expect("a probe").client = Err(Reason::Unresponsive.with("connection closed"));
+    host.log_lines = vec!["too many connections".to_owned()];
+    let diagnosis = Situation::new(None, vec![Member::observed("a", host)]).diagnose();
+    let headline = diagnosis.headline();
+    assert_eq!(
+        (diagnosis.findings.len(), diagnosis.findings[0].state),
+        (1, State::Unknown)
+    );
+    assert!(
+        headline.ends_with("journalctl -u holdfast\n  its log: too many connections"),
+        "{headline}"
+    );
 }

@@ -8,6 +8,7 @@ mod account;
 pub(crate) mod addresses;
 pub(crate) mod arguments;
 mod binaries;
+mod credentials;
 mod data_disk;
 mod data_move;
 pub(crate) mod dependents;
@@ -42,6 +43,7 @@ use std::time::Duration;
 
 pub(crate) use account::{service_can_access, service_can_read};
 pub(crate) use binaries::{PreviousServer, ServerBinary, remove_binaries_except};
+pub(crate) use credentials::Credentials;
 pub(crate) use data_disk::{
     DiskStep, attach_data_disk, check_data_disk, disk_steps, grow_data_disk, is_blank, is_data_disk_unmounted,
     pending_data_device,

@@ -283,7 +283,7 @@ fn in_target(global: &GlobalArguments, path: &str) -> PathBuf {
     root.join(path.trim_start_matches('/'))
 }
 
-fn is_default(global: &GlobalArguments) -> bool {
+pub(crate) fn is_default(global: &GlobalArguments) -> bool {
     global.config == Path::new(paths::CONFIG_FILE)
 }
 

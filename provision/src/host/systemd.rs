@@ -1,5 +1,6 @@
 //! Access to systemd through its command line tools.
 
+mod crashes;
 mod report;
 
 use std::path::Path;
@@ -10,7 +11,8 @@ use provision_base::subprocess::Subprocess;
 use super::{HostError, Target, UnitAction, UnitFacts, dependents, file_error};
 use crate::clock;
 
-pub(crate) use report::{UnitReport, unit_reports};
+pub(crate) use crashes::recent_crashes;
+pub(crate) use report::{UnitReport, last_lines, unit_reports};
 
 /// This directory exists if the machine was booted with systemd.
 const RUNNING_MARKER: &str = "/run/systemd/system";

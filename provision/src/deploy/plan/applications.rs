@@ -1,7 +1,7 @@
 //! Plans the users, roles and renewals with which a running cluster matches `[[clients]]`.
 
 use super::invariants;
-use crate::applications::WantedClients;
+use crate::applications::{WantedClients, compare_access};
 use crate::client::access::AccessState;
 use crate::command::guard::{Consent, Loss};
 use crate::config::ClientEntry;
@@ -37,9 +37,8 @@ pub(crate) fn plan<'a>(
 
     let wanted = wanted_clients(file);
     let connecting: Vec<String> = hosts.iter().flat_map(|host| host.state.connecting.clone()).collect();
-    let (user_changes, mut losses) = wanted
-        .compare(&state, &connecting)
-        .map_err(|error| DeployError::of(&error))?;
+    let (user_changes, mut losses) =
+        compare_access(&state, &wanted.users, &connecting).map_err(|error| DeployError::of(&error))?;
 
     let mut changes: Vec<String> = user_changes.iter().map(ToString::to_string).collect();
     if signer.is_some_and(|host| host.state.pki.applications != wanted.applications) {

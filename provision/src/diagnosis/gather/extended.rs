@@ -4,14 +4,14 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use super::{Scope, TIMEOUT, join};
+use super::{Observer, Scope, TIMEOUT, evidence, join};
 use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::newest::Survey;
 use crate::backup::{self, BackupError};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::{CommandError, Failure};
-use crate::config::Cluster;
-use crate::config::Spec;
+use crate::config::{Cluster, Spec};
+use crate::diagnosis::evidence::Evidence;
 use crate::diagnosis::observation::{Drift, Extended, InvalidConfiguration, Observed};
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, ignores_edits, prepare};
@@ -31,14 +31,20 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// another host takes two minutes.
 const ARCHIVE_AGE_MAX: Duration = Duration::from_secs(180);
 
-pub(super) fn observe(spec: &Spec, scope: Scope<'_>, server_process: Option<u32>) -> Extended {
+pub(super) fn observe(observer: Observer<'_>, scope: Scope<'_>, server_process: Option<u32>) -> Extended {
     let (Scope::Host(global) | Scope::Bucket(global)) = scope else {
         return Extended::default();
     };
-    let (compared, ((signer, silent_signer), (bucket, archive))) = join(
-        || compare_with_configuration(global),
+    let spec = observer.spec;
+    let gather_evidence = || matches!(scope, Scope::Bucket(_)).then(|| evidence::observe(observer, server_process));
+    let ((compared, evidence), ((signer, silent_signer), (bucket, archive))) = join(
+        || join(|| compare_with_configuration(global), gather_evidence),
         || join(|| signer(spec), || bucket_and_archive(spec, scope)),
     );
+    let evidence = evidence.map(|evidence| Evidence {
+        is_in_bucket: bucket.clone().map(|bucket| bucket?.has_backup),
+        ..evidence
+    });
 
     let executable = server_process.map(|process| format!("/proc/{process}/exe"));
     let inventory = PkiInventory::read(spec, &pki::host_name(), clock::unix_seconds());
@@ -47,8 +53,9 @@ pub(super) fn observe(spec: &Spec, scope: Scope<'_>, server_process: Option<u32>
         rotation: inventory.ok().and_then(|inventory| inventory.rotation_warning()),
         signer,
         silent_signer,
-        bucket,
+        bucket: bucket.map(|bucket| Ok(bucket?.url)),
         archive,
+        evidence,
         ..compared
     }
 }
@@ -111,11 +118,11 @@ fn signer(spec: &Spec) -> (Option<Observed<()>>, Option<String>) {
     }
 }
 
-fn bucket_and_archive(spec: &Spec, scope: Scope<'_>) -> (Option<Observed<String>>, Option<Observed<String>>) {
+fn bucket_and_archive(spec: &Spec, scope: Scope<'_>) -> (Option<Observed<Bucket>>, Option<Observed<String>>) {
     let lists_bucket = matches!(scope, Scope::Bucket(_));
     let bucket = (lists_bucket && spec.backup.remote.is_some()).then(|| {
         within(BUCKET_TIMEOUT, spec, |spec| {
-            bucket_url(spec).map_err(|error| error.with_advice())
+            list_bucket(spec).map_err(|error| error.with_advice())
         })
     });
     if !spec.backup.archive.enabled {
@@ -145,14 +152,31 @@ fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
     BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), quiet().bar("status"))
 }
 
-fn bucket_url(spec: &Spec) -> Result<String, BackupError> {
-    let repository = repository(spec)?;
-    repository.ids()?;
-    Ok(repository
-        .remote
-        .as_ref()
-        .map(backup::RemoteBackups::display_url)
-        .unwrap_or_default())
+#[derive(Clone)]
+struct Bucket {
+    url: String,
+    /// Whether it has backups of the member's store.
+    has_backup: Observed<bool>,
+}
+
+fn list_bucket(spec: &Spec) -> Result<Bucket, BackupError> {
+    let remote = repository(spec)?.remote.expect("a bucket is configured");
+    let stores = remote.clusters()?;
+
+    // The member may hang, so it is asked only if its directory does not identify the store.
+    let (data, state) = (spec.data_dir.as_path(), Path::new(paths::MAINTENANCE_DIR));
+    let mut host = HostIdentity::new(None, data, state);
+    if host.incarnation.is_none() {
+        host = HostIdentity::query(spec, data, state);
+    }
+    let has_backup = match (host.incarnation, host.running) {
+        (None, None) => Err("the member does not say which store it has".to_owned()),
+        _ => Ok(stores.into_iter().any(|store| host.is_member_of(store))),
+    };
+    Ok(Bucket {
+        url: remote.display_url(),
+        has_backup,
+    })
 }
 
 fn restorable_span(spec: &Spec) -> Observed<String> {

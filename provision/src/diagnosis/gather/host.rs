@@ -1,13 +1,14 @@
 //! The parts of the report that come from this host's files, its kernel and systemd.
 
 use std::cmp::Reverse;
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
 use provision_base::image_release::ImageRelease;
 
-use super::Observer;
+use super::{Observer, file_access};
 use crate::backup::{Displacement, JobSpace, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
@@ -29,10 +30,21 @@ use crate::pki::{CertDir, CertificateStatus, ProblemKind};
 use crate::setup::first_boot_state;
 use crate::{backup, checks, clock, paths, pki};
 
+/// Collects the errors of the parts that have no place of their own for one.
+#[derive(Default)]
+struct ReadErrors(Vec<String>);
+
+impl ReadErrors {
+    fn keep<T>(&mut self, result: Result<T, impl Display>) -> Option<T> {
+        result.map_err(|error| self.0.push(error.to_string())).ok()
+    }
+}
+
 pub(super) fn observe(observer: Observer<'_>) -> Observation {
     let Observer { spec, dirs } = observer;
     let now = clock::unix_seconds();
-    let (backups, backup_age) = spec.backup.enabled.then(|| backups(spec, now)).unzip();
+    let mut errors = ReadErrors::default();
+    let (backups, backup_age) = spec.backup.enabled.then(|| backups(spec, now, &mut errors)).unzip();
     let last_defrag = maintenance::last_defrag(Path::new(paths::DEFRAG_HISTORY));
     let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
     let mut observation = Observation {
@@ -60,17 +72,18 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
         disks: [dirs.data]
             .into_iter()
             .chain(dirs.wal)
-            .filter_map(|dir| disk(spec, dir))
+            .filter_map(|dir| disk(spec, dir, &mut errors))
             .collect(),
         certificates: certificates(spec, now),
         divergence: checks::divergence(dirs.data),
         backup: backup_age.flatten(),
         backups,
         last_defrag: last_defrag.map_err(|error| error.with_advice()).transpose(),
-        last_repair: LastRepair::read().ok().flatten(),
+        last_repair: errors.keep(LastRepair::read()).flatten(),
         image: ImageRelease::of_host(),
         kernel_problem: kernel_fallback::problem(),
         first_boot: first_boot(),
+        read_errors: errors.0,
         ..Observation::default()
     };
 
@@ -115,8 +128,8 @@ fn units(spec: &Spec) -> Observed<Vec<Unit>> {
     Ok(units.filter(|unit| !is_idle_signer(unit)).collect())
 }
 
-fn disk(spec: &Spec, dir: &Path) -> Option<Disk> {
-    let usage = DiskUsage::measure(spec, dir).ok()?;
+fn disk(spec: &Spec, dir: &Path, errors: &mut ReadErrors) -> Option<Disk> {
+    let usage = errors.keep(DiskUsage::measure(spec, dir))?;
     let (shares, file_system) = (usage.divide(spec), usage.file_system);
     let prunable = usage.backups.and_then(|_| {
         JobSpace {
@@ -182,6 +195,10 @@ pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut 
     let unreadable =
         tls_files.filter(|path| path.as_path().exists() && service_can_read(path.as_path()) == Some(false));
     obstacles.unreadable_files = unreadable.map(|path| path.to_string()).collect();
+    match file_access::denied_paths(observer, process) {
+        Ok(denied) => obstacles.denied = denied,
+        Err(error) => observation.read_errors.push(error),
+    }
     if let Ok(Some(user)) = User::from_name(paths::SERVICE_ACCOUNT) {
         let all = [dirs.data].into_iter().chain(dirs.wal);
         let wrong = all.filter(|dir| has_other_owner(dir, user.uid.as_raw()));
@@ -283,7 +300,7 @@ fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Ce
     }
 }
 
-fn backups(spec: &Spec, now: u64) -> (Backups, Option<BackupAge>) {
+fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<BackupAge>) {
     let listed = backup::list(spec.backup.dir.as_path());
     let age = listed.as_ref().ok().map(|listed| {
         let age_max = spec.alerts.backup_warning.as_duration().as_secs();
@@ -296,8 +313,12 @@ fn backups(spec: &Spec, now: u64) -> (Backups, Option<BackupAge>) {
         }
     });
 
-    let runs = maintenance::last_runs(Path::new(paths::BACKUP_RUNS)).ok().flatten();
-    let drill = backup::last_drill(Path::new(paths::DRILL_VERDICT)).ok().flatten();
+    let runs = errors
+        .keep(maintenance::last_runs(Path::new(paths::BACKUP_RUNS)))
+        .flatten();
+    let drill = errors
+        .keep(backup::last_drill(Path::new(paths::DRILL_VERDICT)))
+        .flatten();
     let failed_drill = drill.filter(|drill| spec.drill.enabled && !drill.passed);
     let set_aside = DiskUsage::measure(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside);
     let backups = Backups {
@@ -312,7 +333,7 @@ fn backups(spec: &Spec, now: u64) -> (Backups, Option<BackupAge>) {
             })
         }),
         has_last_run_failed: runs.and_then(|runs| runs.result).is_some_and(|code| code != 0),
-        displacement: Displacement::read(spec.backup.dir.as_path()).ok().flatten(),
+        displacement: errors.keep(Displacement::read(spec.backup.dir.as_path())).flatten(),
         failed_drill: failed_drill.map(|drill| (drill.unix_seconds, drill.why)),
     };
     (backups, age)

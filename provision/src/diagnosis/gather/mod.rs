@@ -1,7 +1,9 @@
 //! Gathers the report of this host. That needs no quorum and no free space, and never fails: a part that cannot be read
 //! has the reason instead.
 
+mod evidence;
 mod extended;
+mod file_access;
 mod host;
 mod members;
 
@@ -9,14 +11,18 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use super::evidence::Verdict;
 use super::{Condition, Observation};
 use crate::backup::MemberDirs;
 use crate::checks::{DataState, data_state};
 use crate::client::net::{NoResponse, Reason};
+use crate::command::CommandError;
 use crate::config::{Spec, Stage};
-use crate::host::RealHost;
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
+use crate::host::state::State;
+use crate::host::{RealHost, systemd};
+use crate::paths::SERVER_UNIT;
 
 /// How much of the report to gather. Each scope includes the previous one.
 #[derive(Clone, Copy)]
@@ -25,7 +31,8 @@ pub(crate) enum Scope<'a> {
     Basic,
     /// Also compares the host with this configuration, and asks the archiver and the signing host.
     Host(&'a GlobalArguments),
-    /// Also lists the bucket, which can take a minute, and for which a provider charges.
+    /// Also lists the bucket, which can take a minute, and for which a provider charges, and gathers the evidence for
+    /// "Healthy", which adds entries to the log.
     Bucket(&'a GlobalArguments),
 }
 
@@ -38,6 +45,9 @@ pub(crate) struct Observer<'a> {
 /// The timeout of each request to another process. A login waits for the greeting, so it is short.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How many of the server's log lines accompany a problem without a known cause.
+const LOG_LINES: usize = 3;
+
 impl<'a> Observer<'a> {
     pub(crate) fn new(spec: &'a Spec) -> Observer<'a> {
         let dirs = MemberDirs {
@@ -48,11 +58,12 @@ impl<'a> Observer<'a> {
     }
 
     pub(crate) fn observe(self, scope: Scope<'_>) -> Observation {
-        let root = RealHost::open(Some(Path::new("/"))).ok();
-        let state = root.and_then(|root| recorded_state(&root).ok()).unwrap_or_default();
-        let record = state.cluster.as_ref();
-
         let mut observation = host::observe(self);
+        let state = read_state().unwrap_or_else(|error| {
+            observation.read_errors.push(error.to_string());
+            State::default()
+        });
+        let record = state.cluster.as_ref();
         observation.cluster = record.and_then(|record| record.cluster_id);
         observation.has_served = record.map_or(state.has_had_store == Some(true), |record| {
             record.stage == Stage::Member
@@ -62,7 +73,7 @@ impl<'a> Observer<'a> {
         let server_process = observation.server().and_then(|server| server.process);
         ((), observation.extended) = join(
             || members::observe(self.spec, record, &mut observation),
-            || extended::observe(self.spec, scope, server_process),
+            || extended::observe(self, scope, server_process),
         );
 
         if let Some(Err(error)) = observation.probe.as_ref().map(|probe| probe.client.clone()) {
@@ -71,6 +82,12 @@ impl<'a> Observer<'a> {
             if observation.condition == Condition::NoLeader {
                 observation.problem = Some(error.message);
             }
+        }
+
+        let evidence = observation.extended.evidence.as_ref();
+        let is_stalled = evidence.is_some_and(|evidence| matches!(evidence.commit, Verdict::Refuted(_)));
+        if is_stalled || (observation.condition == Condition::NoLeader && observation.response().is_none()) {
+            observation.log_lines = systemd::last_lines(SERVER_UNIT, LOG_LINES);
         }
 
         if observation.condition == Condition::Serving {
@@ -120,6 +137,10 @@ impl<'a> Observer<'a> {
                 .map_or(Condition::Stopped, Condition::Damaged),
         }
     }
+}
+
+fn read_state() -> Result<State, CommandError> {
+    Ok(recorded_state(&RealHost::open(Some(Path::new("/")))?)?)
 }
 
 /// Runs two functions in parallel.

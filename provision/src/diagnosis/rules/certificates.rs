@@ -153,6 +153,10 @@ impl Situation {
             .as_ref()
             .is_some_and(|probe| probe.client.is_ok() && probe.peer_error.is_none());
         let (state, effect) = match (is_usable, file.is_essential) {
+            (_, true) if file.validity.is_err() && has_connected => (
+                State::CannotStart,
+                "the server would not return after a restart or a reboot",
+            ),
             _ if file.validity.is_err() && has_connected => {
                 (State::CertificateExpiring, "whatever loads it next will fail")
             }

@@ -4,6 +4,7 @@
 //! - The remedy is the least drastic one that works.
 
 mod certificates;
+mod claims;
 mod deployment;
 mod disk;
 mod first_boot;
@@ -15,12 +16,17 @@ mod store;
 
 use provision_base::text::pluralize;
 
+pub(super) use self::claims::CRASH_WINDOW;
 use super::{Condition, Diagnosis, Finding, Member, Remedy, Situation, State};
 use crate::command::{ShellCommand, shell_command};
 use crate::config::quorum;
 
 impl Situation {
     pub(crate) fn diagnose(&self) -> Diagnosis {
+        self.summarize(self.findings())
+    }
+
+    fn findings(&self) -> Vec<Finding> {
         let mut found = self.availability();
         let is_serving = self.serving_clusters().len() == 1;
         if is_serving {
@@ -35,7 +41,11 @@ impl Situation {
         for (member, observation) in self.observed().filter(|(member, _)| member.is_serving()) {
             found.extend(maintenance::findings(member, observation));
         }
+        found
+    }
 
+    /// Orders the findings, and merges those that say the same about several hosts.
+    fn summarize(&self, mut found: Vec<Finding>) -> Diagnosis {
         found.sort_by_key(|finding| finding.state);
         let mut findings: Vec<Finding> = Vec::new();
         for mut finding in found {
@@ -49,6 +59,7 @@ impl Situation {
         Diagnosis {
             serving: format!("{} serving", self.serving_count()),
             findings,
+            claims: Vec::new(),
         }
     }
 

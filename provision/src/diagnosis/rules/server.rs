@@ -3,8 +3,10 @@
 use nix::errno::Errno;
 use provision_base::text::list_words;
 
+use super::server_log;
 use crate::client::net::Reason;
 use crate::command::{Hint, ShellCommand, shell_command};
+use crate::diagnosis::evidence::{AccessFix, DeniedPath};
 use crate::diagnosis::observation::Obstacles;
 use crate::diagnosis::{Condition, Finding, Member, Observation, Remedy, Situation, State};
 use crate::host::systemd::UnitReport;
@@ -12,6 +14,15 @@ use crate::paths;
 
 impl Situation {
     pub(super) fn server_findings(&self, member: &Member, observation: &Observation) -> Vec<Finding> {
+        if let Some(error) = &observation.configuration_error {
+            let remedy = self.check_again_after("restore that file, without stopping or restarting the server");
+            let (cause, effect) = (
+                "the configuration cannot be read",
+                "the member's state is unknown, and its server may not start again",
+            );
+            return vec![Finding::on(&member.name, State::CannotStart, cause, effect, remedy).detail(error)];
+        }
+
         let mut findings = Vec::from_iter(self.divergence(member, observation));
         findings.extend(self.disk_space(member, observation));
 
@@ -62,13 +73,12 @@ impl Situation {
         }
         if server.sub_state == "running" {
             // A server that has started also responds without a leader.
-            let restart = Remedy::run(self.start_command("restart")).note("if that lasts");
-            let is_hanging = error.reason == Reason::Unresponsive
+            let is_silent = error.reason == Reason::Unresponsive
                 && probe
                     .peer_error
                     .as_ref()
                     .is_none_or(|error| error.reason != Reason::Certificate);
-            return is_hanging.then(|| finding("the server runs but does not respond", restart).detail(error));
+            return is_silent.then(|| self.silent_server(member, observation).detail(error));
         }
         if let Some(port) = &obstacles.taken_port {
             return Some(finding("a port of the server is in use", start.after("stop that process")).detail(port));
@@ -93,6 +103,25 @@ impl Situation {
         Some(finding(&cause, remedy).detail(failure))
     }
 
+    /// It may still serve its connected clients, and it may be unable to start again, so a restart could do harm. If it
+    /// really hangs, systemd's watchdog restarts it.
+    fn silent_server(&self, member: &Member, observation: &Observation) -> Finding {
+        let state = if self.is_outage() {
+            State::Unknown
+        } else {
+            State::HostUnobserved
+        };
+        let remedy = with_log_lines(
+            server_log().note("to look for the cause, which is unknown"),
+            observation,
+        );
+        let (cause, effect) = (
+            "the server runs but does not respond",
+            "it is unknown whether it serves its clients",
+        );
+        Finding::on(&member.name, state, cause, effect, remedy.on(&[member]))
+    }
+
     /// `systemctl start` waits for a quorum. If the next host has to start first, it must not.
     pub(super) fn start_command(&self, verb: &str) -> ShellCommand {
         let running = self.select(|member| member.condition == Condition::NoLeader).len();
@@ -107,7 +136,7 @@ impl Situation {
 fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy) -> (String, Remedy) {
     let Obstacles {
         dirs_with_wrong_owner,
-        unreadable_files,
+        denied,
         ..
     } = &observation.obstacles;
     let account = paths::SERVICE_ACCOUNT;
@@ -118,16 +147,8 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
         let chown = shell_command!["chown", "-R", format!("{account}:")].args(dirs);
         return ("the server's files have the wrong owner".to_owned(), Remedy::run(chown));
     }
-    if may_lack_permission && !unreadable_files.is_empty() {
-        let chgrp = Remedy::run(shell_command!["chgrp", account].args(unreadable_files));
-        let chmod = Hint::run(
-            "if the group is already right",
-            shell_command!["chmod", "0640"].args(unreadable_files),
-        );
-        return (
-            "the server may not read a certificate or a key".to_owned(),
-            chgrp.or(chmod),
-        );
+    if may_lack_permission && let Some((paths, remedy)) = access_remedy(denied) {
+        return (format!("the server lacks the permission for {paths}"), remedy);
     }
     if has_failed_with(observation, &[Errno::EROFS]) {
         return (
@@ -164,6 +185,33 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
         "the server has failed".to_owned(),
         start.after("correct that, if it still applies"),
     )
+}
+
+/// The paths that need the same fix as the first one, in words, and that fix.
+pub(super) fn access_remedy(denied: &[DeniedPath]) -> Option<(String, Remedy)> {
+    let (fix, account) = (denied.first()?.fix, paths::SERVICE_ACCOUNT);
+    let paths = Vec::from_iter(denied.iter().filter(|other| other.fix == fix).map(|other| &other.path));
+    let words = list_words(&paths);
+    let command = match fix {
+        AccessFix::Owner => shell_command!["chown", format!("{account}:")],
+        AccessFix::OwnerMode => shell_command!["chmod", "u+rwX"],
+        AccessFix::Group => shell_command!["chgrp", account],
+        AccessFix::GroupMode => shell_command!["chmod", "g+rX"],
+        AccessFix::Operator => {
+            let action = format!("make {words} available to the server's user");
+            return Some((words, Remedy::run(shell_command!["provision", "status"]).after(action)));
+        }
+    };
+    Some((words, Remedy::run(command.args(paths))))
+}
+
+/// Adds the evidence for a finding whose cause is unknown.
+pub(super) fn with_log_lines(remedy: Remedy, observation: &Observation) -> Remedy {
+    let lines = observation
+        .log_lines
+        .iter()
+        .map(|line| Hint::text(format!("its log: {line}")));
+    lines.fold(remedy, Remedy::or)
 }
 
 pub(super) fn has_failed_with(observation: &Observation, errors: &[Errno]) -> bool {

@@ -104,20 +104,19 @@ fn failure(name: &str, state: &ServerState) -> Option<String> {
         };
         return Some(format!("{reason}; {how}"));
     }
-    if has_exited && let Some(line) = last_line(name) {
+    if has_exited && let Some(line) = last_lines(name, 1).pop() {
         return Some(format!("{how}; last log line: {line}"));
     }
     Some(how)
 }
 
-/// The last log line of the program itself, without systemd's own messages about the unit.
-fn last_line(name: &str) -> Option<String> {
+/// The last log lines of the program itself, without systemd's own messages about the unit. Empty without a journal.
+pub(crate) fn last_lines(name: &str, count: usize) -> Vec<String> {
     let child = Subprocess::new("journalctl")
-        .args(["--no-pager", "-q", "-o", "cat", "-n", "1"])
+        .args(["--no-pager", "-q", "-o", "cat", "-n", &count.to_string()])
         .arg(format!("_SYSTEMD_UNIT={name}"));
-    let output = child.run().ok()?.stdout_text();
-    let line = output.trim();
-    (!line.is_empty()).then(|| message(line))
+    let output = child.run().map(|finished| finished.stdout_text()).unwrap_or_default();
+    output.trim().lines().map(message).collect()
 }
 
 /// Extracts the message from a JSON log line.

@@ -6,17 +6,19 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use crate::clock;
 use crate::command::CommandError;
 use crate::config::{Spec, TimeSpan};
 use crate::deploy::commands::all_hosts::{relay_events, show_heading};
 use crate::deploy::commands::status::{ClusterStatus, collect};
-use crate::diagnosis::{Observer, Scope};
+use crate::diagnosis::{Condition, Member, Observation, Observer, Scope, Situation};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments};
-use crate::host::prepare::spec_and_record;
+use crate::host::prepare::{WhenMissing, configuration, is_default};
+use crate::host::systemd;
 use crate::output::{Output, StepEvent};
+use crate::paths::SERVER_UNIT;
 use crate::status::render::{HostStatus, cluster};
+use crate::{clock, pki};
 
 /// How long a host may take to report. Its slowest request, the listing of the archive, gives up after a minute.
 const HOST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -55,7 +57,13 @@ pub(crate) fn run(
     if let Some(file) = &arguments.all_hosts.cluster {
         return show_cluster(file, arguments, output);
     }
-    let (spec, _) = spec_and_record(global)?;
+    let spec = match configuration(global, WhenMissing::Refuse) {
+        Ok(configuration) => configuration.spec,
+        Err(error) if is_default(global) && global.root.is_none() && is_server_running() => {
+            return Ok(show_without_configuration(&error, output));
+        }
+        Err(error) => return Err(error),
+    };
     if arguments.watch {
         return Ok(watch(global, spec, arguments, output));
     }
@@ -72,13 +80,32 @@ pub(crate) fn run(
     Ok(status.diagnosis.exit())
 }
 
+fn is_server_running() -> bool {
+    systemd::is_running() && matches!(systemd::main_pid(SERVER_UNIT), Ok(Some(_)))
+}
+
+/// The member cannot be asked, because its address and certificates are unknown. Defaults would give a wrong answer.
+fn show_without_configuration(error: &CommandError, output: &Output) -> Exit {
+    let observation = Observation {
+        condition: Condition::Unknown(error.to_string()),
+        has_served: true,
+        configuration_error: Some(error.to_string()),
+        ..Observation::default()
+    };
+    let member = Member::observed(&pki::host_name(), observation.clone());
+    let diagnosis = Situation::new(None, vec![member]).diagnose_with_claims();
+    output.line(&diagnosis.headline());
+    output.result(json!({ "healthy": false, "diagnosis": diagnosis.json(), "observation": observation }));
+    diagnosis.exit()
+}
+
 fn show_cluster(file: &Path, arguments: &StatusArguments, output: &Output) -> Result<Exit, CommandError> {
     let ClusterStatus {
         replies,
         situation,
         deployed,
     } = collect(file, HOST_TIMEOUT, output)?;
-    let diagnosis = situation.diagnose();
+    let diagnosis = situation.diagnose_with_claims();
     if output.is_json() {
         let hosts = relay_events(replies, output);
         output.result(json!({ "hosts": hosts, "diagnosis": diagnosis.json() }));
@@ -108,7 +135,7 @@ fn watch(global: &GlobalArguments, mut spec: Spec, arguments: &StatusArguments, 
     loop {
         // A reload may have changed the settings.
         let start_time = clock::now();
-        spec = spec_and_record(global).map_or(spec, |(current, _)| current);
+        spec = configuration(global, WhenMissing::Refuse).map_or(spec, |current| current.spec);
 
         last_full.take_if(|(time, _)| start_time.duration_since(*time) > FULL_REFRESH_INTERVAL);
         let scope = if last_full.is_some() {

@@ -66,6 +66,8 @@ fn state_of(member: &Member, diagnosis: &Diagnosis) -> &'static str {
         (_, Some(State::ServerFailed)) => "failed",
         (_, Some(State::WritesRefused)) if is_out_of_space => "out of space",
         (_, Some(State::WritesRefused)) => "refuses writes",
+        (_, Some(State::WritesStalled)) => "stalled",
+        (_, Some(State::CrashLoop)) => "crashing",
         (Condition::Serving, None) if member.observation.is_some() => "healthy",
         (Condition::Serving, Some(State::Corrupt | State::CertificateExpired)) => "unhealthy",
         (Condition::Serving, _) => "serving",

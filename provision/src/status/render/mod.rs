@@ -18,11 +18,14 @@ pub(super) struct HostStatus {
 
 impl HostStatus {
     pub(super) fn new(spec: &Spec, observation: Observation) -> HostStatus {
+        let has_evidence = observation.extended.evidence.is_some();
         let situation = Situation::of_host(spec, observation);
-        HostStatus {
-            diagnosis: situation.diagnose(),
-            situation,
-        }
+        let diagnosis = if has_evidence {
+            situation.diagnose_with_claims()
+        } else {
+            situation.diagnose()
+        };
+        HostStatus { situation, diagnosis }
     }
 
     pub(super) fn observation(&self) -> &Observation {

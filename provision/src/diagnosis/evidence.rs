@@ -1,0 +1,78 @@
+//! The claims behind the word "Healthy", and the evidence that a host gathers for them.
+//!
+//! Like the rest of a host's report, the evidence may be read by another release.
+
+use serde::{Deserialize, Serialize};
+
+use super::observation::Observed;
+use crate::applications::ManagedUser;
+use crate::client::access::AccessState;
+
+/// Scripts read the names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Claim {
+    Commits,
+    StaysUp,
+    CanStart,
+    Applications,
+    Configuration,
+    Backups,
+    Readable,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "verdict", content = "reason")]
+pub(crate) enum Verdict {
+    Proven,
+    Refuted(String),
+    Unknown(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct JudgedClaim {
+    pub(crate) claim: Claim,
+    #[serde(flatten)]
+    pub(crate) verdict: Verdict,
+}
+
+/// What only `status` gathers, because it adds entries to the log.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Evidence {
+    /// Whether an entry that was proposed through this host's member has been committed and applied.
+    pub(crate) commit: Verdict,
+    /// How often the server has recently ended after a successful start. `None` on a host without systemd.
+    pub(crate) crashes: Option<Observed<usize>>,
+    /// What the server would need for its next start, and may not use. `None` on a host without systemd.
+    pub(crate) denied: Option<Observed<Vec<DeniedPath>>>,
+    pub(crate) access: Observed<Access>,
+    /// Whether the bucket has backups of the member's store. `None` without a bucket.
+    pub(crate) is_in_bucket: Option<Observed<bool>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Access {
+    pub(crate) state: AccessState,
+    /// The names in the certificates that have connected.
+    pub(crate) connecting: Vec<String>,
+    /// The users of the host's own `[[clients]]`. Those of a cluster are only in its file.
+    pub(crate) configured: Vec<ManagedUser>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeniedPath {
+    pub(crate) path: String,
+    pub(crate) fix: AccessFix,
+}
+
+/// What must change so that the server can use a file or a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum AccessFix {
+    Owner,
+    OwnerMode,
+    Group,
+    GroupMode,
+    /// The path is missing, others use it too, or its owner and mode are not the cause.
+    Operator,
+}

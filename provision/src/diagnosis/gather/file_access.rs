@@ -1,0 +1,95 @@
+//! Whether the server may use the files that it opens at a start. The kernel answers, not the modes.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::Observer;
+use crate::config::LeafRole;
+use crate::diagnosis::evidence::{AccessFix, DeniedPath};
+use crate::diagnosis::observation::Observed;
+use crate::host::Credentials;
+use crate::paths;
+use crate::pki::CertDir;
+
+/// A path, and the letters of the options of `test` that must hold for it.
+type Needs = BTreeMap<PathBuf, &'static str>;
+
+/// Only the outermost obstacle on the way to each file is listed.
+pub(super) fn denied_paths(observer: Observer<'_>, server_process: Option<u32>) -> Observed<Vec<DeniedPath>> {
+    // A drop-in may give the server another user or further groups.
+    let credentials = match server_process {
+        Some(process) => Credentials::of_process(process)?,
+        None => Credentials::of_account(paths::SERVICE_ACCOUNT)?,
+    };
+    let needs = needs(observer);
+    let denied = credentials.denied(needs.iter().map(|(path, options)| (path.as_path(), *options)))?;
+
+    let is_outermost = |path: &&PathBuf| denied.iter().all(|above| above == *path || !path.starts_with(above));
+    let describe = |path: &PathBuf| DeniedPath {
+        path: path.display().to_string(),
+        fix: fix(observer, &credentials, path),
+    };
+    Ok(denied.iter().filter(is_outermost).map(describe).collect())
+}
+
+/// Missing data and certificates have their own findings, so they are left out.
+fn needs(observer: Observer<'_>) -> Needs {
+    let Observer { spec, dirs } = observer;
+    let mut needs = Needs::new();
+
+    let is_servers = |role: &&LeafRole| matches!(role, LeafRole::Server | LeafRole::Peer);
+    for role in spec.tls.roles().iter().filter(is_servers) {
+        for file in [spec.tls.certificate(*role), spec.tls.key(*role)] {
+            needs.insert(file.as_path().to_owned(), "r");
+        }
+    }
+    if spec.tls.is_on() {
+        needs.insert(CertDir::for_host(&spec.tls).bundle_path(), "r");
+    }
+
+    let member = dirs.data.join("member");
+    let wal = dirs.wal.map_or_else(|| member.join("wal"), Path::to_owned);
+    let segments = std::fs::read_dir(&wal).into_iter().flatten().flatten();
+    let segments = segments.map(|entry| entry.path());
+    needs.extend(segments.filter_map(|path| (path.extension()? == "wal").then_some((path, "rw"))));
+    needs.insert(member.join("snap/db"), "rw");
+    needs.extend([dirs.data.to_owned(), member.join("snap"), member, wal].map(|dir| (dir, "rwx")));
+    needs.retain(|path, _| !matches!(path.try_exists(), Ok(false)));
+
+    needs.insert(paths::SERVER_BINARY.into(), "x");
+    let ancestors = needs.keys().flat_map(|path| path.ancestors().skip(1));
+    for dir in Vec::from_iter(ancestors.map(Path::to_owned)) {
+        needs.entry(dir).or_insert("x");
+    }
+    needs
+}
+
+fn fix(observer: Observer<'_>, credentials: &Credentials, path: &Path) -> AccessFix {
+    let Ok(metadata) = path.metadata() else {
+        return AccessFix::Operator;
+    };
+    let (is_dir, mode) = (metadata.is_dir(), metadata.mode());
+    let mut data_dirs = [observer.dirs.data].into_iter().chain(observer.dirs.wal);
+
+    // The commands name the service's account, so they would not help another one.
+    if Credentials::of_account(paths::SERVICE_ACCOUNT).map(|account| account.user) != Ok(credentials.user) {
+        AccessFix::Operator
+    } else if data_dirs.any(|dir| path.starts_with(dir)) {
+        let needed = if is_dir { 0o700 } else { 0o600 };
+        match (metadata.uid() == credentials.user, mode & needed == needed) {
+            (false, _) => AccessFix::Owner,
+            (true, false) => AccessFix::OwnerMode,
+            (true, true) => AccessFix::Operator,
+        }
+    } else if path.starts_with(paths::CONFIG_DIR) {
+        let needed = if is_dir { 0o050 } else { 0o040 };
+        match (metadata.gid() == credentials.group, mode & needed == needed) {
+            (false, _) => AccessFix::Group,
+            (true, false) => AccessFix::GroupMode,
+            (true, true) => AccessFix::Operator,
+        }
+    } else {
+        AccessFix::Operator
+    }
+}

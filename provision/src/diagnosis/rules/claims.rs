@@ -1,0 +1,276 @@
+//! Judges the claims behind "Healthy". A claim is proven only by evidence from every host, not by the lack of a finding.
+
+use std::time::Duration;
+
+use super::server::{access_remedy, with_log_lines};
+use super::server_log;
+use crate::applications::{ManagedUser, compare_access, implied_users};
+use crate::command::{Hint, ShellCommand, shell_command};
+use crate::diagnosis::evidence::{Access, Claim, Evidence, JudgedClaim, Verdict};
+use crate::diagnosis::observation::Observed;
+use crate::diagnosis::{Diagnosis, Finding, Member, Observation, Remedy, Situation, State};
+
+/// A server that has crashed this often within the window is in a crash loop. Fewer crashes may have separate causes.
+const CRASHES_MIN: usize = 3;
+pub(in crate::diagnosis) const CRASH_WINDOW: Duration = Duration::from_secs(600);
+
+impl Claim {
+    const ALL: [Claim; 7] = [
+        Claim::Commits,
+        Claim::StaysUp,
+        Claim::CanStart,
+        Claim::Applications,
+        Claim::Configuration,
+        Claim::Backups,
+        Claim::Readable,
+    ];
+
+    /// Continues "it is unknown whether".
+    fn statement(self) -> &'static str {
+        match self {
+            Claim::Commits => "writes are committed",
+            Claim::StaysUp => "the server has stayed up",
+            Claim::CanStart => "the server could start again",
+            Claim::Applications => "the applications have their permissions",
+            Claim::Configuration => "the host matches its configuration",
+            Claim::Backups => "the store has a backup",
+            Claim::Readable => "the report is complete",
+        }
+    }
+
+    fn is_refuted_by(self, state: State) -> bool {
+        use State::*;
+
+        let states: &[State] = match self {
+            Claim::Commits => &[DataLost, QuorumLost, Stopped, NoLeader, WritesRefused, WritesStalled],
+            Claim::StaysUp => &[ServerFailed, Stopped, CrashLoop],
+            Claim::CanStart => &[ServerFailed, CannotStart],
+            Claim::Applications => &[AccessDiffers, CertificateExpired],
+            Claim::Configuration => &[ChangesPending, DeploymentUnfinished],
+            Claim::Backups => &[RolledBack, BackupFailed, DrillFailed, NoRecentBackup],
+            Claim::Readable => &[],
+        };
+        states.contains(&state)
+    }
+
+    /// Why the report of a serving host does not prove this claim, apart from the findings that refute it.
+    fn missing_evidence(self, observation: &Observation) -> Option<String> {
+        fn error_of<T>(part: Option<&Observed<T>>) -> Option<String> {
+            part?.as_ref().err().cloned()
+        }
+
+        let Some(evidence) = &observation.extended.evidence else {
+            return Some("its release is earlier than 0.5.0, and gathers no evidence".to_owned());
+        };
+        match self {
+            Claim::Commits => match &evidence.commit {
+                Verdict::Proven => None,
+                Verdict::Refuted(why) | Verdict::Unknown(why) => Some(why.clone()),
+            },
+            Claim::StaysUp => error_of(evidence.crashes.as_ref()),
+            Claim::CanStart => error_of(evidence.denied.as_ref()),
+            Claim::Applications => error_of(Some(&evidence.access)),
+            Claim::Configuration => error_of(observation.units.as_ref()),
+            Claim::Backups => error_of(evidence.is_in_bucket.as_ref()),
+            Claim::Readable => observation.read_errors.first().cloned(),
+        }
+    }
+}
+
+impl Situation {
+    /// The diagnosis of `status`, whose hosts have gathered [`Evidence`].
+    pub(crate) fn diagnose_with_claims(&self) -> Diagnosis {
+        let mut found = self.findings();
+        for (member, observation, evidence) in self.evidence() {
+            found.extend(crash_loop(member, evidence));
+            found.extend(cannot_start(member, evidence));
+
+            // A lost quorum or a full disk is the better explanation.
+            if found.iter().all(|finding| !explains_stall(finding)) {
+                found.extend(stalled_writes(member, observation, evidence));
+            }
+        }
+        if self.serving_clusters().len() == 1 {
+            found.extend(self.differing_access());
+            found.extend(self.empty_bucket(&found));
+        }
+
+        let claims = Vec::from_iter(Claim::ALL.map(|claim| self.judge(claim, &found)));
+        if found.iter().all(|finding| !finding.state.affects_service()) {
+            found.extend(self.unproven(&claims));
+        }
+        Diagnosis {
+            claims,
+            ..self.summarize(found)
+        }
+    }
+
+    /// The evidence of the serving members.
+    fn evidence(&self) -> impl Iterator<Item = (&Member, &Observation, &Evidence)> {
+        let serving = self.observed().filter(|(member, _)| member.is_serving());
+        serving.filter_map(|(member, observation)| Some((member, observation, observation.extended.evidence.as_ref()?)))
+    }
+
+    fn judge(&self, claim: Claim, found: &[Finding]) -> JudgedClaim {
+        let refutation = found.iter().find(|finding| claim.is_refuted_by(finding.state));
+        let gap = self.gaps(claim).next();
+        let verdict = match (refutation, gap) {
+            (Some(finding), _) => Verdict::Refuted(finding.summary()),
+            (None, Some((member, why))) => Verdict::Unknown(format!("{}: {why}", member.name)),
+            (None, None) => Verdict::Proven,
+        };
+        JudgedClaim { claim, verdict }
+    }
+
+    /// The hosts that lack the evidence for `claim`, and why. Without a file, the claims are about this host alone.
+    fn gaps(&self, claim: Claim) -> impl Iterator<Item = (&Member, String)> {
+        let count = if self.file.is_some() { self.members.len() } else { 1 };
+        self.members.iter().take(count).filter_map(move |member| {
+            let why = match &member.observation {
+                Some(observation) if member.is_serving() => claim.missing_evidence(observation)?,
+                _ => "it is not seen to serve".to_owned(),
+            };
+            Some((member, why))
+        })
+    }
+
+    /// One finding for each reason, because one error often leaves several claims unknown.
+    fn unproven(&self, claims: &[JudgedClaim]) -> Vec<Finding> {
+        let is_unknown = |judged: &&JudgedClaim| matches!(judged.verdict, Verdict::Unknown(_));
+        let mut seen = Vec::new();
+        let mut findings = Vec::new();
+        for JudgedClaim { claim, .. } in claims.iter().filter(is_unknown) {
+            for (member, why) in self.gaps(*claim) {
+                if seen.contains(&(&member.name, why.clone())) {
+                    continue;
+                }
+                let effect = format!("it is unknown whether {}", claim.statement());
+                let remedy = self.check_again_after("correct that");
+                let finding = Finding::on(&member.name, State::Unproven, "evidence is missing", &effect, remedy);
+                findings.push(finding.detail(&why));
+                seen.push((&member.name, why));
+            }
+        }
+        findings
+    }
+
+    /// All members have the same users, so the list of one is enough.
+    fn differing_access(&self) -> Option<Finding> {
+        let (observation, access) = self
+            .evidence()
+            .find_map(|(_, observation, evidence)| Some((observation, evidence.access.as_ref().ok()?)))?;
+        let (wanted, command) = self.wanted_users(observation, access);
+
+        // The advice comes from the comparison that its command makes.
+        let (detail, remedy) = match compare_access(&access.state, &wanted, &access.connecting) {
+            Ok((changes, losses)) => {
+                let detail = format!("the first missing step is to {}", changes.first()?);
+                let flags = losses.iter().flat_map(|loss| loss.consent.flag());
+                let remedy = match command {
+                    Ok(command) if losses.is_empty() => Remedy::run(command),
+                    Ok(command) => Remedy::run(command.args(flags))
+                        .after("check that no application needs more access than [[clients]] gives it"),
+                    Err(action) => self.check_again_after(action),
+                };
+                (detail, remedy)
+            }
+            Err(refusal) => {
+                let remedy = self.check_again_after("correct that, and apply [[clients]] again");
+                (
+                    refusal.to_string(),
+                    refusal.hints().iter().cloned().fold(remedy, Remedy::or),
+                )
+            }
+        };
+        let effect = if access.state.is_enabled {
+            "an application may be locked out, or have too much access"
+        } else {
+            "every client may write all keys"
+        };
+        let cause = "the users and permissions differ from [[clients]]";
+        Some(Finding::about(&self.members, State::AccessDiffers, cause, effect, remedy).detail(detail))
+    }
+
+    /// The users that should exist, and the command that would change nothing else. Without such a command, the error
+    /// says what a person must do.
+    fn wanted_users(
+        &self,
+        observation: &Observation,
+        access: &Access,
+    ) -> (Vec<ManagedUser>, Result<ShellCommand, &'static str>) {
+        if let (Some(file), Some(users)) = (&self.file, &self.deployed.users) {
+            return (users.clone(), Ok(shell_command!["provision", "deploy", file]));
+        }
+        if access.configured.is_empty() {
+            return (implied_users(&access.state), Err("deploy the cluster's file again"));
+        }
+        let is_in_sync = matches!(&observation.extended.drift, Some(Ok(drift)) if drift.describe().is_none());
+        let command = if is_in_sync {
+            Ok(shell_command!["provision", "apply"])
+        } else {
+            Err("review and apply the other pending changes")
+        };
+        (access.configured.clone(), command)
+    }
+
+    fn empty_bucket(&self, found: &[Finding]) -> Option<Finding> {
+        let lacks_backup = |(_, _, evidence): &(_, _, &Evidence)| evidence.is_in_bucket == Some(Ok(false));
+        let (member, ..) = self.evidence().find(lacks_backup)?;
+        if found.iter().any(|finding| Claim::Backups.is_refuted_by(finding.state)) {
+            return None;
+        }
+        let back_up = Remedy::run(self.with_file(shell_command!["provision", "backup", "create"]));
+        let (cause, effect) = (
+            "the bucket has no backup of this store",
+            "it would not survive the loss of the hosts",
+        );
+        Some(Finding::about(&[member], State::NoRecentBackup, cause, effect, back_up))
+    }
+}
+
+fn explains_stall(finding: &Finding) -> bool {
+    finding.state.affects_service() && finding.state < State::WritesStalled
+}
+
+fn stalled_writes(member: &Member, observation: &Observation, evidence: &Evidence) -> Option<Finding> {
+    let Verdict::Refuted(error) = &evidence.commit else {
+        return None;
+    };
+    let is_disk_slow = observation
+        .response()
+        .is_some_and(|response| response.slow_disk_bytes.is_some());
+    let (cause, remedy) = if is_disk_slow {
+        let kernel_log = Remedy::run(shell_command!["journalctl", "-k"]).after("check the disk and its connection");
+        ("the disk does not complete writes", kernel_log)
+    } else {
+        let remedy = server_log().note("to look for the cause, which is unknown");
+        ("no entry is committed", with_log_lines(remedy, observation))
+    };
+    let effect = "writes through that member fail";
+    Some(Finding::on(&member.name, State::WritesStalled, cause, effect, remedy.on(&[member])).detail(error))
+}
+
+fn crash_loop(member: &Member, evidence: &Evidence) -> Option<Finding> {
+    let Some(Ok(crashes @ CRASHES_MIN..)) = evidence.crashes else {
+        return None;
+    };
+    let remedy = server_log().note("to see what ends it").or(Hint::run(
+        "once the cause is corrected",
+        shell_command!["systemctl", "reset-failed", "holdfast"],
+    ));
+    let (cause, effect) = ("the server keeps crashing", "its clients get errors each time");
+    let finding = Finding::on(&member.name, State::CrashLoop, cause, effect, remedy.on(&[member]));
+    Some(finding.detail(format!(
+        "{crashes} restarts within {} minutes",
+        CRASH_WINDOW.as_secs() / 60
+    )))
+}
+
+fn cannot_start(member: &Member, evidence: &Evidence) -> Option<Finding> {
+    let (paths, remedy) = access_remedy(evidence.denied.as_ref()?.as_ref().ok()?)?;
+    let (cause, effect) = (
+        "the server lacks the permission for a file",
+        "it would not return after a restart or a reboot",
+    );
+    Some(Finding::on(&member.name, State::CannotStart, cause, effect, remedy.on(&[member])).detail(paths))
+}
