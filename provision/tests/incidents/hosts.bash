@@ -12,8 +12,12 @@ DATA=/var/lib/holdfast
 # Small, so that rows fill them quickly.
 DISK_SIZE=1g
 QUOTA=32MiB
+# A recovery of three hosts is the longest advised command.
+ADVICE_SECONDS=${ADVICE_SECONDS:-300}
 NODES=()
 WRITER=
+# The setting `clients`. Without it, authentication is enabled by hand.
+CLIENTS=
 
 # Restarts the script in its own namespaces, and creates the network, the operator's machine and the bucket.
 make_lab() {
@@ -85,7 +89,7 @@ make_hosts() {
         NODES=(db-1 db-2 db-3) WHOLE_VIEW=operator CLIENT_PKI=$HOME_DIR/cluster.secrets/client
         deploy_cluster
     fi
-    enable_authentication "https://$(address db-3):2379"
+    [ -n "$CLIENTS" ] || enable_authentication "https://$(address db-3):2379"
     wait_until_healthy
     : >"$WORK/acknowledged"
     echo "figure: the hosts ($KIND) were ready after $SECONDS s"
@@ -102,6 +106,7 @@ backup.remote = $(bucket_setting credential:s3)
 defrag.settle = "1s"
 rolling.pause = "1s"
 preflight.skip = $(skipped_checks)
+$CLIENTS
 SETTINGS
 }
 
@@ -141,6 +146,18 @@ deploy_cluster() {
 restart_bucket() {
     on operator systemctl stop bucket
     start_bucket "$1"
+}
+
+# A subshell may have booted containers, which the main shell must know.
+save_containers() {
+    declare -p NSPAWN LEADER | sed 's/^declare -A/declare -gA/' >"$WORK/containers"
+}
+
+load_containers() {
+    [ -e "$WORK/containers" ] || return 0
+    # shellcheck source=/dev/null
+    . "$WORK/containers"
+    rm "$WORK/containers"
 }
 
 # ---- Snapshots
@@ -334,4 +351,25 @@ wait_for_headline() {
 
 wait_until_healthy() {
     wait_for_headline "$WHOLE_VIEW" ^Healthy: "$STATE_SECONDS" || fail "the hosts are not healthy:"$'\n'"$OUTPUT"
+}
+
+# ---- Advice
+
+# Runs COMMAND on all hosts in RUN_ON at once, because a start waits for a quorum. It gets a terminal, and the consent to
+# one question. The output and the exit code are in $WORK/NODE.advised.
+run_on_terminal() {
+    local node pids=() answer=$CLUSTER_NAME COMMAND_SECONDS=$ADVICE_SECONDS
+    [[ $COMMAND != "provision replace"* ]] || answer=y
+    for node in "${RUN_ON[@]}"; do
+        [ -n "${LEADER[$node]:-}" ] || fail "the advice is for $node, which is down"
+        on "$node" sh -c 'cd /root && echo "$0" | NO_COLOR=1 SYSTEMD_PAGER=cat script --quiet --return --command "$1" /dev/null
+            echo "exit code $?"; cat stderr' "$answer" "{ $COMMAND; } 2>stderr" >"$WORK/$node.advised" 2>&1 &
+        pids+=($!)
+    done
+    wait "${pids[@]}" || true
+
+    for node in "${RUN_ON[@]}"; do
+        echo "$node\$ $COMMAND"
+        sed 's/\r$//; s/^/    /' "$WORK/$node.advised"
+    done
 }

@@ -1,0 +1,135 @@
+# Draws faults from a seed, to be sourced. It knows no file of the product: it takes those that it finds on the host.
+
+# draw COUNT: sets DRAWN to a number below COUNT. Unlike $RANDOM, the sequence is the same in every version of bash.
+draw() {
+    GENERATOR=$(((GENERATOR * 1103515245 + 12345) % 2147483648))
+    DRAWN=$((GENERATOR / 65536 % $1))
+}
+
+# pick WORD...: sets PICKED to one of them.
+pick() {
+    draw $#
+    PICKED=${*:DRAWN+1:1}
+}
+
+# cause_faults SEED: one or two faults, each on one host or on all, and in half of the trials a reboot of those hosts.
+cause_faults() {
+    local count targets
+    GENERATOR=$(cksum <<<"$1" | cut -d ' ' -f 1)
+    pick db-3 db-3 "${NODES[*]}"
+    read -r -a targets <<<"$PICKED"
+
+    pick 1 1 1 2
+    for ((count = PICKED; count > 0; count--)); do
+        pick file file file file file file file disk clock identity process users users members
+        "${PICKED}_fault" "${targets[@]}"
+    done
+
+    pick yes no
+    if [ "$PICKED" = yes ]; then
+        note_fault "reboot ${targets[*]}"
+        reboot_hosts "${targets[@]}"
+    fi
+}
+
+note_fault() {
+    echo "fault: $*"
+    echo "$*" >>"$WORK/faults"
+}
+
+reboot_hosts() {
+    power_cut "$@"
+    power_on "$@"
+}
+
+# /usr is left out, because the copies of a host share its files.
+file_fault() {
+    local paths path action node
+    mapfile -t paths < <(cd "$WORK/$1" && find etc var/lib var/backups -path var/lib/dpkg -prune -o \
+        \( -path '*holdfast*' -o -path '*provision*' -o -path 'etc/credstore/*' \) -print | LC_ALL=C sort)
+    pick "${paths[@]}"
+    path=/$PICKED
+    pick delete truncate chmod chown
+    action=$PICKED
+    [[ $action != truncate || -f $WORK/$1$path ]] || action=delete
+    [[ $path != "$DATA"* || $action == ch* ]] || touch "$WORK/data-is-damaged"
+
+    note_fault "$action $path on $*"
+    for node; do
+        # Another host may lack the file, and a mount point cannot be deleted.
+        case $action in
+        delete) on "$node" rm -rf "$path" ;;
+        truncate) on "$node" sh -c 'truncate --no-create --size=$(($(stat -L --format=%s "$0") / 2)) "$0"' "$path" ;;
+        chmod) on "$node" chmod 0 "$path" ;;
+        chown) on "$node" chown nobody:nogroup "$path" ;;
+        esac || true
+    done
+}
+
+disk_fault() {
+    local node
+    note_fault "fill the data disk of $*"
+    for node; do
+        fill_disk "$node" 0 || true
+    done
+}
+
+clock_fault() {
+    local node
+    pick +10m -10m +70d -70d +1y -1y
+    note_fault "shift the clock of $* by $PICKED"
+    for node; do
+        # The restart with the fake clock may wait for a quorum in vain.
+        COMMAND_SECONDS=15 shift_clock "$node" "$PICKED" || true
+    done
+}
+
+identity_fault() {
+    pick name address
+    note_fault "change the $PICKED of db-3"
+    case $PICKED in
+    name) on db-3 sh -c 'echo renamed >/etc/hostname && echo renamed >/proc/sys/kernel/hostname' || true ;;
+    address) set_address db-3 33 ;;
+    esac
+}
+
+process_fault() {
+    local unit node
+    pick holdfast holdfast holdfast-archive
+    unit=$PICKED
+    note_fault "kill $unit four times on $*"
+    for _ in 1 2 3 4; do
+        for node; do
+            on "$node" systemctl kill --kill-who=main --signal=KILL "$unit" || true
+        done
+        sleep 7
+    done
+}
+
+users_fault() {
+    local role
+    role=$(etcdctl_as_root user get web | sed -n 's/^Roles: //p') || true
+    pick "user delete web" "auth disable" "user grant-role web root" "user revoke-role web $role" "role delete $role" \
+        "role revoke-permission $role /load/ --prefix" "role grant-permission $role readwrite /other/ --prefix"
+    etcdctl_fault
+}
+
+members_fault() {
+    local id
+    id=$(etcdctl_as_root member list | sed -n '$s/,.*//p') || true
+    pick "member add stray --peer-urls https://$(address db-4):2380" "member remove $id" \
+        "member add stray --learner --peer-urls https://$(address db-4):2380"
+    etcdctl_fault
+}
+
+# Runs the picked command. An earlier fault, or the server itself, may prevent it.
+etcdctl_fault() {
+    local words
+    read -r -a words <<<"$PICKED"
+    note_fault "etcdctl $PICKED"
+    etcdctl_as_root "${words[@]}" || true
+}
+
+etcdctl_as_root() {
+    CLIENT_PKI=$WORK/root-pki STATE_SECONDS=5 as_client "https://$(address db-3):2379" "$ETCD_DIR/etcdctl" "$@"
+}
