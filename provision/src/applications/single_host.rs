@@ -1,5 +1,7 @@
 //! The applications in the `provision.toml` of a single host, which signs and keeps their files itself.
 
+use std::net::IpAddr;
+
 use provision_base::text::list_words;
 use serde_json::json;
 
@@ -11,7 +13,7 @@ use crate::clock;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AdvertisedUrl, ClientEntry, Cluster, Host, LeafRole, Spec, TlsMode};
-use crate::host::addresses::primary_address;
+use crate::host::addresses::{missing_address, primary_address};
 use crate::host::file_error;
 use crate::output::{Output, StepStatus};
 use crate::paths::CLIENTS_DIR;
@@ -169,6 +171,19 @@ pub(crate) fn endpoints(spec: &Spec) -> Vec<String> {
             }
         });
     Vec::from_iter(endpoint)
+}
+
+/// The address that the applications were given, if the host has another one by now.
+pub(crate) fn lost_address(spec: &Spec) -> Result<Option<IpAddr>, CommandError> {
+    if spec.clients.is_empty() || spec.tls.mode != TlsMode::ClusterCa {
+        return Ok(None);
+    }
+
+    // A configured endpoint may be that of a NAT gateway, which the host never has.
+    let given = Applications::read(&CertDir::for_host(&spec.tls))?.endpoints;
+    let current = endpoints(spec);
+    let mut outdated = given.iter().filter(|url| !current.contains(url));
+    Ok(outdated.find_map(|url| missing_address(&url.parse().ok()?)))
 }
 
 fn files(spec: &Spec) -> Result<ApplicationFiles<'_>, CommandError> {

@@ -2,6 +2,8 @@
 //!
 //! Like the rest of a host's report, the evidence may be read by another release.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 use super::observation::Observed;
@@ -57,6 +59,8 @@ pub(crate) struct Access {
     pub(crate) connecting: Vec<String>,
     /// The users of the host's own `[[clients]]`. Those of a cluster are only in its file.
     pub(crate) configured: Vec<ManagedUser>,
+    /// The address in the files of these applications, if the host no longer has it.
+    pub(crate) lost_address: Option<IpAddr>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

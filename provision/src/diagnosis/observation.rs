@@ -345,6 +345,9 @@ pub(crate) struct Drift {
     pub(crate) first: String,
     /// Whether the operator has edited the configuration since it was applied.
     pub(crate) has_edits: bool,
+    /// The units whose files are missing or differ. Releases before 0.5.0 do not send them.
+    #[serde(default)]
+    pub(crate) units: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

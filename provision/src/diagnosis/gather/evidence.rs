@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::{Observer, TIMEOUT, file_access, join};
+use crate::applications::single_host;
 use crate::client::{MemberAddress, MemberClient, MemberError};
+use crate::command::CommandError;
 use crate::config::{ClientEntry, Spec};
 use crate::diagnosis::evidence::{Access, Evidence, Verdict};
 use crate::diagnosis::observation::Observed;
@@ -73,11 +75,12 @@ fn is_unavailable(error: &MemberError) -> bool {
     )
 }
 
-fn access(spec: &Spec, client: &mut MemberClient) -> Result<Access, MemberError> {
+fn access(spec: &Spec, client: &mut MemberClient) -> Result<Access, CommandError> {
     let seen = client.conditions()?.certificates;
     Ok(Access {
         state: client.access()?,
         connecting: seen.into_iter().map(|certificate| certificate.name).collect(),
         configured: spec.clients.iter().map(ClientEntry::user).collect(),
+        lost_address: single_host::lost_address(spec)?,
     })
 }

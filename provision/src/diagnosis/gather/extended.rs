@@ -19,7 +19,7 @@ use crate::host::render::ARCHIVE_UNIT;
 use crate::host::{ServerBinary, maintenance, systemd, unit_state};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory};
-use crate::setup::plan::Goal;
+use crate::setup::plan::{Goal, Step};
 use crate::setup::{self, confirm::reload, observe::store, observe::unit_overrides};
 use crate::{clock, paths};
 
@@ -89,7 +89,14 @@ fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
     let edited = prepare(&global.edited(), WhenMissing::Refuse)?;
     let plan = setup::plan_files(&edited, Goal::Configured, false);
     let first_conflict = plan.conflicts.first().map(ToString::to_string);
+    let written = plan.steps.iter().filter_map(|step| match step {
+        Step::WriteFile { file, .. } => Some(&file.path),
+        _ => None,
+    });
+    let differing = written.chain(plan.conflicts.iter().map(|conflict| &conflict.path));
+    let units = differing.filter_map(|path| Path::new(path).strip_prefix(paths::UNIT_DIR).ok());
     Ok(Drift {
+        units: units.map(|name| name.display().to_string()).collect(),
         first: first_conflict
             .or(plan.steps.first().map(ToString::to_string))
             .unwrap_or_default(),

@@ -50,8 +50,7 @@ impl Situation {
             .flat_map(|response| &response.conditions.clients)
         {
             if let Err(expiry) = observation.expiry(*validity) {
-                let renew =
-                    Remedy::run(shell_command!["provision", "pki", "renew-client", "DIR"]).note("on the client's host");
+                let renew = self.check_again_after("renew it on the client's host, with provision pki renew-client");
                 let remedy = renew.or(Hint::text(
                     "if that command does not manage the certificate, issue a new one",
                 ));
@@ -183,8 +182,7 @@ impl Situation {
         if let Some(file) = &self.file {
             return Remedy::run(shell_command!["provision", "deploy", file]);
         }
-        Remedy::run(shell_command!["provision", "deploy", "FILE"])
-            .note("on the machine with the cluster's file")
+        self.check_again_after("run provision deploy on the machine with the cluster's file")
             .or(Hint::run(
                 "without such a file, this says what is needed",
                 shell_command!["provision", "pki", "renew"],

@@ -84,6 +84,7 @@ impl Situation {
         for (member, observation, evidence) in self.evidence() {
             found.extend(crash_loop(member, evidence));
             found.extend(cannot_start(member, evidence));
+            found.extend(self.lost_address(member, evidence));
 
             // A lost quorum or a full disk is the better explanation.
             if found.iter().all(|finding| !explains_stall(finding)) {
@@ -211,6 +212,16 @@ impl Situation {
             Err("review and apply the other pending changes")
         };
         (access.configured.clone(), command)
+    }
+
+    fn lost_address(&self, member: &Member, evidence: &Evidence) -> Option<Finding> {
+        let address = evidence.access.as_ref().ok()?.lost_address?;
+        let remedy = self.check_again_after("give the host that address again").or(Hint::run(
+            "to keep the new address, give the applications their files again after",
+            shell_command!["provision", "apply"],
+        ));
+        let (cause, effect) = ("the address in the applications' files is gone", "they cannot connect");
+        Some(Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy).detail(address))
     }
 
     fn empty_bucket(&self, found: &[Finding]) -> Option<Finding> {

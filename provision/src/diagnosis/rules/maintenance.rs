@@ -28,6 +28,16 @@ impl Unit {
 }
 
 impl Drift {
+    /// A reload refuses every change that costs something. Any other needs a look at the plan.
+    fn remedy(&self) -> Remedy {
+        let plan = shell_command!["provision", "plan"];
+        if self.is_reloadable {
+            Remedy::run(systemctl("reload", "holdfast")).or(Hint::run("to see the steps first", plan))
+        } else {
+            Remedy::run(plan).note("to see the steps and their command")
+        }
+    }
+
     /// `None` if the host is in sync.
     pub(crate) fn describe(&self) -> Option<String> {
         match (self.steps, self.conflicts) {
@@ -88,8 +98,10 @@ impl HostRules<'_> {
 
         for unit in self.observation.units() {
             let name = unit.state.name.as_str();
+            let restore_files = self.remedy_for_unit_files(name);
             if !unit.is_as_wanted() {
                 let (problem, remedy) = unit_problem(unit);
+                let remedy = restore_files.clone().unwrap_or(remedy);
                 let effect = match name {
                     _ if !unit.is_wanted => "it runs against the configuration",
                     SERVER_UNIT => "the member may not return after a reboot",
@@ -117,10 +129,27 @@ impl HostRules<'_> {
                     &format!("{job} has failed"),
                     failure,
                     "its work is not done",
-                    retry(&job),
+                    restore_files.unwrap_or_else(|| retry(&job)),
                 );
             }
         }
+    }
+
+    /// `systemctl` cannot start a unit whose file is missing or damaged, nor a timer without its service.
+    fn remedy_for_unit_files(&self, unit: &str) -> Option<Remedy> {
+        let drift = self.observation.extended.drift.as_ref()?.as_ref().ok()?;
+        let stem = |name: &str| name.rsplit_once('.').map(|(stem, _)| stem.to_owned());
+        let has_other_file = drift.units.iter().any(|other| stem(other) == stem(unit));
+        if !has_other_file {
+            return None;
+        }
+
+        // Unlike a reload, `apply` also starts the unit. It restarts nothing else if a reload could do the rest.
+        Some(if drift.is_reloadable && !drift.has_edits {
+            Remedy::run(shell_command!["provision", "apply"])
+        } else {
+            drift.remedy()
+        })
     }
 
     fn bucket_and_archive(&mut self) {
@@ -150,7 +179,6 @@ impl HostRules<'_> {
     fn configuration(&mut self) {
         const NO_EFFECT: &str = "the changes have no effect yet";
         let extended = &self.observation.extended;
-        let plan = || shell_command!["provision", "plan"];
 
         if let Some(version) = &extended.pending_version {
             let cause = format!("the server does not run the installed version {version} yet");
@@ -158,7 +186,7 @@ impl HostRules<'_> {
             self.add(State::ChangesPending, &cause, "", NO_EFFECT, remedy);
         }
         if let Some(Err(invalid)) = &extended.drift {
-            let remedy = Remedy::run(plan()).after("correct it");
+            let remedy = Remedy::run(shell_command!["provision", "plan"]).after("correct it");
             let finding = self.finding(
                 State::ChangesPending,
                 "the edited configuration is invalid",
@@ -174,12 +202,7 @@ impl HostRules<'_> {
         if let Some(Ok(drift)) = &extended.drift
             && let Some(detail) = drift.describe()
         {
-            // A reload refuses every change that costs something. Any other needs a look at the plan.
-            let remedy = if drift.is_reloadable {
-                Remedy::run(systemctl("reload", "holdfast")).or(Hint::run("to see the steps first", plan()))
-            } else {
-                Remedy::run(plan()).note("to see the steps and their command")
-            };
+            let remedy = drift.remedy();
             if drift.has_edits {
                 self.add(
                     State::ChangesPending,

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use nix::unistd::Uid;
 use serde_json::json;
 
 use crate::command::CommandError;
@@ -59,7 +60,9 @@ pub(crate) fn run(
     }
     let spec = match configuration(global, WhenMissing::Refuse) {
         Ok(configuration) => configuration.spec,
-        Err(error) if is_default(global) && global.root.is_none() && is_server_running() => {
+        Err(error)
+            if is_default(global) && global.root.is_none() && Uid::effective().is_root() && is_server_running() =>
+        {
             return Ok(show_without_configuration(&error, output));
         }
         Err(error) => return Err(error),
