@@ -12,6 +12,15 @@ pick() {
     PICKED=${*:DRAWN+1:1}
 }
 
+# pick_by_hash PATH...: like pick, but a seed keeps its path when others come and go, or the times in names change.
+pick_by_hash() {
+    local path
+    draw 32768
+    PICKED=$(for path; do
+        echo "$(md5sum <<<"$DRAWN ${path//[0-9]/}") $path"
+    done | LC_ALL=C sort | sed -n '1s/^[^ ]* *- //p')
+}
+
 # cause_faults SEED: one or two faults, each on one host or on all, and in half of the trials a reboot of those hosts.
 cause_faults() {
     local count targets
@@ -47,7 +56,7 @@ file_fault() {
     local paths path action node
     mapfile -t paths < <(cd "$WORK/$1" && find etc var/lib var/backups -path var/lib/dpkg -prune -o \
         \( -path '*holdfast*' -o -path '*provision*' -o -path 'etc/credstore/*' \) -print | LC_ALL=C sort)
-    pick "${paths[@]}"
+    pick_by_hash "${paths[@]}"
     path=/$PICKED
     pick delete truncate chmod chown
     action=$PICKED
