@@ -48,6 +48,8 @@ pub(crate) struct Evidence {
     /// What the server would need for its next start, and may not use. `None` on a host without systemd.
     pub(crate) denied: Option<Observed<Vec<DeniedPath>>>,
     pub(crate) access: Observed<Access>,
+    /// Who holds the cluster's lock, and for what. `None` also if that cannot be read, as without a quorum.
+    pub(crate) operation: Option<String>,
     /// Whether the bucket has backups of the member's store. `None` without a bucket.
     pub(crate) is_in_bucket: Option<Observed<bool>>,
 }

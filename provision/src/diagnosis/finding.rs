@@ -37,6 +37,8 @@ pub(crate) enum State {
     MemberUnusable,
     /// An outdated list of hosts can cause the states below, and their commands need the current file.
     FileOutdated,
+    /// A rolling operation or a reboot may be why a member is down.
+    OperationRunning,
     /// It precedes the members that are down, because the deployment was about to start them.
     DeploymentUnfinished,
     MemberDown,
@@ -79,7 +81,7 @@ pub(crate) enum State {
 impl State {
     fn exit(self) -> Exit {
         match self {
-            State::FileOutdated | State::ClockSkew => Exit::Done,
+            State::FileOutdated | State::OperationRunning | State::ClockSkew => Exit::Done,
             State::DeploymentUnfinished | State::ChangesPending => Exit::ChangesPending,
             _ if self <= State::Degraded => Exit::Unhealthy,
             _ => Exit::Done,

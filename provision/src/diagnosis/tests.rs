@@ -289,12 +289,12 @@ fn learner_that_never_started_is_a_finding_in_both_views() {
             ..healthy_probe(0)
         }),
     });
-    for situation in [hosts.seen_from(0), hosts.seen_with_file(3)] {
+    for (situation, file) in [(hosts.seen_from(0), ""), (hosts.seen_with_file(3), " --cluster c.toml")] {
         check(
             &situation,
             Exit::Unhealthy,
             "member 9 at http://d:2380 was added, but has never started",
-            "Next, on that host: provision join",
+            &format!("Next, after you run provision join on that host: provision status{file}"),
         );
         assert_eq!(situation.diagnose().findings.len(), 1);
     }
@@ -437,6 +437,7 @@ fn proven_host() -> Observation {
         crashes: Some(Ok(0)),
         denied: Some(Ok(Vec::new())),
         access: Ok(Access::default()),
+        operation: None,
         is_in_bucket: Some(Ok(true)),
     });
     host
@@ -545,5 +546,24 @@ fn silent_server_is_unknown_and_shows_its_log() {
     assert!(
         headline.ends_with("journalctl -u holdfast\n  its log: too many connections"),
         "{headline}"
+    );
+}
+
+#[test]
+fn member_that_is_down_during_an_operation_is_left_alone() {
+    let mut hosts = Hosts::healthy();
+    hosts.0[0].extended.evidence = proven_host().extended.evidence;
+    stop(&mut hosts.0[2]);
+    let advice = |hosts: &Hosts| {
+        let diagnosis = hosts.seen_with_file(3).diagnose_with_claims();
+        assert_eq!(diagnosis.exit(), Exit::Unhealthy);
+        diagnosis.findings[0].remedy.next_line()
+    };
+    assert_eq!(advice(&hosts), "Next, on c: systemctl start holdfast");
+
+    hosts.0[0].extended.evidence.as_mut().expect("evidence").operation = Some("c holds the lock".to_owned());
+    assert_eq!(
+        advice(&hosts),
+        "Next, after you wait for that operation to end: provision status --cluster c.toml"
     );
 }

@@ -357,6 +357,7 @@ wait_until_healthy() {
 
 # Runs COMMAND on all hosts in RUN_ON at once, because a start waits for a quorum. It gets a terminal, and the consent to
 # one question. The output and the exit code are in $WORK/NODE.advised.
+# shellcheck disable=SC2153 # The caller sets COMMAND.
 run_on_terminal() {
     local node pids=() answer=$CLUSTER_NAME COMMAND_SECONDS=$ADVICE_SECONDS
     [[ $COMMAND != "provision replace"* ]] || answer=y

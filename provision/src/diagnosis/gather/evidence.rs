@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Observer, TIMEOUT, file_access, join};
 use crate::applications::single_host;
-use crate::client::{MemberAddress, MemberClient, MemberError};
+use crate::client::{MemberAddress, MemberClient, MemberError, holder};
 use crate::command::CommandError;
 use crate::config::{ClientEntry, Spec};
 use crate::diagnosis::evidence::{Access, Evidence, Verdict};
@@ -22,13 +22,22 @@ pub(super) fn observe(observer: Observer<'_>, server_process: Option<u32>) -> Ev
         let crashes = systemd::recent_crashes(SERVER_UNIT, CRASH_WINDOW);
         (crashes, file_access::denied_paths(observer, server_process))
     };
-    let ((commit, access), of_host) = join(|| ask_member(observer.spec), || systemd::is_running().then(of_host));
+    let ((commit, access), (of_host, operation)) = join(
+        || ask_member(observer.spec),
+        || {
+            join(
+                || systemd::is_running().then(of_host),
+                || running_operation(observer.spec),
+            )
+        },
+    );
     let (crashes, denied) = of_host.unzip();
     Evidence {
         commit,
         crashes,
         denied,
         access,
+        operation,
         is_in_bucket: None,
     }
 }
@@ -48,6 +57,11 @@ fn ask_member(spec: &Spec) -> (Verdict, Observed<Access>) {
         Err(error) => Verdict::Unknown(error.to_string()),
     };
     (commit, access(spec, &mut client).map_err(|error| error.to_string()))
+}
+
+fn running_operation(spec: &Spec) -> Option<String> {
+    let mut client = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT).ok()?;
+    Some(holder(&mut client).ok()??.to_string())
 }
 
 /// Without a leader, a proposal would only wait for its timeout.

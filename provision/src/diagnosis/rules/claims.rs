@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use provision_base::text::list_words;
+
 use super::server::{access_remedy, with_log_lines};
 use super::server_log;
 use crate::applications::{ManagedUser, compare_access, implied_users};
@@ -94,6 +96,7 @@ impl Situation {
         if self.serving_clusters().len() == 1 {
             found.extend(self.differing_access());
             found.extend(self.empty_bucket(&found));
+            found.extend(self.running_operation(&found));
         }
 
         let claims = Vec::from_iter(Claim::ALL.map(|claim| self.judge(claim, &found)));
@@ -212,6 +215,24 @@ impl Situation {
             Err("review and apply the other pending changes")
         };
         (access.configured.clone(), command)
+    }
+
+    /// The advice for a member that is down would interfere with the operation that has stopped it.
+    fn running_operation(&self, found: &[Finding]) -> Option<Finding> {
+        let operation = self
+            .evidence()
+            .find_map(|(_, _, evidence)| evidence.operation.as_ref())?;
+        let is_absence = |finding: &&Finding| matches!(finding.state, State::MemberDown | State::HostUnobserved);
+        let absent = &found.iter().find(is_absence)?.hosts;
+        let effect = format!("{} may be down on purpose", list_words(absent));
+        let wait = self.check_again_after("wait for that operation to end");
+        Some(Finding::about(
+            absent,
+            State::OperationRunning,
+            operation,
+            &effect,
+            wait,
+        ))
     }
 
     fn lost_address(&self, member: &Member, evidence: &Evidence) -> Option<Finding> {

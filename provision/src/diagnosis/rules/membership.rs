@@ -347,9 +347,7 @@ impl Situation {
                     "to cancel its addition, on a member",
                     shell_command!["holdfast", "member", "remove", name],
                 );
-                let remedy = Remedy::run(shell_command!["provision", "join"])
-                    .note("on that host")
-                    .or(remove);
+                let remedy = self.check_again_after("run provision join on that host").or(remove);
                 let cause = format!("member {name} at {url} was added, but has never started");
                 Finding::about(
                     &[name],
