@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{Uid, User};
 use provision_base::subprocess::Subprocess;
 
+use super::{HostError, file_error};
+
 /// Takes pairs of options and a path, and prints each path that fails one of its options. The shell's built-in `test`
 /// asks the kernel.
 const SCRIPT: &str = r#"while [ $# -gt 0 ]; do
@@ -14,7 +16,6 @@ const SCRIPT: &str = r#"while [ $# -gt 0 ]; do
     shift 2
 done"#;
 
-/// Errors are texts, because they become the reason why the access is unknown.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Credentials {
     pub(crate) user: u32,
@@ -24,9 +25,9 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    pub(crate) fn of_account(name: &str) -> Result<Credentials, String> {
-        let user = User::from_name(name).map_err(|error| format!("cannot look up the user {name}: {error}"))?;
-        let user = user.ok_or_else(|| format!("there is no user {name}"))?;
+    pub(crate) fn of_account(name: &'static str) -> Result<Credentials, HostError> {
+        let user = User::from_name(name).map_err(|errno| file_error("look up the user", name)(errno.into()))?;
+        let user = user.ok_or(HostError::NoServiceAccount(name))?;
         Ok(Credentials {
             user: user.uid.as_raw(),
             group: user.gid.as_raw(),
@@ -34,10 +35,13 @@ impl Credentials {
         })
     }
 
-    pub(crate) fn of_process(process: u32) -> Result<Credentials, String> {
+    pub(crate) fn of_process(process: u32) -> Result<Credentials, HostError> {
         let path = format!("/proc/{process}/status");
-        let status = std::fs::read_to_string(&path).map_err(|error| format!("cannot read {path}: {error}"))?;
-        Credentials::parse(&status).ok_or_else(|| format!("{path} has no user and groups"))
+        let status = std::fs::read_to_string(&path).map_err(file_error("read", &path))?;
+        Credentials::parse(&status).ok_or_else(|| HostError::NotShown {
+            origin: path,
+            what: "the user and the groups".to_owned(),
+        })
     }
 
     fn parse(status: &str) -> Option<Credentials> {
@@ -61,9 +65,12 @@ impl Credentials {
     }
 
     /// The paths that lack one of their permissions, which are letters out of `rwx`.
-    pub(crate) fn denied<'a>(&self, needs: impl Iterator<Item = (&'a Path, &'a str)>) -> Result<Vec<PathBuf>, String> {
+    pub(crate) fn denied<'a>(
+        &self,
+        needs: impl Iterator<Item = (&'a Path, &'a str)>,
+    ) -> Result<Vec<PathBuf>, HostError> {
         if !Uid::effective().is_root() {
-            return Err("only root can test the access of another user".to_owned());
+            return Err(HostError::AccessNeedsRoot);
         }
         let mut child = Subprocess::new("setpriv")
             .args([format!("--reuid={}", self.user), format!("--regid={}", self.group)])
@@ -71,7 +78,7 @@ impl Credentials {
         for (path, permissions) in needs {
             child = child.arg(permissions).arg(path);
         }
-        let output = child.run().map_err(|error| error.to_string())?.stdout_text();
+        let output = child.run()?.stdout_text();
         Ok(output.split_terminator('\0').map(PathBuf::from).collect())
     }
 }

@@ -266,6 +266,11 @@ pub(crate) enum HostError {
     /// A step has failed in the code of another feature, such as the certificates.
     #[error("{}", .0.cause())]
     Other(CommandError),
+    /// A program or a file of the kernel lacks a value that it should have.
+    #[error("{origin} does not show {what}")]
+    NotShown { origin: String, what: String },
+    #[error("only root can test the access of another user")]
+    AccessNeedsRoot,
     #[error("the server refuses them: {0}")]
     ReloadRefused(String),
     /// The server did not start.

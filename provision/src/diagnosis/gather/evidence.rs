@@ -20,7 +20,11 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) fn observe(observer: Observer<'_>, server_process: Option<u32>) -> Evidence {
     let of_host = || {
         let crashes = systemd::recent_crashes(SERVER_UNIT, CRASH_WINDOW);
-        (crashes, file_access::denied_paths(observer, server_process))
+        let denied = file_access::denied_paths(observer, server_process);
+        (
+            crashes.map_err(|error| error.to_string()),
+            denied.map_err(|error| error.to_string()),
+        )
     };
     let ((commit, access), (of_host, operation)) = join(
         || ask_member(observer.spec),

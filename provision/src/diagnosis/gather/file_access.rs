@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use super::Observer;
 use crate::config::LeafRole;
 use crate::diagnosis::evidence::{AccessFix, DeniedPath};
-use crate::diagnosis::observation::Observed;
-use crate::host::Credentials;
+use crate::host::{Credentials, HostError};
 use crate::paths;
 use crate::pki::CertDir;
 
@@ -16,7 +15,7 @@ use crate::pki::CertDir;
 type Needs = BTreeMap<PathBuf, &'static str>;
 
 /// Only the outermost obstacle on the way to each file is listed.
-pub(super) fn denied_paths(observer: Observer<'_>, server_process: Option<u32>) -> Observed<Vec<DeniedPath>> {
+pub(super) fn denied_paths(observer: Observer<'_>, server_process: Option<u32>) -> Result<Vec<DeniedPath>, HostError> {
     // A drop-in may give the server another user or further groups.
     let credentials = match server_process {
         Some(process) => Credentials::of_process(process)?,
@@ -73,7 +72,7 @@ fn fix(observer: Observer<'_>, credentials: &Credentials, path: &Path) -> Access
     let mut data_dirs = [observer.dirs.data].into_iter().chain(observer.dirs.wal);
 
     // The commands name the service's account, so they would not help another one.
-    if Credentials::of_account(paths::SERVICE_ACCOUNT).map(|account| account.user) != Ok(credentials.user) {
+    if !Credentials::of_account(paths::SERVICE_ACCOUNT).is_ok_and(|account| account.user == credentials.user) {
         AccessFix::Operator
     } else if data_dirs.any(|dir| path.starts_with(dir)) {
         let needed = if is_dir { 0o700 } else { 0o600 };

@@ -197,7 +197,7 @@ pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut 
     obstacles.unreadable_files = unreadable.map(|path| path.to_string()).collect();
     match file_access::denied_paths(observer, process) {
         Ok(denied) => obstacles.denied = denied,
-        Err(error) => observation.read_errors.push(error),
+        Err(error) => observation.read_errors.push(error.to_string()),
     }
     if let Ok(Some(user)) = User::from_name(paths::SERVICE_ACCOUNT) {
         let all = [dirs.data].into_iter().chain(dirs.wal);

@@ -7,6 +7,7 @@ use provision_base::subprocess::Subprocess;
 use serde_json::Value;
 
 use super::{property, show};
+use crate::host::{HostError, file_error};
 
 /// The IDs of systemd's messages "Started" and "Scheduled restart job".
 const STARTED: &str = "39f53479d3a045ac8e11786248231fbf";
@@ -21,18 +22,17 @@ enum Event {
     RestartScheduled(Duration),
 }
 
-/// The crashes within `window`, but since the last manual start or `systemctl reset-failed`. The error says why that
-/// number is unknown.
-pub(crate) fn recent_crashes(name: &str, window: Duration) -> Result<usize, String> {
+/// The crashes within `window`, but since the last manual start or `systemctl reset-failed`.
+pub(crate) fn recent_crashes(name: &str, window: Duration) -> Result<usize, HostError> {
     let properties = "--property=NRestarts,ExecMainStartTimestampMonotonic";
-    let shown = show(name, properties).map_err(|error| error.to_string())?;
+    let shown = show(name, properties)?;
     let number = |key| {
         let value = property(&shown, key).parse::<usize>();
-        value.map_err(|_| format!("systemd does not report {key} of {name}"))
+        value.map_err(|_| not_shown("systemd", format!("{key} of {name}")))
     };
 
     // The monotonic clock is not affected by a change of the date.
-    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_err(|error| error.to_string())?;
+    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_err(|errno| file_error("read", "the clock")(errno.into()))?;
     let since = Duration::from(now).saturating_sub(window);
     let started = Duration::from_micros(number("ExecMainStartTimestampMonotonic")? as u64);
     let restarts = number("NRestarts")?;
@@ -42,17 +42,24 @@ pub(crate) fn recent_crashes(name: &str, window: Duration) -> Result<usize, Stri
 
     let events = events(name)?;
     if events.is_empty() {
-        return Err(format!("the journal does not show the {restarts} restarts of {name}"));
+        return Err(not_shown("the journal", format!("the {restarts} restarts of {name}")));
     }
     Ok(count_crashes(&events, restarts, since))
 }
 
-fn events(name: &str) -> Result<Vec<Event>, String> {
+fn not_shown(origin: &str, what: String) -> HostError {
+    HostError::NotShown {
+        origin: origin.to_owned(),
+        what,
+    }
+}
+
+fn events(name: &str) -> Result<Vec<Event>, HostError> {
     let journal = Subprocess::new("journalctl")
         .args(["--boot", "--quiet", "--output=json", MESSAGES_MAX, "_PID=1"])
         .arg(format!("UNIT={name}"))
         .args([STARTED, RESTART_SCHEDULED].map(|id| format!("MESSAGE_ID={id}")));
-    let output = journal.run().map_err(|error| error.to_string())?.stdout_text();
+    let output = journal.run()?.stdout_text();
 
     let event = |line: &str| {
         let message: Value = line.parse().ok()?;
@@ -63,7 +70,7 @@ fn events(name: &str) -> Result<Vec<Event>, String> {
         Some(Event::RestartScheduled(Duration::from_micros(time)))
     };
     let events: Option<Vec<Event>> = output.lines().map(event).collect();
-    events.ok_or_else(|| "the output of journalctl has an unknown form".to_owned())
+    events.ok_or_else(|| not_shown("the journal", format!("the times of the restarts of {name}")))
 }
 
 /// Attempts that never started do not count: a server that runs now has overcome their cause, such as a taken port.
