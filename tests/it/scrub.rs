@@ -148,8 +148,12 @@ async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
     for _ in 0..200 {
         retry(async || client.put("later", "").await).await;
     }
+    // A leader keeps its log for a follower that has only just stopped. After a restart, it must send a snapshot.
+    for member in &mut cluster.members[..2] {
+        member.restart().await;
+    }
     flush(&cluster.members[..2]).await;
-    let status = client.status().await;
+    let status = cluster.members[0].client().status().await;
     let leader = usize::from(status.header.expect("a header").member_id != status.leader);
     flip(&cluster.members[leader].dir().database(), "value-042", Bit::InText);
     cluster.members[2].launch();
