@@ -96,6 +96,7 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     "cat",
     "certutil",
     "chmod",
+    "chown",
     "cloud-localds",
     "curl",
     "echo",
@@ -271,7 +272,9 @@ impl HelpCache {
                 return Err(format!("no program reads {name}"));
             }
         }
-        let Some((program, arguments)) = words[variables.len()..].split_first() else {
+        let command = &words[variables.len()..];
+        let command = command.strip_prefix(&["sudo".to_owned()]).unwrap_or(command);
+        let Some((program, arguments)) = command.split_first() else {
             return Ok(());
         };
         let program = program.strip_prefix("target/debug/").unwrap_or(program);
