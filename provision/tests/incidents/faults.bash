@@ -160,11 +160,6 @@ remount_disk() {
     mount -o "remount,$2" "$WORK/$1$DATA"
 }
 
-# set_owner NODE USER
-set_owner() {
-    on "$1" chown -R "$2:" "$DATA/member"
-}
-
 # Returns when the server has exited. Until it notices the loss, it acknowledges writes into the deleted files.
 delete_data_of_running_server() {
     local pid

@@ -21,6 +21,28 @@ pick_by_hash() {
     done | LC_ALL=C sort | sed -n '1s/^[^ ]* *- //p')
 }
 
+# The data is on ext4, because a tmpfs can neither be frozen, nor be unmounted without losing its content.
+mount_data_disk() {
+    mkdir -p "$WORK/$1$DATA" "$WORK/disks"
+    rm -f "$WORK/disks/$1"
+    truncate --size "$DISK_SIZE" "$WORK/disks/$1"
+    mkfs.ext4 -q -m 0 -U "$(md5sum <<<"$WORK $1" | sed -E 's/(.{8})(.{4})(.{4})(.{4})(.{12}).*/\1-\2-\3-\4-\5/')" "$WORK/disks/$1"
+    attach_disk "$1"
+    chmod 0700 "$WORK/$1$DATA"
+}
+
+attach_disk() {
+    mountpoint --quiet "$WORK/$1$DATA" || mount -o loop,noinit_itable "$WORK/disks/$1" "$WORK/$1$DATA"
+}
+
+# thaw_disks NODE...: no signal ends a process that waits for a frozen disk.
+thaw_disks() {
+    local node
+    for node; do
+        ! mountpoint --quiet "$WORK/$node$DATA" || fsfreeze --unfreeze "$WORK/$node$DATA" 2>/dev/null || true
+    done
+}
+
 # cause_faults SEED: one or two faults, each on one host or on all, and in half of the trials a reboot of those hosts.
 cause_faults() {
     local count targets
@@ -30,7 +52,7 @@ cause_faults() {
 
     pick 1 1 1 2
     for ((count = PICKED; count > 0; count--)); do
-        pick file file file file file file file disk clock identity process users users members
+        pick file file file file file file file disk disk clock identity process users users members
         "${PICKED}_fault" "${targets[@]}"
     done
 
@@ -46,7 +68,35 @@ note_fault() {
     echo "$*" >>"$WORK/faults"
 }
 
+# person_can COMMAND...: notes how a person would remove the cause of the last fault.
+person_can() {
+    echo "$*" >>"$WORK/corrections"
+}
+
+# Whether a person can remove the cause of every fault, and has not done so yet.
+has_corrections() {
+    [ -e "$WORK/corrections" ] && [ "$(wc -l <"$WORK/corrections")" = "$(grep -cv ^reboot "$WORK/faults")" ]
+}
+
+correct_faults() {
+    local command
+    while read -r -a command -u 3; do
+        echo "person: ${command[*]}"
+        "${command[@]}"
+    done 3<"$WORK/corrections"
+    mv "$WORK/corrections" "$WORK/corrected"
+}
+
+# for_each COMMAND ARGUMENT NODE...
+for_each() {
+    local node
+    for node in "${@:3}"; do
+        "$1" "$node" "$2"
+    done
+}
+
 reboot_hosts() {
+    thaw_disks "$@"
     power_cut "$@"
     power_on "$@"
 }
@@ -77,10 +127,47 @@ file_fault() {
 
 disk_fault() {
     local node
-    note_fault "fill the data disk of $*"
-    for node; do
-        fill_disk "$node" 0 || true
-    done
+    pick fill freeze unmount detach
+    note_fault "$PICKED the data disk of $*"
+    case $PICKED in
+    fill)
+        for_each fill_disk 0 "$@" || true
+        person_can for_each remove_file "$DATA/filler" "$@"
+        ;;
+    freeze)
+        for node; do
+            ! mountpoint --quiet "$WORK/$node$DATA" || fsfreeze --freeze "$WORK/$node$DATA" || true
+        done
+        person_can thaw_disks "$@"
+        # Any further fault would wait for the disk.
+        count=1
+        ;;
+    unmount)
+        for node; do
+            on "$node" umount --lazy "$DATA" || true
+        done
+        person_can boot_with_disks "$@"
+        ;;
+    detach)
+        power_cut "$@"
+        for node; do
+            umount "$WORK/$node$DATA" || true
+        done
+        power_on "$@"
+        person_can boot_with_disks "$@"
+        ;;
+    esac
+}
+
+remove_file() {
+    rm -f "$WORK/$1$2"
+}
+
+boot_with_disks() {
+    thaw_disks "$@"
+    power_cut "$@"
+    for_each attach_disk '' "$@"
+    power_on "$@"
 }
 
 clock_fault() {
@@ -91,6 +178,7 @@ clock_fault() {
         # The restart with the fake clock may wait for a quorum in vain.
         COMMAND_SECONDS=15 shift_clock "$node" "$PICKED" || true
     done
+    person_can for_each set_clock +0 "$@"
 }
 
 identity_fault() {
@@ -98,7 +186,10 @@ identity_fault() {
     note_fault "change the $PICKED of db-3"
     case $PICKED in
     name) on db-3 sh -c 'echo renamed >/etc/hostname && echo renamed >/proc/sys/kernel/hostname' || true ;;
-    address) set_address db-3 33 ;;
+    address)
+        set_address db-3 33
+        person_can set_address db-3 3
+        ;;
     esac
 }
 

@@ -71,7 +71,7 @@ destroy() {
     local node
     power_cut "$@"
     for node; do
-        [ ! -d "$WORK/$node" ] || umount --lazy "$WORK/$node$DATA"
+        ! mountpoint --quiet "$WORK/$node$DATA" || umount --lazy "$WORK/$node$DATA"
         discard "$node"
     done
 }
@@ -363,7 +363,8 @@ run_on_terminal() {
     [[ $COMMAND != "provision replace"* ]] || answer=y
     for node in "${RUN_ON[@]}"; do
         [ -n "${LEADER[$node]:-}" ] || fail "the advice is for $node, which is down"
-        on "$node" sh -c 'cd /root && echo "$0" | NO_COLOR=1 SYSTEMD_PAGER=cat script --quiet --return --command "$1" /dev/null
+        on "$node" sh -c 'cd /root && set -a && { [ ! -e /etc/sudo.env ] || . /etc/sudo.env; }
+            echo "$0" | NO_COLOR=1 SYSTEMD_PAGER=cat script --quiet --return --command "$1" /dev/null
             echo "exit code $?"; cat stderr' "$answer" "{ $COMMAND; } 2>stderr" >"$WORK/$node.advised" 2>&1 &
         pids+=($!)
     done

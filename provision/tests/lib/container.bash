@@ -420,6 +420,7 @@ shift_clock() {
     set_clock "$1" "$2"
     write_lines "$1" /etc/sudo.env "${variables[@]}"
     write_lines "$1" /etc/sudoers.d/clock 'Defaults env_file=/etc/sudo.env'
+    write_lines "$1" /etc/systemd/system.conf.d/clock.conf '[Manager]' "DefaultEnvironment=${variables[*]}"
     on "$1" systemctl set-environment "${variables[@]}"
     on "$1" systemctl restart holdfast 'holdfast-archive*'
 }
