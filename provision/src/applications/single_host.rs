@@ -1,6 +1,7 @@
 //! The applications in the `provision.toml` of a single host, which signs and keeps their files itself.
 
 use std::net::IpAddr;
+use std::path::Path;
 
 use provision_base::text::list_words;
 use serde_json::json;
@@ -57,9 +58,8 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
 
     let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
     let Ok((state, connecting)) = access else {
-        let applied = users::state_with(running.clients.iter().map(ClientEntry::user));
         return Ok(Difference {
-            losses: super::revocations(&[], &applied, &wanted.users),
+            losses: compare_settings(running, spec).losses,
             ..Difference::additions()
         });
     };
@@ -70,6 +70,24 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
         changes.push(format!("update the files in {CLIENTS_DIR}"));
     }
     Ok(Difference { changes, losses })
+}
+
+/// Like [`compare`], without asking the member. The host's copy of a certificate is not reported for its age, because
+/// each application renews its own copy.
+pub(crate) fn compare_settings(running: &Spec, spec: &Spec) -> Difference {
+    let users = |spec: &Spec| Vec::from_iter(spec.clients.iter().map(ClientEntry::user));
+    let has_files = |client: &ClientEntry| {
+        ApplicationDir::open(&Path::new(CLIENTS_DIR).join(&client.name)).is_ok_and(|dir| dir.leaf().is_ok())
+    };
+    let is_signer = spec.tls.mode == TlsMode::ClusterCa && CertDir::for_host(&spec.tls).has_authority();
+    let lacks_files = is_signer && !spec.clients.iter().all(has_files);
+
+    let mut difference = Difference::default();
+    if spec.cluster == Cluster::Single && (running.clients != spec.clients || lacks_files) {
+        difference = Difference::additions();
+        difference.losses = super::revocations(&[], &users::state_with(users(running).into_iter()), &users(spec));
+    }
+    difference
 }
 
 /// Compares again, because the member may have been down during the plan.

@@ -1,9 +1,11 @@
-//! Stored writes that the serving cluster lacks, because its disks were rolled back or it has started empty.
+//! Stored writes that the serving cluster lacks, because its disks were rolled back, it has started empty, or it
+//! has returned after a recovery.
 //!
 //! The evidence does not last: the archiver starts another chain, and the cluster's revision passes that of the backup.
 //! So the first process that sees it adds it to the [`Records`] of the serving incarnation. It stays undecided until the
 //! operator keeps the serving data, or replaces that incarnation.
 
+mod other_stores;
 mod records;
 
 use std::fmt;
@@ -12,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::other_stores::{check_other_stores, undecided_in};
 pub(crate) use self::records::Records;
 use super::archive::{ArchiveStore, Segment, SegmentChain};
 use super::catalog::{BackupRepository, Incarnation};
@@ -49,6 +52,9 @@ pub(crate) struct Ahead {
     pub(crate) time: u64,
     /// The Unix time of the discovery. No older backup or segment is pruned.
     pub(crate) found_at: u64,
+    /// Whether `origin` was recovered from `serving` while that was down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_successor: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -88,6 +94,7 @@ impl Ahead {
             revision: Some(meta.revision),
             time: meta.unix_seconds(),
             found_at: now.max(meta.unix_seconds()),
+            is_successor: false,
         }
     }
 
@@ -103,12 +110,15 @@ impl Ahead {
             revision: storage.revision_at(head),
             time: head.to.0,
             found_at: now.max(head.end().0),
+            is_successor: false,
         }
     }
 
-    /// Orders findings by how far they reach. An archive also has the backups before its end.
-    pub(crate) fn reach(&self) -> (u64, bool) {
-        (self.index, matches!(self.stored, Stored::Archive { .. }))
+    /// Orders findings by how far they reach. A successor was made from the newest data of its time, and an archive also
+    /// has the backups before its end.
+    pub(crate) fn reach(&self) -> impl Ord + use<> {
+        let is_archive = matches!(self.stored, Stored::Archive { .. });
+        (self.is_successor.then_some(self.time), self.index, is_archive)
     }
 
     /// Whether `source` is this data. Two histories use the same indexes, so a higher one proves nothing.
@@ -210,14 +220,18 @@ pub(crate) fn check_listings(
     let backups: Vec<BackupMeta> = stored.bases.iter().map(|base| base.meta.clone()).collect();
     check_backups(spec, repository.directory, &backups, &mut member, records)?;
 
+    check_other_stores(spec, repository, &mut member, records)?;
+
     // That check has made a linearizable read since the listing, so the member has all that its cluster has archived.
     let position = member.position()?;
-    if let Some(head) = stored.chains.last().map(SegmentChain::head)
-        && head.last.0 > position.applied_index
+    let storage = repository.storage(stored.id)?;
+    if let Some(chain) = stored.chains.last()
+        && chain.head().last.0 > position.applied_index
+        && storage.last_change(chain).last.0 > position.applied_index
     {
         records.add(Ahead::of_archive(
-            &repository.storage(stored.id)?,
-            head,
+            &storage,
+            chain.head(),
             position.storage_prefix(),
             position.now,
         ))?;

@@ -37,6 +37,7 @@ pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 pub(crate) use snapshot::tests::meta as example_meta;
 pub(crate) use snapshot::{
     BackupInfo, BackupMeta, BackupOptions, CreatedBackup, cluster_of_newest, create, hash_file, list, verify,
+    verify_if_modified,
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};
 pub(crate) use space::{Displacement, JobSpace, check_free_space};

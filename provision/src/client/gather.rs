@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::grpc::READ_TIMEOUT;
-use super::net::{NoResponse, Reason};
+use super::net::{NoResponse, Reason, Timeouts};
 use super::view::{ClusterView, MemberView};
 use super::{MemberAddress, MemberClient, MemberError, MemberMetrics, MemberStatus, PeerMember, parallel_map};
 use crate::clock;
@@ -28,8 +28,8 @@ pub(crate) struct ReachedMember {
 
 impl ReachedMember {
     /// Connects to whichever member responds at `address`.
-    pub(crate) fn at(address: MemberAddress, timeout: Duration) -> Result<ReachedMember, MemberError> {
-        let mut client = MemberClient::connect_for_probe(&address, timeout)?;
+    pub(crate) fn at(address: MemberAddress, timeouts: impl Into<Timeouts>) -> Result<ReachedMember, MemberError> {
+        let mut client = MemberClient::connect_for_probe(&address, timeouts)?;
         let started = clock::now();
         let status = client.status()?;
         Ok(ReachedMember {
@@ -81,13 +81,18 @@ impl From<ReachError> for NoResponse {
 }
 
 /// Connects to a member at the first of its client URLs that responds. This host may reach only some of them.
-pub(crate) fn reach_member(spec: &Spec, member: &PeerMember, timeout: Duration) -> Result<ReachedMember, ReachError> {
+pub(crate) fn reach_member(
+    spec: &Spec,
+    member: &PeerMember,
+    timeouts: impl Into<Timeouts>,
+) -> Result<ReachedMember, ReachError> {
+    let timeouts = timeouts.into();
     let (sender, results) = mpsc::channel();
     let mut errors = Vec::new();
     for url in client_urls(member) {
         let (address, id, sender) = (MemberAddress::new(spec, url), member.id, sender.clone());
         // An attempt that is no longer needed ends with its timeout.
-        thread::spawn(move || drop(sender.send(reach_at(address, id, timeout))));
+        thread::spawn(move || drop(sender.send(reach_at(address, id, timeouts))));
         match results.recv_timeout(NEXT_URL_DELAY) {
             Ok(Ok(reached)) => return Ok(reached),
             Ok(Err(error)) => errors.push(error),
@@ -132,8 +137,8 @@ pub(crate) fn client_urls(member: &PeerMember) -> Vec<HttpUrl> {
     urls
 }
 
-fn reach_at(address: MemberAddress, id: MemberId, timeout: Duration) -> Result<ReachedMember, ReachError> {
-    let reached = ReachedMember::at(address, timeout)?;
+fn reach_at(address: MemberAddress, id: MemberId, timeouts: Timeouts) -> Result<ReachedMember, ReachError> {
+    let reached = ReachedMember::at(address, timeouts)?;
     // Another member may have taken over the address, and a URL such as localhost reaches this host's own.
     if reached.status.member_id != id {
         return Err(ReachError::OtherMember(reached.address.to_string()));
@@ -162,7 +167,7 @@ pub(crate) fn inspect_cluster_without(
     let own = client.status()?;
     let members = parallel_map(listed, |member| {
         let reached = if member.id == own.member_id {
-            reach_at(endpoint.clone(), member.id, MEMBER_TIMEOUT)
+            reach_at(endpoint.clone(), member.id, MEMBER_TIMEOUT.into())
         } else {
             reach_member(spec, &member, MEMBER_TIMEOUT)
         };

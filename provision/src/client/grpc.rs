@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{MemberAddress, TlsError};
-use crate::client::net::{NoResponse, Reason, root_cause};
+use crate::client::net::{NoResponse, Reason, Timeouts, root_cause};
 use crate::command::{ErrorKind, Failure};
 use crate::config::{ByteSize, ClusterId, MemberId};
 
@@ -181,26 +181,31 @@ impl MemberClient {
         MemberClient::connect_with_timeout(address, CONNECT_TIMEOUT)
     }
 
-    /// Connects to a member that may hang: `timeout` applies to the connection and to each read-only call.
+    /// Connects to a member that may hang: the total timeout applies to the connection and to each read-only call.
     ///
     /// # Errors
     /// When the member does not respond, or a certificate file is invalid.
-    pub(crate) fn connect_for_probe(address: &MemberAddress, timeout: Duration) -> Result<MemberClient, MemberError> {
-        let client = MemberClient::connect_with_timeout(address, timeout)?;
+    pub(crate) fn connect_for_probe(
+        address: &MemberAddress,
+        timeouts: impl Into<Timeouts>,
+    ) -> Result<MemberClient, MemberError> {
+        let timeouts = timeouts.into();
+        let client = MemberClient::connect_with_timeout(address, timeouts)?;
         Ok(MemberClient {
-            read_timeout: timeout,
+            read_timeout: timeouts.total,
             ..client
         })
     }
 
-    /// Connects to a member within `timeout`.
+    /// Connects to a member within `timeouts`.
     ///
     /// # Errors
     /// When the member does not respond, or a certificate file is invalid.
     pub(crate) fn connect_with_timeout(
         address: &MemberAddress,
-        timeout: Duration,
+        timeouts: impl Into<Timeouts>,
     ) -> Result<MemberClient, MemberError> {
+        let timeouts = timeouts.into();
         let url = address.to_string();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -217,8 +222,9 @@ impl MemberClient {
         let address = address.clone();
         let connector = Connector::reloading(
             move || address.client_config().unwrap_or_else(|_| first.clone()),
-            timeout,
-        );
+            timeouts.total,
+        )
+        .with_tcp_timeout(timeouts.accept);
         let channel = runtime
             .block_on(endpoint.connect_with_connector(connector))
             .map_err(unreachable)?;

@@ -1,11 +1,9 @@
 //! Sends one HTTP GET request to a member.
 
-use std::time::Duration;
-
 use hyper::Method;
 
 use super::{MemberAddress, TlsError};
-use crate::client::net::{HttpEndpoint, HttpError, HttpRequest, HttpResponse};
+use crate::client::net::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, Timeouts};
 
 /// Size limit of a response body. A list of a hundred members has about 20 KiB.
 const BODY_BYTES_MAX: usize = 256 << 10;
@@ -19,21 +17,26 @@ pub(super) enum HttpGetError {
     NoResponse(#[from] HttpError),
 }
 
-/// Sends a GET request for `path`, which must complete within `timeout`. Uses TLS if the address is configured for TLS.
+/// Sends a GET request for `path`. Uses TLS if the address is configured for TLS.
 ///
 /// # Errors
 /// When there is no response, or a certificate file is invalid.
-pub(super) fn http_get(address: &MemberAddress, path: &str, timeout: Duration) -> Result<HttpResponse, HttpGetError> {
-    http_get_limited(address, path, timeout, BODY_BYTES_MAX)
+pub(super) fn http_get(
+    address: &MemberAddress,
+    path: &str,
+    timeouts: impl Into<Timeouts>,
+) -> Result<HttpResponse, HttpGetError> {
+    http_get_limited(address, path, timeouts, BODY_BYTES_MAX)
 }
 
 /// Like [`http_get`], for a response body of up to `bytes_max` bytes.
 pub(super) fn http_get_limited(
     address: &MemberAddress,
     path: &str,
-    timeout: Duration,
+    timeouts: impl Into<Timeouts>,
     bytes_max: usize,
 ) -> Result<HttpResponse, HttpGetError> {
+    let timeouts = timeouts.into();
     let tls = match address.client_config()? {
         Some(config) => Some((config, address.server_name()?)),
         None => None,
@@ -43,8 +46,9 @@ pub(super) fn http_get_limited(
         path,
         header: None,
         body: "",
-        timeout,
+        timeout: timeouts.total,
         bytes_max,
     };
-    Ok(HttpEndpoint::from_url(&address.url, tls).execute(&request)?)
+    let endpoint = HttpEndpoint::from_url(&address.url, tls).with_accept_timeout(timeouts.accept);
+    Ok(endpoint.execute(&request)?)
 }

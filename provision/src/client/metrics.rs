@@ -1,5 +1,6 @@
-//! What only a member's metrics tell: whether its disk is slow, and when it last reclaimed space.
+//! What only a member's metrics tell: whether its disk is slow, when it last reclaimed space, and when it has started.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -82,7 +83,16 @@ impl MemberMetrics {
         }
     }
 
+    /// In Unix seconds.
+    pub(crate) fn process_start_time(&self) -> Option<u64> {
+        self.sample::<f64>("process_start_time_seconds").map(|time| time as u64)
+    }
+
     fn value(&self, name: &str) -> Option<u64> {
+        self.sample(name)
+    }
+
+    fn sample<T: FromStr>(&self, name: &str) -> Option<T> {
         let mut samples = self.page.as_ref()?.lines().filter_map(|line| line.strip_prefix(name));
         samples.find_map(|rest| rest.strip_prefix(' ')?.parse().ok())
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::http_get::{HttpGetError, http_get};
 use super::{MemberAddress, TlsFiles};
-use crate::client::net::{HttpError, HttpResponse, NoResponse, Reason};
+use crate::client::net::{HttpError, HttpResponse, NoResponse, Reason, Timeouts};
 use crate::config::{ClusterId, HttpUrl, LeafRole, MEMBERS_MAX, MemberId, Spec};
 
 /// The HTTP path that a host serves when it is ready to start.
@@ -121,8 +121,8 @@ fn probe_members(peer: &MemberAddress, timeout: Duration) -> Result<Option<Probe
 }
 
 /// Requests the members from the server at a peer URL.
-pub(crate) fn request_listing(peer: &MemberAddress, timeout: Duration) -> Result<PeerListing, NoResponse> {
-    match http_get(peer, MEMBERS_PATH, timeout) {
+pub(crate) fn request_listing(peer: &MemberAddress, timeouts: impl Into<Timeouts>) -> Result<PeerListing, NoResponse> {
+    match http_get(peer, MEMBERS_PATH, timeouts) {
         Ok(response) => parse_listing(&response).ok_or_else(|| Reason::Unresponsive.with(NOT_A_MEMBER)),
         Err(HttpGetError::Tls(error)) => Err(Reason::Certificate.with(error)),
         Err(HttpGetError::NoResponse(error)) => Err(error.into()),

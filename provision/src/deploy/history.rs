@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterFile;
 use super::file::Destination;
+use crate::applications::ManagedUser;
 use crate::command::guard::{Consent, Loss};
-use crate::config::MemberName;
+use crate::config::{ClientEntry, MemberName};
 
 pub(crate) const PATH: &str = "/var/lib/provision/deployments.json";
 /// Enough for a branch that is months old.
@@ -83,6 +84,20 @@ impl History {
                 .find(|deployment| Some(deployment.number) == run.after),
             None => self.last(),
         }
+    }
+
+    /// The users of the last deployed file. `None` while a run is unfinished, and if the record cannot be understood.
+    pub(crate) fn users(&self) -> Option<Vec<ManagedUser>> {
+        let last = self.last().filter(|_| self.unfinished.is_none())?;
+        let mut tables: BTreeMap<&str, String> = BTreeMap::new();
+        for (key, value) in &last.entries {
+            if let Some((name, key)) = key.strip_prefix("clients.").and_then(|rest| rest.rsplit_once('.')) {
+                let table = tables.entry(name).or_insert_with(|| format!("name = {name:?}"));
+                *table += &format!("\n{key} = {value}");
+            }
+        }
+        let user = |table: &String| Some(toml::from_str::<ClientEntry>(table).ok()?.user());
+        tables.values().map(user).collect()
     }
 
     /// By whom and when the run was begun that has not finished.
@@ -228,6 +243,14 @@ mod tests {
             .with(&file(&["storage.quota = '1GiB'"]), "ann", 0)
             .with(&file(&["storage.quota = '1GiB'", WEB]), "bob", 60)
             .with(&file(&["storage.quota = '2GiB'", WEB]), "job", 120)
+    }
+
+    #[test]
+    fn record_has_the_users_of_the_last_finished_file() {
+        let deployed = file(&["clients = [{ name = 'a.b', read = ['/x/'], budget = '1MiB', write = ['/token/'] }]"]);
+        let users = Vec::from_iter(deployed.clients.iter().map(ClientEntry::user));
+        assert_eq!(history().with(&deployed, "ann", 180).users(), Some(users));
+        assert_eq!(history().begin(&deployed, "ann", 180).users(), None);
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub(crate) mod converge;
 mod error;
 pub(crate) mod execute;
 mod file;
-mod history;
+pub(crate) mod history;
 mod image_defaults;
 mod kubernetes_size;
 mod monitoring;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::observation::Observed;
 use crate::applications::ManagedUser;
+use crate::backup::ahead::Ahead;
 use crate::client::access::AccessState;
 
 /// Scripts read the names.
@@ -47,11 +48,16 @@ pub(crate) struct Evidence {
     pub(crate) crashes: Option<Observed<usize>>,
     /// What the server would need for its next start, and may not use. `None` on a host without systemd.
     pub(crate) denied: Option<Observed<Vec<DeniedPath>>>,
+    /// A drop-in with which the server has not started yet. `None` on a host without systemd.
+    pub(crate) untried_drop_in: Option<Observed<Option<String>>>,
     pub(crate) access: Observed<Access>,
-    /// Who holds the cluster's lock, and for what. `None` also if that cannot be read, as without a quorum.
+    /// What may have stopped a member on purpose: the holder of the cluster's lock, another command on this host, or a
+    /// reboot. `None` also if that cannot be read, as the lock cannot without a quorum.
     pub(crate) operation: Option<String>,
     /// Whether the bucket has backups of the member's store. `None` without a bucket.
     pub(crate) is_in_bucket: Option<Observed<bool>>,
+    /// The writes of another store of this name that the operator has not decided about.
+    pub(crate) other_store: Option<Observed<Option<Ahead>>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -59,10 +65,14 @@ pub(crate) struct Access {
     pub(crate) state: AccessState,
     /// The names in the certificates that have connected.
     pub(crate) connecting: Vec<String>,
-    /// The users of the host's own `[[clients]]`. Those of a cluster are only in its file.
+    /// The users of the host's own `[[clients]]`.
     pub(crate) configured: Vec<ManagedUser>,
+    /// Those of the cluster's file that was deployed last, if the host has a record of it.
+    pub(crate) deployed: Option<Vec<ManagedUser>>,
     /// The address in the files of these applications, if the host no longer has it.
     pub(crate) lost_address: Option<IpAddr>,
+    /// Why the host itself cannot connect to its member at that address.
+    pub(crate) endpoint_error: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -25,6 +25,8 @@ pub(crate) enum State {
     CannotStart,
     /// No member is seen to serve, but some cannot be observed.
     Unknown,
+    /// A rolling operation, another command or a reboot may be why a member is down.
+    OperationRunning,
     NotSetUp,
     DataLost,
     QuorumLost,
@@ -37,8 +39,6 @@ pub(crate) enum State {
     MemberUnusable,
     /// An outdated list of hosts can cause the states below, and their commands need the current file.
     FileOutdated,
-    /// A rolling operation or a reboot may be why a member is down.
-    OperationRunning,
     /// It precedes the members that are down, because the deployment was about to start them.
     DeploymentUnfinished,
     MemberDown,

@@ -58,6 +58,8 @@ pub(crate) struct Observation {
     pub(crate) obstacles: Obstacles,
     /// The file systems of the data and of the log.
     pub(crate) disks: Vec<Disk>,
+    /// The mount points of the full file systems that the jobs write to.
+    pub(crate) full_mounts: Vec<String>,
     pub(crate) certificates: Vec<Certificate>,
     /// `None` if backups are disabled.
     pub(crate) backups: Option<Backups>,
@@ -226,7 +228,7 @@ pub(crate) struct Obstacles {
     pub(crate) missing_peer_address: Option<IpAddr>,
     /// The server's directories with files that its user does not own.
     pub(crate) dirs_with_wrong_owner: Vec<String>,
-    /// The certificates and keys that its user cannot read.
+    /// The certificates and keys among `denied`, for releases before 0.5.0.
     pub(crate) unreadable_files: Vec<String>,
     /// All that its user may not use, if that can be tested. Releases before 0.5.0 send only `unreadable_files`.
     pub(crate) denied: Vec<DeniedPath>,
@@ -345,9 +347,20 @@ pub(crate) struct Drift {
     pub(crate) first: String,
     /// Whether the operator has edited the configuration since it was applied.
     pub(crate) has_edits: bool,
-    /// The units whose files are missing or differ. Releases before 0.5.0 do not send them.
+    /// The files and directories that are missing or differ. Releases before 0.5.0 send neither this key nor the next.
     #[serde(default)]
-    pub(crate) units: Vec<String>,
+    pub(crate) paths: Vec<String>,
+    /// The command that restores them, if it needs no consent, applies no edit, and interrupts no client.
+    #[serde(default)]
+    pub(crate) cure: Option<Cure>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Cure {
+    Apply,
+    /// `apply --overwrite-drift`, which keeps a copy of each file that it overwrites.
+    Overwrite,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -396,6 +409,10 @@ impl Observation {
 
     pub(crate) fn unit(&self, name: &str) -> Option<&Unit> {
         self.units().find(|unit| unit.state.name == name)
+    }
+
+    pub(crate) fn drift(&self) -> Option<&Drift> {
+        self.extended.drift.as_ref()?.as_ref().ok()
     }
 
     pub(crate) fn server(&self) -> Option<&UnitReport> {

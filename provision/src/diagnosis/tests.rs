@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::evidence::{Access, AccessFix, Claim, DeniedPath, Evidence, Verdict};
-use super::observation::{Conditions, Drift, FillingPrefix, Probe, Response, Settings, Unit};
+use super::observation::{Conditions, Cure, Drift, FillingPrefix, Probe, Response, Settings, Unit};
 use super::*;
 use crate::client::net::Reason;
 use crate::client::{MemberStatus, PeerMember, WriteRefusal};
@@ -320,14 +320,14 @@ fn host_without_ssh_is_not_lost() {
         &Hosts::healthy().seen_with_file(2),
         Exit::Unhealthy,
         words,
-        "Next, after you restore the access over SSH: ssh c",
+        "Next, after you restore the access over SSH, unless that host is only rebooting: ssh c",
     );
     let words = "a, b and c cannot be observed, so it is unknown whether the cluster serves";
     check(
         &Hosts::healthy().seen_with_file(0),
         Exit::Unhealthy,
         words,
-        "Next, after you restore the access over SSH: ssh a",
+        "Next, after you restore the access over SSH, unless that host is only rebooting: ssh a",
     );
 }
 
@@ -436,9 +436,11 @@ fn proven_host() -> Observation {
         commit: Verdict::Proven,
         crashes: Some(Ok(0)),
         denied: Some(Ok(Vec::new())),
+        untried_drop_in: Some(Ok(None)),
         access: Ok(Access::default()),
         operation: None,
         is_in_bucket: Some(Ok(true)),
+        other_store: Some(Ok(None)),
     });
     host
 }
@@ -471,6 +473,10 @@ fn any_missing_evidence_withholds_healthy() {
         ),
         (Claim::StaysUp, judge(|evidence| evidence.crashes = Some(Err(why())))),
         (Claim::CanStart, judge(|evidence| evidence.denied = Some(Err(why())))),
+        (
+            Claim::CanStart,
+            judge(|evidence| evidence.untried_drop_in = Some(Ok(Some(why())))),
+        ),
         (Claim::Applications, judge(|evidence| evidence.access = Err(why()))),
         (
             Claim::Backups,
@@ -522,6 +528,11 @@ fn refuted_claim_of_a_serving_member_is_never_met_with_a_restart() {
             "chmod g+rX /etc/holdfast/pki/server.key",
         ),
         (Claim::Applications, judge(without_user), "provision status"),
+        (
+            Claim::Applications,
+            judge(|evidence| evidence.access.as_mut().expect("access").endpoint_error = Some("timed out".to_owned())),
+            "provision status",
+        ),
     ] {
         assert_eq!(
             (claims_in_doubt(&diagnosis), diagnosis.exit()),
@@ -565,5 +576,102 @@ fn member_that_is_down_during_an_operation_is_left_alone() {
     assert_eq!(
         advice(&hosts),
         "Next, after you wait for that operation to end: provision status --cluster c.toml"
+    );
+}
+
+fn judge_host(host: Observation) -> Diagnosis {
+    Situation::new(None, vec![Member::observed("a", host)]).diagnose_with_claims()
+}
+
+#[test]
+fn host_without_systemd_is_not_proven() {
+    let diagnosis = judge_host(Observation {
+        units: None,
+        ..proven_host()
+    });
+    assert_eq!(
+        claims_in_doubt(&diagnosis),
+        [Claim::StaysUp, Claim::CanStart, Claim::Configuration]
+    );
+    assert_eq!((diagnosis.findings.len(), diagnosis.exit()), (1, Exit::Done));
+}
+
+#[test]
+fn member_that_sees_no_backup_is_not_proven() {
+    let mut hosts = Hosts::healthy();
+    let mut evidence = proven_host().extended.evidence.expect("evidence");
+    hosts.0[0].backup = Some(BackupAge::Missing);
+    hosts.0[0].extended.evidence = Some(evidence.clone());
+    assert_eq!(hosts.seen_from(0).diagnose_with_claims().findings, []);
+
+    evidence.is_in_bucket = None;
+    hosts.0[0].extended.evidence = Some(evidence);
+    let diagnosis = hosts.seen_from(0).diagnose_with_claims();
+    assert_eq!(claims_in_doubt(&diagnosis), [Claim::Backups]);
+    assert_eq!(
+        diagnosis.findings[0].remedy.next_line(),
+        "Next: systemctl start holdfast-backup"
+    );
+}
+
+#[test]
+fn apply_is_advised_only_if_its_plan_repairs_the_file() {
+    let advice = |planned: &str, cure| {
+        let mut host = proven_host();
+        host.extended.evidence.as_mut().expect("evidence").denied = Some(Ok(vec![DeniedPath {
+            path: "/key".to_owned(),
+            fix: AccessFix::Group,
+        }]));
+        host.extended.drift = Some(Ok(Drift {
+            steps: 1,
+            paths: vec![planned.to_owned()],
+            cure,
+            ..Drift::default()
+        }));
+        judge_host(host).findings[0].remedy.next_line()
+    };
+    assert_eq!(advice("/key", Some(Cure::Apply)), "Next: provision apply");
+    assert_eq!(
+        advice("/key", Some(Cure::Overwrite)),
+        "Next: provision apply --overwrite-drift"
+    );
+    assert_eq!(advice("/key", None), "Next: chgrp holdfast /key");
+    assert_eq!(advice("/other", Some(Cure::Apply)), "Next: chgrp holdfast /key");
+}
+
+#[test]
+fn single_host_that_boots_is_left_alone() {
+    let mut host = proven_host();
+    stop(&mut host);
+    host.extended.evidence.as_mut().expect("evidence").operation = Some("the host is booting on a".to_owned());
+    let diagnosis = judge_host(host);
+    assert_eq!(
+        (diagnosis.findings[0].state, diagnosis.exit()),
+        (State::OperationRunning, Exit::Unhealthy)
+    );
+}
+
+#[test]
+fn added_voter_that_costs_the_quorum_is_named() {
+    let mut host = healthy_host();
+    (host.condition, host.member) = (Condition::NoLeader, None);
+    host.voters = vec!["a".to_owned(), "9".to_owned()];
+    host.peers.push(Peer {
+        name: "9".to_owned(),
+        url: "http://d:2380".to_owned(),
+        condition: Condition::Unreachable,
+        cluster: None,
+        revision: None,
+        probe: Some(Probe {
+            listed: Some(PeerMember::default()),
+            client: Err(Reason::NoRoute.with("")),
+            ..healthy_probe(0)
+        }),
+    });
+    check(
+        &Situation::new(None, vec![Member::observed("a", host)]),
+        Exit::Unhealthy,
+        "member 9 at http://d:2380 was added, but has never started, so the cluster has no quorum",
+        "Next, after you run provision join on that host: provision status",
     );
 }

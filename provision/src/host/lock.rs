@@ -1,8 +1,10 @@
 //! A file lock that allows one command at a time. The kernel releases it when the process ends.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
+
+use nix::sys::stat::{major, minor};
 
 use super::{HostError, Ownership, file_error};
 use crate::command::{CommandError, ErrorKind, Hint};
@@ -45,6 +47,15 @@ pub(crate) fn try_lock_dir(path: &Path) -> Result<Option<FileLock>, HostError> {
     try_lock_file(dir, path)
 }
 
+/// Whether a process holds the lock at `path`. Taking the lock to find out could make another command fail.
+pub(crate) fn is_held(path: &Path) -> bool {
+    let (Ok(file), Ok(locks)) = (path.metadata(), std::fs::read_to_string("/proc/locks")) else {
+        return false;
+    };
+    let id = format!("{:02x}:{:02x}:{}", major(file.dev()), minor(file.dev()), file.ino());
+    locks.split_whitespace().any(|field| field == id)
+}
+
 /// The error of a command that cannot get the lock at `path`.
 pub(crate) fn held_by_another_command(path: &Path) -> CommandError {
     let cause = format!(
@@ -73,7 +84,9 @@ mod tests {
         let first = try_lock(&path).expect("lock");
         assert!(first.is_some());
         assert!(try_lock(&path).expect("lock").is_none());
+        assert!(is_held(&path));
         drop(first);
+        assert!(!is_held(&path));
         assert!(try_lock(&path).expect("lock").is_some());
         let first = try_lock_dir(dir.path()).expect("lock");
         assert!(first.is_some());

@@ -11,7 +11,7 @@ use provision_base::subprocess::Subprocess;
 use super::{HostError, Target, UnitAction, UnitFacts, dependents, file_error};
 use crate::clock;
 
-pub(crate) use crashes::recent_crashes;
+pub(crate) use crashes::{recent_crashes, time_since_start};
 pub(crate) use report::{UnitReport, last_lines, unit_reports};
 
 /// This directory exists if the machine was booted with systemd.
@@ -148,6 +148,12 @@ pub(crate) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -
     if is_server && action == UnitAction::Start {
         dependents::start_recorded()?;
     }
+
+    // Until its old process has ended, a service would look stopped to the next plan.
+    if !is_server && action == UnitAction::Restart && *target == Target::Live && name.ends_with(".service") {
+        let has_stopped = || unit_state(name).as_deref() != Some("deactivating");
+        clock::wait_for(STOP_TIMEOUT, || has_stopped().then_some(()));
+    }
     Ok(())
 }
 
@@ -283,6 +289,12 @@ fn parse_state(output: &str) -> ServerState {
 /// The `ActiveState` of a unit; `None` if systemd does not report it.
 pub(crate) fn unit_state(name: &str) -> Option<String> {
     Some(server_state(name).ok()?.active_state)
+}
+
+/// The word of `systemctl is-system-running`.
+pub(crate) fn system_state() -> Option<String> {
+    let result = control().arg("is-system-running").run_unchecked().ok()?;
+    Some(result.stdout_text().trim().to_owned())
 }
 
 /// The damage that has stopped the server. The server leaves it in the status text of its unit.

@@ -1,5 +1,6 @@
 //! The directory of certificates: permissions, and replacing a certificate and its key together.
 
+use std::ffi::OsStr;
 use std::io::ErrorKind::NotFound;
 use std::io::Read;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -134,32 +135,44 @@ impl CertDir {
         Ok(())
     }
 
-    /// The files that the service cannot read because they were created before its account existed.
-    fn files_with_wrong_group(&self) -> Vec<PathBuf> {
+    /// The paths whose group or mode keeps the service out, as for files that were created before its account existed.
+    pub(super) fn inaccessible(&self) -> Vec<PathBuf> {
         if !Uid::effective().is_root() {
             return Vec::new();
         }
-        let files = LeafRole::ALL.map(|role| [self.certificate_path(role), self.key_path(role)]);
-        let is_foreign = |path: &PathBuf| {
-            let metadata = std::fs::symlink_metadata(path);
-            metadata.is_ok_and(|metadata| Some(metadata.gid()) != self.owner.group)
+        let lacks_access = |path: &PathBuf| {
+            let Ok(metadata) = std::fs::symlink_metadata(path) else {
+                return false;
+            };
+            let has = |bits: u32| metadata.mode() & bits == bits;
+            let needed = if metadata.is_dir() { 0o5 } else { 0o4 };
+            let is_public = has(needed) && (*path == self.path || *path == self.bundle_path());
+            !is_public && (Some(metadata.gid()) != self.owner.group || !has(needed << 3))
         };
-        files.into_iter().flatten().filter(is_foreign).collect()
-    }
-
-    /// Whether [`CertDir::fix_group`] has anything to do.
-    pub(super) fn needs_group_fix(&self) -> bool {
-        !self.files_with_wrong_group().is_empty()
+        let pairs = LeafRole::ALL.map(|role| [self.certificate_path(role), self.key_path(role)]);
+        let paths = [self.path.clone(), self.bundle_path()]
+            .into_iter()
+            .chain(pairs.into_iter().flatten());
+        paths.filter(lacks_access).collect()
     }
 
     /// Gives the service's group access to the files that the service must read.
-    pub(super) fn fix_group(&self) -> Result<(), PkiError> {
+    pub(super) fn fix_access(&self) -> Result<(), PkiError> {
         let Some(group) = self.owner.group else {
             return Ok(());
         };
-        for path in self.files_with_wrong_group() {
+        for path in self.inaccessible() {
             std::os::unix::fs::lchown(&path, Some(0), Some(group))
                 .map_err(file_error("set the owner of", path.display()))?;
+
+            let mode = match path.extension().and_then(OsStr::to_str) {
+                _ if path.is_symlink() => continue,
+                _ if path == self.path => 0o750,
+                Some("key") => 0o640,
+                _ => 0o644,
+            };
+            std::fs::set_permissions(&path, PermissionsExt::from_mode(mode))
+                .map_err(file_error("set the mode of", path.display()))?;
         }
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! The certificates that a plan has to create.
 
+use std::path::PathBuf;
+
 use super::{CertDir, PkiError, TrustedCas, certificate_spec, issue_missing, renewal_reason};
 use crate::clock;
 use crate::config::{Cluster, LeafRole, Spec, TlsMode};
@@ -13,8 +15,8 @@ pub(crate) struct MissingCertificates {
     /// Whether a CA must be created, because this host does not know a CA yet.
     pub(crate) creates_ca: bool,
     pub(crate) roles: Vec<LeafRole>,
-    /// Whether some keys have the wrong group, because they were created before the service's account existed.
-    pub(crate) needs_group_fix: bool,
+    /// The paths whose group or mode keeps the service out.
+    pub(crate) inaccessible: Vec<PathBuf>,
 }
 
 impl MissingCertificates {
@@ -37,8 +39,8 @@ pub(crate) fn missing_certificates(spec: &Spec, dir: &CertDir, host: &str, now: 
     let trust = dir.trust().ok().flatten();
     let is_due = |role: &&LeafRole| needs_issuing(dir, spec, **role, host, trust.as_ref(), now);
     let roles: Vec<LeafRole> = spec.tls.roles().iter().filter(is_due).copied().collect();
-    let needs_group_fix = dir.needs_group_fix();
-    if roles.is_empty() && !needs_group_fix {
+    let inaccessible = dir.inaccessible();
+    if roles.is_empty() && inaccessible.is_empty() {
         return None;
     }
     Some(MissingCertificates {
@@ -46,7 +48,7 @@ pub(crate) fn missing_certificates(spec: &Spec, dir: &CertDir, host: &str, now: 
         host: host.to_owned(),
         creates_ca: trust.is_none() && !dir.has_authority(),
         roles,
-        needs_group_fix,
+        inaccessible,
     })
 }
 

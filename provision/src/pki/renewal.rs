@@ -276,7 +276,7 @@ fn issue_certificates(
     for role in spec.tls.roles() {
         dir.recover_pair(*role)?;
     }
-    dir.fix_group()?;
+    dir.fix_access()?;
     let wanted = |trust: &TrustedCas, issuer: Option<&TrustedCas>| -> Vec<(CertificateSpec, RenewalReason)> {
         // The server and peer certificates are renewed last, because other hosts use those two to track this host's
         // progress.

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | A recovery ran beside members that were only cut off. | two clusters | a cluster ID |
 //! | A majority of the disks was rolled back. | two groups of members | the hosts of a group |
-//! | All disks were rolled back, or the store has started empty. | the members, and the stored data | the cluster ID, or `backups` |
+//! | All disks were rolled back, the store has started empty, or it has returned after a recovery. | the members, and the stored data | the cluster ID, or `backups` |
 
 use std::fmt;
 
@@ -39,6 +39,7 @@ enum Cause {
     MembersRolledBack,
     ClusterRolledBack,
     StartedEmpty,
+    FormerCluster,
 }
 
 /// One of the histories.
@@ -228,6 +229,8 @@ impl Fork {
             serving.count_from(common.map(|common| common.revision));
             stored.count_from(common.map(|common| common.revision));
             (Cause::ClusterRolledBack, common)
+        } else if ahead.is_successor {
+            (Cause::FormerCluster, None)
         } else {
             // An empty store has revision 1.
             serving.count_from(Some(1));
@@ -300,6 +303,7 @@ impl fmt::Display for Fork {
             Cause::MembersRolledBack => "some members were rolled back, and have continued without the others.",
             Cause::ClusterRolledBack => "the cluster was rolled back.",
             Cause::StartedEmpty => "the cluster has started empty.",
+            Cause::FormerCluster => "a former cluster has returned after a recovery.",
         })?;
         if let Some(Moment { revision, time }) = self.common {
             let time = format_utc(time);

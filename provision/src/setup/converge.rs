@@ -1,7 +1,7 @@
 //! The one order in which a host is changed: observe, plan, confirm, execute.
 
 use super::execute::turn::{self, Turn};
-use super::plan::{self, Goal, Plan};
+use super::plan::{self, Goal, MemberFacts, Plan};
 use super::{Request, RestartPolicy, confirm, execute, founding, observe};
 use crate::checks::preflight;
 use crate::client::MemberStatus;
@@ -48,7 +48,7 @@ pub(crate) fn converge(global: &GlobalArguments, request: &Request, output: &Out
     loop {
         // 1. Observe, and 2. plan.
         confirm::losses::refuse_lost_file(&prepared)?;
-        let mut plan = plan_all(&prepared, request)?;
+        let mut plan = plan_all(&prepared, &observe::member(&prepared)?, request);
 
         // 3. Confirm.
         if !is_cleared_to_start && plan.conflicts.is_empty() {
@@ -111,7 +111,7 @@ pub(crate) fn plan_files(prepared: &PreparedTarget, goal: Goal, overwrite_drift:
 }
 
 /// Also has the steps that need a serving member.
-fn plan_all(prepared: &PreparedTarget, request: &Request) -> Result<Plan, CommandError> {
+pub(crate) fn plan_all(prepared: &PreparedTarget, member: &MemberFacts, request: &Request) -> Plan {
     let mut plan = plan_files(prepared, request.goal, request.overwrite_drift);
     if request.restart == RestartPolicy::Never {
         plan.keep_unit_states(prepared.facts.state.enabled_units.as_deref().unwrap_or_default());
@@ -121,11 +121,9 @@ fn plan_all(prepared: &PreparedTarget, request: &Request) -> Result<Plan, Comman
     }
 
     plan.losses = confirm::losses::of_settings(prepared);
-
-    let member = observe::member(prepared)?;
-    plan.final_steps = plan::final_steps(&prepared.configuration.spec, &prepared.facts, &member, &plan, request);
-    plan.losses.extend(member.clients.losses);
-    Ok(plan)
+    plan.losses.extend_from_slice(&member.clients.losses);
+    plan.final_steps = plan::final_steps(&prepared.configuration.spec, &prepared.facts, member, &plan, request);
+    plan
 }
 
 /// Plans and executes the files and units, as one step of an operation that holds the host's lock, such as a join.

@@ -19,5 +19,5 @@ pub(crate) mod plan;
 mod request;
 pub(crate) mod summary;
 
-pub(crate) use converge::{Converged, Outcome, apply_files, converge, plan_files};
+pub(crate) use converge::{Converged, Outcome, apply_files, converge, plan_all, plan_files};
 pub(crate) use request::{Checks, Request, RestartPolicy};

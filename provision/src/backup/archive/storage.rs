@@ -11,7 +11,7 @@ use proto::holdfastpb::PastLogResponse;
 
 use super::super::BackupError;
 use super::super::remote::open_store;
-use super::Segment;
+use super::{Segment, SegmentChain};
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
 use crate::config::{Backup, Remote, StoragePrefix};
@@ -22,6 +22,8 @@ use crate::host::{
 /// The directory, next to the backups, that holds the archives of all incarnations.
 const DIRECTORY: &str = "log";
 const ENCRYPTED_SUFFIX: &str = ".age";
+/// Bounds the downloads of [`ArchiveStore::last_change`]. It is enough for a probe in each minute of a day.
+const UNCHANGING_SEGMENTS_MAX: usize = 1440;
 
 /// Storage for the segments of one incarnation.
 pub(crate) struct ArchiveStore<'s> {
@@ -147,16 +149,40 @@ impl ArchiveStore<'_> {
 
     /// The member's revision when it sent the end of `segment`; `None` if the segment cannot be read or has no message.
     pub(crate) fn revision_at(&self, segment: Segment) -> Option<u64> {
+        Some(self.messages(segment)?.pop()?.header?.revision.cast_unsigned())
+    }
+
+    /// The last segment of `chain` that may change the store. Those after it have only entries such as the probes of
+    /// `provision status`, whose loss in a rollback costs nothing.
+    pub(crate) fn last_change(&self, chain: &SegmentChain) -> Segment {
+        let is_unchanging = |segment: Segment| {
+            let only_reads = |message: &PastLogResponse| message.entries.iter().all(super::is_read_only);
+            self.messages(segment)
+                .is_some_and(|messages| messages.iter().all(only_reads))
+        };
+        let with_entries = chain
+            .segments()
+            .iter()
+            .rev()
+            .filter(|segment| segment.first <= segment.last);
+        let change = with_entries
+            .enumerate()
+            .find(|(count, segment)| *count >= UNCHANGING_SEGMENTS_MAX || !is_unchanging(**segment));
+        change.map_or(chain.segments()[0], |(_, segment)| *segment)
+    }
+
+    /// `None` if the segment cannot be read.
+    fn messages(&self, segment: Segment) -> Option<Vec<PastLogResponse>> {
         let mut content = Vec::new();
         GzDecoder::new(&self.read(segment).ok()?[..])
             .read_to_end(&mut content)
             .ok()?;
 
-        let (mut rest, mut header) = (Bytes::from(content), None);
+        let (mut rest, mut messages) = (Bytes::from(content), Vec::new());
         while !rest.is_empty() {
-            header = PastLogResponse::decode_length_delimited(&mut rest).ok()?.header;
+            messages.push(PastLogResponse::decode_length_delimited(&mut rest).ok()?);
         }
-        Some(header?.revision.cast_unsigned())
+        Some(messages)
     }
 
     fn read_once(&self, segment: Segment) -> Result<Vec<u8>, BackupError> {

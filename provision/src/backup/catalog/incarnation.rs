@@ -135,7 +135,7 @@ impl Incarnation {
     }
 
     /// The backup that is furthest ahead in the log, whatever its time.
-    pub(super) fn newest_backup(&self) -> Option<&BaseBackup> {
+    pub(crate) fn newest_backup(&self) -> Option<&BaseBackup> {
         let has_outlived = self.has_outlived_successor();
         self.bases
             .iter()

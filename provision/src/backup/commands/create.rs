@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::backup::ahead::{self, Records};
+use crate::backup::catalog::BackupRepository;
 use crate::backup::locations::{BackupDirArguments, SCRATCH};
 use crate::backup::pruning::{prune_bucket, prune_dir};
 use crate::backup::store::StoreError;
@@ -353,6 +354,12 @@ fn check_for_rollback(
     let mut records = Records::read(dir, client.position().ok()?.incarnation?);
 
     let mut result = ahead::check_backups(spec, dir, in_bucket.unwrap_or_default(), client, &mut records);
+
+    // A bucket that fails is left out, because its client retries for minutes.
+    let mut reachable = spec.backup.clone();
+    reachable.remote.take_if(|_| in_bucket.is_none());
+    let repository = BackupRepository::open(&reachable, dir, output.bar(PHASE));
+    result = result.and(repository.and_then(|found| ahead::check_other_stores(spec, &found, client, &mut records)));
     if in_bucket.is_some() {
         result = result.and(records.share(&spec.backup));
     }

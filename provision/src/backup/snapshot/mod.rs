@@ -33,7 +33,7 @@ pub(crate) use create::{BackupOptions, CreatedBackup, create};
 pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
 pub(crate) use prune::{expired, remove_expired, remove_leftovers};
 pub(super) use verify::verify_snapshot;
-pub(crate) use verify::{hash_file, verify, verify_checksum};
+pub(crate) use verify::{hash_file, verify, verify_checksum, verify_if_modified};
 
 pub(super) const SNAPSHOT: &str = "snapshot.db";
 pub(super) const META: &str = "meta.json";

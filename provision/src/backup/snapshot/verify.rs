@@ -75,6 +75,18 @@ pub(crate) fn verify_checksum(path: &Path, meta: &BackupMeta) -> Result<(), Back
     })
 }
 
+/// Like [`verify_checksum`], but reads the snapshot only if something has written to it after its verification.
+pub(crate) fn verify_if_modified(path: &Path, meta: &BackupMeta) -> Result<(), BackupError> {
+    let modified = |name| {
+        let time = path.join(name).metadata().and_then(|metadata| metadata.modified());
+        time.map_err(file_error("examine", path.display()))
+    };
+    if modified(SNAPSHOT)? > modified(SUMS)? {
+        verify_checksum(path, meta)?;
+    }
+    Ok(())
+}
+
 /// Verifies the files of a backup. The inner result holds the backup's metadata if the backup is intact, or else a
 /// description of the damage.
 fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Result<BackupMeta, Damage>, BackupError> {

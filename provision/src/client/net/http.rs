@@ -31,6 +31,7 @@ pub(crate) struct HttpEndpoint {
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     /// Host and port of a proxy that connects to the server.
     proxy: Option<(String, u16)>,
+    accept_timeout: Duration,
 }
 
 /// A request.
@@ -117,7 +118,13 @@ impl HttpEndpoint {
             authority,
             tls,
             proxy: None,
+            accept_timeout: Duration::MAX,
         }
+    }
+
+    /// Gives the TCP connection less time than the whole exchange.
+    pub(crate) fn with_accept_timeout(self, accept_timeout: Duration) -> HttpEndpoint {
+        HttpEndpoint { accept_timeout, ..self }
     }
 
     /// Connects through an HTTP proxy.
@@ -198,7 +205,7 @@ impl HttpEndpoint {
             None => (&*self.host, self.port),
         };
         let attempt = Attempt::after_lookup(host, limit).await?;
-        let socket = attempt.tcp(host, port).await?;
+        let socket = attempt.limited_to(self.accept_timeout).tcp(host, port).await?;
         let stream = match &self.proxy {
             Some(_) => timeout(attempt.remaining(), self.tunnel(socket))
                 .await

@@ -17,6 +17,20 @@ pub(crate) use deadline_socket::DeadlineSocket;
 pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_cause, send};
 pub(crate) use no_response::{NoResponse, Reason};
 
+/// The timeouts of an exchange with another host.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeouts {
+    /// For the TCP connection alone.
+    pub(crate) accept: Duration,
+    pub(crate) total: Duration,
+}
+
+impl From<Duration> for Timeouts {
+    fn from(total: Duration) -> Timeouts {
+        Timeouts { accept: total, total }
+    }
+}
+
 /// Opens a blocking TCP connection to the host and port of `url`.
 pub(crate) fn connect(url: &HttpUrl, timeout: Duration) -> io::Result<TcpStream> {
     let host = url.host().bare();

@@ -2,21 +2,24 @@
 
 use std::time::Duration;
 
-use super::{Observer, TIMEOUT, file_access, join};
+use super::{ACCEPT_TIMEOUT, Observer, TIMEOUT, file_access, join};
 use crate::applications::single_host;
+use crate::client::net::Timeouts;
 use crate::client::{MemberAddress, MemberClient, MemberError, holder};
 use crate::command::CommandError;
-use crate::config::{ClientEntry, Spec};
+use crate::config::{ClientEntry, Host, HttpUrl, Spec};
 use crate::diagnosis::evidence::{Access, Evidence, Verdict};
 use crate::diagnosis::observation::Observed;
 use crate::diagnosis::rules::CRASH_WINDOW;
-use crate::host::systemd;
-use crate::paths::SERVER_UNIT;
+use crate::host::addresses::missing_address;
+use crate::host::{lock, systemd};
+use crate::paths::{self, SERVER_UNIT};
+use crate::pki;
 
 /// The default timeout of etcd's clients.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The caller lists the bucket, so `is_in_bucket` is left empty.
+/// The caller lists the bucket, so its parts are left empty.
 pub(super) fn observe(observer: Observer<'_>, server_process: Option<u32>) -> Evidence {
     let of_host = || {
         let crashes = systemd::recent_crashes(SERVER_UNIT, CRASH_WINDOW);
@@ -31,18 +34,22 @@ pub(super) fn observe(observer: Observer<'_>, server_process: Option<u32>) -> Ev
         || {
             join(
                 || systemd::is_running().then(of_host),
-                || running_operation(observer.spec),
+                || operation_on_host(server_process).or_else(|| operation_on_cluster(observer.spec)),
             )
         },
     );
     let (crashes, denied) = of_host.unzip();
+    let untried_drop_in =
+        systemd::is_running().then(|| file_access::untried_drop_in().map_err(|error| error.to_string()));
     Evidence {
         commit,
         crashes,
         denied,
+        untried_drop_in,
         access,
         operation,
         is_in_bucket: None,
+        other_store: None,
     }
 }
 
@@ -63,7 +70,24 @@ fn ask_member(spec: &Spec) -> (Verdict, Observed<Access>) {
     (commit, access(spec, &mut client).map_err(|error| error.to_string()))
 }
 
-fn running_operation(spec: &Spec) -> Option<String> {
+fn operation_on_host(server_process: Option<u32>) -> Option<String> {
+    if !systemd::is_running() {
+        return None;
+    }
+    let operation = if lock::is_held(paths::HOST_LOCK.as_ref()) {
+        "another provision command is running"
+    } else {
+        // A server that waits for a quorum keeps the boot from ending.
+        match systemd::system_state().as_deref() {
+            Some("initializing" | "starting") if server_process.is_none() => "the host is booting",
+            Some("stopping") => "the host is shutting down",
+            _ => return None,
+        }
+    };
+    Some(format!("{operation} on {}", pki::host_name()))
+}
+
+fn operation_on_cluster(spec: &Spec) -> Option<String> {
     let mut client = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT).ok()?;
     Some(holder(&mut client).ok()??.to_string())
 }
@@ -99,6 +123,25 @@ fn access(spec: &Spec, client: &mut MemberClient) -> Result<Access, CommandError
         state: client.access()?,
         connecting: seen.into_iter().map(|certificate| certificate.name).collect(),
         configured: spec.clients.iter().map(ClientEntry::user).collect(),
+        deployed: None,
         lost_address: single_host::lost_address(spec)?,
+        endpoint_error: endpoint_error(spec),
     })
+}
+
+/// An endpoint that is no address of this host may be that of a NAT gateway, which only other hosts can reach.
+fn endpoint_error(spec: &Spec) -> Option<String> {
+    if spec.clients.is_empty() {
+        return None;
+    }
+    let url: HttpUrl = single_host::endpoints(spec).pop()?.parse().ok()?;
+    if !matches!(url.host(), Host::Ip(_)) || missing_address(&url).is_some() {
+        return None;
+    }
+    let timeouts = Timeouts {
+        accept: ACCEPT_TIMEOUT,
+        total: TIMEOUT,
+    };
+    let error = MemberClient::connect_for_probe(&MemberAddress::new(spec, url), timeouts).err()?;
+    Some(error.to_string())
 }

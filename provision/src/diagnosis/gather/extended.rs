@@ -2,25 +2,25 @@
 
 use std::path::Path;
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::{Observer, Scope, TIMEOUT, evidence, join};
+use super::{Observer, ReadErrors, Scope, TIMEOUT, drift, evidence, join};
+use crate::backup::ahead::{self, Ahead};
 use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::newest::Survey;
 use crate::backup::{self, BackupError};
 use crate::client::{MemberAddress, MemberClient};
-use crate::command::{CommandError, Failure};
+use crate::command::Failure;
 use crate::config::{Cluster, Spec};
 use crate::diagnosis::evidence::Evidence;
-use crate::diagnosis::observation::{Drift, Extended, InvalidConfiguration, Observed};
+use crate::diagnosis::observation::{Extended, InvalidConfiguration, Observed};
 use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, ignores_edits, prepare};
+use crate::host::prepare::{WhenMissing, prepare};
 use crate::host::render::ARCHIVE_UNIT;
 use crate::host::{ServerBinary, maintenance, systemd, unit_state};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory};
-use crate::setup::plan::{Goal, Step};
-use crate::setup::{self, confirm::reload, observe::store, observe::unit_overrides};
+use crate::setup::observe::{store, unit_overrides};
 use crate::{clock, paths};
 
 /// The timeout for the first response of the bucket.
@@ -31,33 +31,50 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// another host takes two minutes.
 const ARCHIVE_AGE_MAX: Duration = Duration::from_secs(180);
 
-pub(super) fn observe(observer: Observer<'_>, scope: Scope<'_>, server_process: Option<u32>) -> Extended {
+/// The errors are those of the parts that have no place of their own for one.
+pub(super) fn observe(
+    observer: Observer<'_>,
+    scope: Scope<'_>,
+    server_process: Option<u32>,
+) -> (Extended, Vec<String>) {
     let (Scope::Host(global) | Scope::Bucket(global)) = scope else {
-        return Extended::default();
+        return Default::default();
     };
     let spec = observer.spec;
+    let other_stores = matches!(scope, Scope::Bucket(_)).then(|| PendingRequest::start(spec, find_other_store));
     let gather_evidence = || matches!(scope, Scope::Bucket(_)).then(|| evidence::observe(observer, server_process));
-    let ((compared, evidence), ((signer, silent_signer), (bucket, archive))) = join(
+    let ((compared, evidence), (bucket, archive)) = join(
         || join(|| compare_with_configuration(global), gather_evidence),
-        || join(|| signer(spec), || bucket_and_archive(spec, scope)),
+        || bucket_and_archive(spec, scope),
     );
+
+    // A bucket that has already failed is not waited for a second time.
+    let has_failed = matches!(bucket, Some(Err(_)));
+    let timeout = if has_failed { Duration::ZERO } else { LISTING_TIMEOUT };
     let evidence = evidence.map(|evidence| Evidence {
         is_in_bucket: bucket.clone().map(|bucket| bucket?.has_backup),
+        other_store: other_stores.map(|request| request.wait(timeout)),
         ..evidence
     });
 
-    let executable = server_process.map(|process| format!("/proc/{process}/exe"));
-    let inventory = PkiInventory::read(spec, &pki::host_name(), clock::unix_seconds());
-    Extended {
-        server_version: executable.and_then(|path| ServerBinary::version_at(path.as_ref()).ok()),
-        rotation: inventory.ok().and_then(|inventory| inventory.rotation_warning()),
-        signer,
-        silent_signer,
+    let mut errors = ReadErrors::default();
+    let inventory = errors.keep(PkiInventory::read(spec, &pki::host_name(), clock::unix_seconds()));
+    let server_version =
+        server_process.map(|process| ServerBinary::version_at(format!("/proc/{process}/exe").as_ref()));
+    let extended = Extended {
+        server_version: errors.keep(server_version.transpose()).flatten(),
+        rotation: inventory.and_then(|inventory| inventory.rotation_warning()),
         bucket: bucket.map(|bucket| Ok(bucket?.url)),
         archive,
         evidence,
         ..compared
-    }
+    };
+    (extended, errors.0)
+}
+
+fn find_other_store(spec: &Spec) -> Observed<Option<Ahead>> {
+    let found = repository(spec).and_then(|repository| ahead::undecided_in(spec, &repository));
+    found.map_err(|error| error.with_advice())
 }
 
 fn compare_with_configuration(global: &GlobalArguments) -> Extended {
@@ -67,13 +84,14 @@ fn compare_with_configuration(global: &GlobalArguments) -> Extended {
     }
     let mut extended = Extended {
         pending_version: ServerBinary::awaiting_upgrade().map(|installed| installed.version),
-        drift: Some(drift(global).map_err(|error| InvalidConfiguration {
+        drift: Some(drift::observe(global).map_err(|error| InvalidConfiguration {
             error: error.to_string(),
             exit_code: error.exit().code(),
         })),
         ..Extended::default()
     };
 
+    // The drift has the error.
     if let Ok(applied) = prepare(global, WhenMissing::Refuse) {
         extended.overrides = unit_overrides::find(&applied);
         extended.missing_store = store::loss(&applied).map(|loss| (loss.to_string(), loss.hints().to_vec()));
@@ -85,52 +103,53 @@ fn compare_with_configuration(global: &GlobalArguments) -> Extended {
     extended
 }
 
-fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
-    let edited = prepare(&global.edited(), WhenMissing::Refuse)?;
-    let plan = setup::plan_files(&edited, Goal::Configured, false);
-    let first_conflict = plan.conflicts.first().map(ToString::to_string);
-    let written = plan.steps.iter().filter_map(|step| match step {
-        Step::WriteFile { file, .. } => Some(&file.path),
-        _ => None,
-    });
-    let differing = written.chain(plan.conflicts.iter().map(|conflict| &conflict.path));
-    let units = differing.filter_map(|path| Path::new(path).strip_prefix(paths::UNIT_DIR).ok());
-    Ok(Drift {
-        units: units.map(|name| name.display().to_string()).collect(),
-        first: first_conflict
-            .or(plan.steps.first().map(ToString::to_string))
-            .unwrap_or_default(),
-        has_edits: !plan.is_empty() && ignores_edits(global),
-        steps: plan.step_count(),
-        conflicts: plan.conflicts.len(),
-        is_reloadable: !plan.is_empty() && reload::refusal(&edited, &plan).is_none(),
+/// A request that can be abandoned, because the client of the object store retries for minutes.
+pub(super) struct PendingRequest<T> {
+    result: mpsc::Receiver<Observed<T>>,
+    start_time: Instant,
+}
+
+impl<T: Send + 'static> PendingRequest<T> {
+    fn start(spec: &Spec, request: fn(&Spec) -> Observed<T>) -> PendingRequest<T> {
+        let (sender, result) = mpsc::channel();
+        let spec = spec.clone();
+        std::thread::spawn(move || drop(sender.send(request(&spec))));
+        PendingRequest {
+            result,
+            start_time: clock::now(),
+        }
+    }
+
+    /// `timeout` counts from the start.
+    fn wait(self, timeout: Duration) -> Observed<T> {
+        let result = self
+            .result
+            .recv_timeout(timeout.saturating_sub(self.start_time.elapsed()));
+        result.unwrap_or_else(|_| Err(format!("no response within {} s", timeout.as_secs_f32())))
+    }
+}
+
+/// A trial renewal at the signing host. It has no result on a host that needs no other to sign.
+type TrialRenewal = PendingRequest<Option<Observed<()>>>;
+
+pub(super) fn start_trial_renewal(spec: &Spec) -> TrialRenewal {
+    PendingRequest::start(spec, |spec| {
+        Ok(pki::check_signer(spec).map(|result| result.map_err(|error| error.with_advice())))
     })
 }
 
-/// Abandons `request` after the timeout, because the client of the object store retries for minutes.
-fn within<T: Send + 'static>(timeout: Duration, spec: &Spec, request: fn(&Spec) -> Observed<T>) -> Observed<T> {
-    let (sender, result) = mpsc::channel();
-    let spec = spec.clone();
-    std::thread::spawn(move || drop(sender.send(request(&spec))));
-    result
-        .recv_timeout(timeout)
-        .unwrap_or_else(|_| Err(format!("no response within {} s", timeout.as_secs())))
-}
-
-/// The result of a trial renewal, and the signing host's address if that has timed out.
-fn signer(spec: &Spec) -> (Option<Observed<()>>, Option<String>) {
-    match within(TIMEOUT, spec, |spec| Ok(pki::check_signer(spec))) {
-        Ok(result) => (result.map(|result| result.map_err(|error| error.with_advice())), None),
+pub(super) fn finish_trial_renewal(spec: &Spec, trial: TrialRenewal, timeout: Duration, extended: &mut Extended) {
+    (extended.signer, extended.silent_signer) = match trial.wait(timeout) {
+        Ok(result) => (result, None),
         Err(timeout) => (Some(Err(timeout)), pki::signer_address(spec)),
-    }
+    };
 }
 
 fn bucket_and_archive(spec: &Spec, scope: Scope<'_>) -> (Option<Observed<Bucket>>, Option<Observed<String>>) {
     let lists_bucket = matches!(scope, Scope::Bucket(_));
     let bucket = (lists_bucket && spec.backup.remote.is_some()).then(|| {
-        within(BUCKET_TIMEOUT, spec, |spec| {
-            list_bucket(spec).map_err(|error| error.with_advice())
-        })
+        let list = |spec: &Spec| list_bucket(spec).map_err(|error| error.with_advice());
+        PendingRequest::start(spec, list).wait(BUCKET_TIMEOUT)
     });
     if !spec.backup.archive.enabled {
         return (bucket, None);
@@ -145,7 +164,7 @@ fn bucket_and_archive(spec: &Spec, scope: Scope<'_>) -> (Option<Observed<Bucket>
     };
     let archive = match problem {
         Some(problem) => Some(Err(problem)),
-        None => lists_bucket.then(|| within(LISTING_TIMEOUT, spec, restorable_span)),
+        None => lists_bucket.then(|| PendingRequest::start(spec, restorable_span).wait(LISTING_TIMEOUT)),
     };
     (bucket, archive)
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::Observer;
 use crate::config::LeafRole;
 use crate::diagnosis::evidence::{AccessFix, DeniedPath};
-use crate::host::{Credentials, HostError};
+use crate::host::{Credentials, HostError, file_error, systemd};
 use crate::paths;
 use crate::pki::CertDir;
 
@@ -29,7 +29,47 @@ pub(super) fn denied_paths(observer: Observer<'_>, server_process: Option<u32>) 
         path: path.display().to_string(),
         fix: fix(observer, &credentials, path),
     };
-    Ok(denied.iter().filter(is_outermost).map(describe).collect())
+    let mut found = Vec::from_iter(denied.iter().filter(is_outermost).map(describe));
+    if systemd::is_running() {
+        let commands = systemd::unit_property(paths::SERVER_UNIT, "ExecStartPre")?;
+        let missing = required_programs(&commands).filter(|program| !Path::new(program).exists());
+        found.extend(missing.map(|program| DeniedPath {
+            path: program.to_owned(),
+            fix: AccessFix::Operator,
+        }));
+    }
+    Ok(found)
+}
+
+/// The programs in a property such as `ExecStartPre` whose failure would stop the start.
+fn required_programs(commands: &str) -> impl Iterator<Item = &str> {
+    let required = commands
+        .split("{ path=")
+        .filter(|command| command.contains("ignore_errors=no"));
+    required.filter_map(|command| Some(command.split_once(" ;")?.0).filter(|path| path.starts_with('/')))
+}
+
+/// A drop-in of the operator that is newer than the running server. Only a start shows whether it works.
+pub(super) fn untried_drop_in() -> Result<Option<String>, HostError> {
+    let dir = Path::new(paths::UNIT_DIR).join(format!("{}.d", paths::SERVER_UNIT));
+    let entries = match std::fs::read_dir(&dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        entries => entries.map_err(file_error("read", dir.display()))?,
+    };
+
+    let uptime = systemd::time_since_start(paths::SERVER_UNIT)?;
+    for entry in entries {
+        let path = entry.map_err(file_error("read", dir.display()))?.path();
+        if path.extension() != Some("conf".as_ref()) || path == Path::new(paths::PROGRAM_DROP_IN) {
+            continue;
+        }
+        let modified = path.symlink_metadata().and_then(|metadata| metadata.modified());
+        let age = modified.map_err(file_error("examine", path.display()))?.elapsed();
+        if age.is_ok_and(|age| age < uptime) {
+            return Ok(Some(path.display().to_string()));
+        }
+    }
+    Ok(None)
 }
 
 /// Missing data and certificates have their own findings, so they are left out.
@@ -90,5 +130,17 @@ fn fix(observer: Observer<'_>, credentials: &Credentials, path: &Path) -> Access
         }
     } else {
         AccessFix::Operator
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn program_whose_failure_is_ignored_is_not_required() {
+        let command = |path, ignores| format!("{{ path={path} ; argv[]={path} -x ; ignore_errors={ignores} ; pid=0 }}");
+        let shown = [command("/a", "no"), command("/b", "yes"), command("true", "no")].join(" ");
+        assert_eq!(Vec::from_iter(required_programs(&shown)), ["/a"]);
     }
 }

@@ -1,15 +1,15 @@
 //! The parts of the report that come from this host's files, its kernel and systemd.
 
 use std::cmp::Reverse;
-use std::fmt::Display;
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
 use provision_base::image_release::ImageRelease;
 
-use super::{Observer, file_access};
-use crate::backup::{Displacement, JobSpace, MemberDirs};
+use super::{Observer, ReadErrors, file_access};
+use crate::backup::{BackupError, Displacement, JobSpace, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
 use crate::config::{ByteSize, Spec, TlsMode, shared_ca_note};
@@ -21,24 +21,17 @@ use crate::host::addresses::missing_address;
 use crate::host::os_update::kernel_fallback;
 use crate::host::render::PKI_UNIT;
 use crate::host::render::desired::{PENDING_PATH, desired_units};
-use crate::host::space::{DiskUsage, existing_ancestor};
+use crate::host::space::{DiskUsage, FileSystem, existing_ancestor};
 use crate::host::systemd::UnitReport;
-use crate::host::{is_data_disk_unmounted, maintenance, service_can_read, systemd};
+use crate::host::{is_data_disk_unmounted, maintenance, systemd};
 use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{CertDir, CertificateStatus, ProblemKind};
 use crate::setup::first_boot_state;
 use crate::{backup, checks, clock, paths, pki};
 
-/// Collects the errors of the parts that have no place of their own for one.
-#[derive(Default)]
-struct ReadErrors(Vec<String>);
-
-impl ReadErrors {
-    fn keep<T>(&mut self, result: Result<T, impl Display>) -> Option<T> {
-        result.map_err(|error| self.0.push(error.to_string())).ok()
-    }
-}
+/// With less free space, a job cannot even write its small files.
+const JOB_SPACE_MIN: ByteSize = ByteSize::from_mib(1);
 
 pub(super) fn observe(observer: Observer<'_>) -> Observation {
     let Observer { spec, dirs } = observer;
@@ -74,6 +67,7 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
             .chain(dirs.wal)
             .filter_map(|dir| disk(spec, dir, &mut errors))
             .collect(),
+        full_mounts: full_mounts(spec, &mut errors),
         certificates: certificates(spec, now),
         divergence: checks::divergence(dirs.data),
         backup: backup_age.flatten(),
@@ -131,14 +125,12 @@ fn units(spec: &Spec) -> Observed<Vec<Unit>> {
 fn disk(spec: &Spec, dir: &Path, errors: &mut ReadErrors) -> Option<Disk> {
     let usage = errors.keep(DiskUsage::measure(spec, dir))?;
     let (shares, file_system) = (usage.divide(spec), usage.file_system);
-    let prunable = usage.backups.and_then(|_| {
-        JobSpace {
-            spec,
-            dir: spec.backup.dir.as_path(),
-        }
-        .prunable_bytes()
-        .ok()
-    });
+    let backups = JobSpace {
+        spec,
+        dir: spec.backup.dir.as_path(),
+    };
+    let has_backups = usage.backups.is_some_and(|size| size.bytes() > 0);
+    let prunable = has_backups.then(|| errors.keep(backups.prunable_bytes())).flatten();
 
     let own = [
         ("the database", usage.database),
@@ -170,6 +162,19 @@ fn disk(spec: &Spec, dir: &Path, errors: &mut ReadErrors) -> Option<Disk> {
     })
 }
 
+/// The full file systems on which the jobs keep their records, the certificates and the backups.
+fn full_mounts(spec: &Spec, errors: &mut ReadErrors) -> Vec<String> {
+    let mut dirs = vec![Path::new(paths::PROVISION_DIR)];
+    dirs.extend(spec.tls.is_renewed().then_some(spec.tls.dir.as_path()));
+    dirs.extend(spec.backup.enabled.then_some(spec.backup.dir.as_path()));
+    dirs.retain(|dir| {
+        let found = errors.keep(FileSystem::of(dir));
+        found.is_some_and(|found| found.available < JOB_SPACE_MIN || !found.has_free_inodes)
+    });
+    let mounts: BTreeSet<String> = dirs.iter().map(|dir| mount_point(dir).display().to_string()).collect();
+    mounts.into_iter().collect()
+}
+
 fn mount_point(dir: &Path) -> PathBuf {
     let dir = existing_ancestor(dir).canonicalize().unwrap_or_default();
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
@@ -187,16 +192,14 @@ pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut 
     obstacles.is_suspended = process_status.is_some_and(|status| status.contains("\nState:\tT"));
     obstacles.is_disk_unmounted = is_data_disk_unmounted(spec) || has_inactive_mount(dirs);
 
-    let tls_files = spec
-        .tls
-        .roles()
-        .iter()
-        .flat_map(|role| [spec.tls.certificate(*role), spec.tls.key(*role)]);
-    let unreadable =
-        tls_files.filter(|path| path.as_path().exists() && service_can_read(path.as_path()) == Some(false));
-    obstacles.unreadable_files = unreadable.map(|path| path.to_string()).collect();
     match file_access::denied_paths(observer, process) {
-        Ok(denied) => obstacles.denied = denied,
+        Ok(denied) => {
+            let in_tls_dir = denied
+                .iter()
+                .filter(|denied| Path::new(&denied.path).parent() == Some(spec.tls.dir.as_path()));
+            obstacles.unreadable_files = in_tls_dir.map(|denied| denied.path.clone()).collect();
+            obstacles.denied = denied;
+        }
         Err(error) => observation.read_errors.push(error.to_string()),
     }
     if let Ok(Some(user)) = User::from_name(paths::SERVICE_ACCOUNT) {
@@ -301,7 +304,16 @@ fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Ce
 }
 
 fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<BackupAge>) {
-    let listed = backup::list(spec.backup.dir.as_path());
+    let mut listed = backup::list(spec.backup.dir.as_path());
+    if let Some(newest) = listed.as_mut().ok().and_then(|listed| listed.last_mut())
+        && let Some(meta) = newest.verified_meta()
+    {
+        match backup::verify_if_modified(&spec.backup.dir.as_path().join(&newest.name), meta) {
+            Err(BackupError::Damaged { .. }) => newest.verified = false,
+            result => drop(errors.keep(result)),
+        }
+    }
+
     let age = listed.as_ref().ok().map(|listed| {
         let age_max = spec.alerts.backup_warning.as_duration().as_secs();
         match listed.iter().rfind(|backup| backup.verified) {
@@ -320,7 +332,7 @@ fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<B
         .keep(backup::last_drill(Path::new(paths::DRILL_VERDICT)))
         .flatten();
     let failed_drill = drill.filter(|drill| spec.drill.enabled && !drill.passed);
-    let set_aside = DiskUsage::measure(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside);
+    let set_aside = errors.keep(DiskUsage::measure(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside));
     let backups = Backups {
         set_aside: set_aside.into_iter().flatten().map(|(path, _)| path).collect(),
         count: listed.as_ref().map_or(0, Vec::len),

@@ -2,10 +2,10 @@
 
 use proto::holdfastpb::ConditionsResponse;
 
-use super::{TIMEOUT, join};
+use super::{ACCEPT_TIMEOUT, TIMEOUT, join};
 use crate::backup::ahead;
 use crate::client::contact::{other_peer_urls, own_peer};
-use crate::client::net::{NoResponse, Reason};
+use crate::client::net::{NoResponse, Reason, Timeouts};
 use crate::client::{
     MemberAddress, MemberClient, MemberMetrics, MemberStatus, PeerListing, PeerMember, ReachedMember, parallel_map,
     peer_address, reach_member, request_listing, write_refusals,
@@ -15,6 +15,11 @@ use crate::config::protection;
 use crate::config::{ClusterRecord, HttpUrl, Spec};
 use crate::diagnosis::observation::{Budget, Conditions, FillingPrefix, Probe, Response, Validity};
 use crate::diagnosis::{Condition, MemberState, Observation, Peer};
+
+const PEER_TIMEOUTS: Timeouts = Timeouts {
+    accept: ACCEPT_TIMEOUT,
+    total: TIMEOUT,
+};
 
 /// Another member, and the members that it lists.
 struct Probed {
@@ -44,11 +49,15 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, observation: 
     let own_id = own.as_ref().ok().map(|own| own.status.member_id);
     let is_own =
         |member: &PeerMember| Some(member.id) == own_id || member.peer_urls.iter().any(|url| own_urls.contains(url));
-    let mut listed = own
-        .as_mut()
-        .ok()
-        .and_then(|own| own.client.members().ok())
-        .unwrap_or_default();
+    let mut listed = Vec::new();
+    if let Ok(own) = &mut own {
+        match own.client.members() {
+            Ok(members) => listed = members,
+            // A learner refuses the request.
+            Err(_) if own.status.is_learner => {}
+            Err(error) => observation.read_errors.push(error.to_string()),
+        }
+    }
 
     // Members that the host has known earlier are asked too: they may have formed a second cluster.
     let mut asked: Vec<PeerMember> = listed.iter().filter(|member| !is_own(member)).cloned().collect();
@@ -128,10 +137,11 @@ fn observe_own(spec: &Spec, mut own: ReachedMember, observation: &mut Observatio
         database_bytes: status.size.bytes(),
         revision: Some(status.revision.cast_unsigned()),
     });
-    if response.read_error.is_none()
-        && let Ok(position) = own.client.position()
-    {
-        observation.ahead = ahead::undecided(spec, &position);
+    if response.read_error.is_none() && !status.is_learner {
+        match own.client.position() {
+            Ok(position) => observation.ahead = ahead::undecided(spec, &position),
+            Err(error) => observation.read_errors.push(error.to_string()),
+        }
     }
     observation.refusals.clone_from(&conditions.refusals);
     let mut problems = status.errors.iter().chain(&conditions.damage);
@@ -171,7 +181,7 @@ fn find_at<'a>(members: &'a [PeerMember], peer_url: &String) -> Option<&'a PeerM
 fn probe(spec: &Spec, member: &PeerMember) -> Probed {
     let url = member.peer_urls.first().cloned().unwrap_or_default();
     let ask = |member: &PeerMember| -> Result<_, NoResponse> {
-        let mut reached = reach_member(spec, member, TIMEOUT)?;
+        let mut reached = reach_member(spec, member, PEER_TIMEOUTS)?;
         Ok((query(&mut reached), reached.client.members().ok()))
     };
     let (mut result, port) = join(|| ask(member), || probe_peer_port(spec, &member.peer_urls));
@@ -228,7 +238,7 @@ fn probe_peer_port(spec: &Spec, urls: &[String]) -> PeerPort {
     let urls = urls.iter().flat_map(|url| url.parse::<HttpUrl>());
     let results = parallel_map(urls, |url| {
         let before = clock::unix_seconds();
-        let result = request_listing(&peer_address(spec, url), TIMEOUT);
+        let result = request_listing(&peer_address(spec, url), PEER_TIMEOUTS);
         let after = clock::unix_seconds().max(before);
 
         // The member has read its clock at some time between the two.

@@ -1,12 +1,14 @@
 //! Gathers the report of this host. That needs no quorum and no free space, and never fails: a part that cannot be read
 //! has the reason instead.
 
+mod drift;
 mod evidence;
 mod extended;
 mod file_access;
 mod host;
 mod members;
 
+use std::fmt::Display;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -45,6 +47,10 @@ pub(crate) struct Observer<'a> {
 /// The timeout of each request to another process. A login waits for the greeting, so it is short.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The timeout of a TCP connection to another host, within which a lost SYN is sent once more. A slow member accepts at
+/// once all the same, because its kernel does that.
+const ACCEPT_TIMEOUT: Duration = Duration::from_millis(1300);
+
 /// How many of the server's log lines accompany a problem without a known cause.
 const LOG_LINES: usize = 3;
 
@@ -71,10 +77,23 @@ impl<'a> Observer<'a> {
 
         // The requests run in parallel, so that their timeouts do not add up.
         let server_process = observation.server().and_then(|server| server.process);
-        ((), observation.extended) = join(
+        let trial_renewal = (!matches!(scope, Scope::Basic)).then(|| extended::start_trial_renewal(self.spec));
+        let ((), (extended, errors)) = join(
             || members::observe(self.spec, record, &mut observation),
             || extended::observe(self, scope, server_process),
         );
+        observation.extended = extended;
+        observation.read_errors.extend(errors);
+
+        // A host that is silent may be the one that signs, and has been waited for already.
+        if let Some(trial) = trial_renewal {
+            let is_any_silent = observation
+                .peers
+                .iter()
+                .any(|peer| peer.condition == Condition::Unreachable);
+            let timeout = if is_any_silent { ACCEPT_TIMEOUT } else { TIMEOUT };
+            extended::finish_trial_renewal(self.spec, trial, timeout, &mut observation.extended);
+        }
 
         if let Some(Err(error)) = observation.probe.as_ref().map(|probe| probe.client.clone()) {
             host::find_obstacles_to_start(self, &mut observation);
@@ -85,6 +104,9 @@ impl<'a> Observer<'a> {
         }
 
         let evidence = observation.extended.evidence.as_ref();
+        if let Some(Ok(Some(ahead))) = evidence.and_then(|evidence| evidence.other_store.as_ref()) {
+            observation.ahead = Some(ahead.clone());
+        }
         let is_stalled = evidence.is_some_and(|evidence| matches!(evidence.commit, Verdict::Refuted(_)));
         if is_stalled || (observation.condition == Condition::NoLeader && observation.response().is_none()) {
             observation.log_lines = systemd::last_lines(SERVER_UNIT, LOG_LINES);
@@ -136,6 +158,16 @@ impl<'a> Observer<'a> {
                 .and_then(|server| server.damage.clone())
                 .map_or(Condition::Stopped, Condition::Damaged),
         }
+    }
+}
+
+/// Collects the errors of the parts that have no place of their own for one.
+#[derive(Default)]
+struct ReadErrors(Vec<String>);
+
+impl ReadErrors {
+    fn keep<T>(&mut self, result: Result<T, impl Display>) -> Option<T> {
+        result.map_err(|error| self.0.push(error.to_string())).ok()
     }
 }
 

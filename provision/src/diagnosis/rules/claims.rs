@@ -9,8 +9,8 @@ use super::server_log;
 use crate::applications::{ManagedUser, compare_access, implied_users};
 use crate::command::{Hint, ShellCommand, shell_command};
 use crate::diagnosis::evidence::{Access, Claim, Evidence, JudgedClaim, Verdict};
-use crate::diagnosis::observation::Observed;
-use crate::diagnosis::{Diagnosis, Finding, Member, Observation, Remedy, Situation, State};
+use crate::diagnosis::observation::{Cure, Drift, Observed};
+use crate::diagnosis::{BackupAge, Diagnosis, Finding, Member, Observation, Remedy, Situation, State};
 
 /// A server that has crashed this often within the window is in a crash loop. Fewer crashes may have separate causes.
 const CRASHES_MIN: usize = 3;
@@ -56,25 +56,65 @@ impl Claim {
     }
 
     /// Why the report of a serving host does not prove this claim, apart from the findings that refute it.
-    fn missing_evidence(self, observation: &Observation) -> Option<String> {
+    fn missing_evidence(self, observation: &Observation, has_file_users: bool) -> Option<Gap> {
         fn error_of<T>(part: Option<&Observed<T>>) -> Option<String> {
             part?.as_ref().err().cloned()
         }
 
         let Some(evidence) = &observation.extended.evidence else {
-            return Some("its release is earlier than 0.5.0, and gathers no evidence".to_owned());
+            return Some(Gap::EarlierRelease);
         };
-        match self {
+        let why = match self {
             Claim::Commits => match &evidence.commit {
                 Verdict::Proven => None,
                 Verdict::Refuted(why) | Verdict::Unknown(why) => Some(why.clone()),
             },
+            Claim::StaysUp | Claim::CanStart | Claim::Configuration if observation.units.is_none() => {
+                return Some(Gap::NoSystemd);
+            }
             Claim::StaysUp => error_of(evidence.crashes.as_ref()),
-            Claim::CanStart => error_of(evidence.denied.as_ref()),
-            Claim::Applications => error_of(Some(&evidence.access)),
+            Claim::CanStart => match &evidence.untried_drop_in {
+                Some(Ok(Some(path))) => return Some(Gap::UntriedDropIn(format!("{path} is newer than the server"))),
+                untried => error_of(evidence.denied.as_ref()).or(error_of(untried.as_ref())),
+            },
+            Claim::Applications => match &evidence.access {
+                Ok(access) if !has_file_users && access.lacks_reference() => return Some(Gap::NoClientRecord),
+                access => error_of(Some(access)),
+            },
             Claim::Configuration => error_of(observation.units.as_ref()),
-            Claim::Backups => error_of(evidence.is_in_bucket.as_ref()),
+            Claim::Backups => error_of(evidence.is_in_bucket.as_ref()).or(error_of(evidence.other_store.as_ref())),
             Claim::Readable => observation.read_errors.first().cloned(),
+        };
+        why.map(Gap::Error)
+    }
+}
+
+/// Why a host has no evidence for a claim.
+#[derive(Clone, PartialEq, Eq)]
+enum Gap {
+    Error(String),
+    EarlierRelease,
+    NoSystemd,
+    NoBackupHere,
+    NoClientRecord,
+    UntriedDropIn(String),
+}
+
+impl Access {
+    /// Whether provision has made users, but nothing says which permissions they should have.
+    fn lacks_reference(&self) -> bool {
+        self.configured.is_empty() && self.deployed.is_none() && !self.state.managed.is_empty()
+    }
+}
+
+impl Gap {
+    fn reason(&self) -> &str {
+        match self {
+            Gap::Error(why) | Gap::UntriedDropIn(why) => why,
+            Gap::NoClientRecord => "it has no record of a finished deployment",
+            Gap::EarlierRelease => "its release is earlier than 0.5.0, and gathers no evidence",
+            Gap::NoSystemd => "systemd does not run there",
+            Gap::NoBackupHere => "it has no backup yet, and does not see those of the other hosts",
         }
     }
 }
@@ -85,8 +125,11 @@ impl Situation {
         let mut found = self.findings();
         for (member, observation, evidence) in self.evidence() {
             found.extend(crash_loop(member, evidence));
-            found.extend(cannot_start(member, evidence));
-            found.extend(self.lost_address(member, evidence));
+            found.extend(cannot_start(member, observation, evidence));
+            found.extend(
+                self.lost_address(member, evidence)
+                    .or_else(|| self.blocked_endpoint(member, observation, evidence)),
+            );
 
             // A lost quorum or a full disk is the better explanation.
             if found.iter().all(|finding| !explains_stall(finding)) {
@@ -96,7 +139,12 @@ impl Situation {
         if self.serving_clusters().len() == 1 {
             found.extend(self.differing_access());
             found.extend(self.empty_bucket(&found));
-            found.extend(self.running_operation(&found));
+        }
+        if let Some(operation) = self.running_operation(&found) {
+            for finding in found.iter_mut().filter(|finding| is_absence(finding.state)) {
+                finding.remedy = operation.remedy.clone();
+            }
+            found.push(operation);
         }
 
         let claims = Vec::from_iter(Claim::ALL.map(|claim| self.judge(claim, &found)));
@@ -120,21 +168,24 @@ impl Situation {
         let gap = self.gaps(claim).next();
         let verdict = match (refutation, gap) {
             (Some(finding), _) => Verdict::Refuted(finding.summary()),
-            (None, Some((member, why))) => Verdict::Unknown(format!("{}: {why}", member.name)),
+            (None, Some((member, gap))) => Verdict::Unknown(format!("{}: {}", member.name, gap.reason())),
             (None, None) => Verdict::Proven,
         };
         JudgedClaim { claim, verdict }
     }
 
     /// The hosts that lack the evidence for `claim`, and why. Without a file, the claims are about this host alone.
-    fn gaps(&self, claim: Claim) -> impl Iterator<Item = (&Member, String)> {
+    fn gaps(&self, claim: Claim) -> impl Iterator<Item = (&Member, Gap)> {
         let count = if self.file.is_some() { self.members.len() } else { 1 };
+        let lacks_backup = claim == Claim::Backups && !self.observations().any(knows_backup);
         self.members.iter().take(count).filter_map(move |member| {
-            let why = match &member.observation {
-                Some(observation) if member.is_serving() => claim.missing_evidence(observation)?,
-                _ => "it is not seen to serve".to_owned(),
+            let gap = match &member.observation {
+                Some(observation) if member.is_serving() => claim
+                    .missing_evidence(observation, self.deployed.users.is_some())
+                    .or(lacks_backup.then_some(Gap::NoBackupHere))?,
+                _ => Gap::Error("it is not seen to serve".to_owned()),
             };
-            Some((member, why))
+            Some((member, gap))
         })
     }
 
@@ -144,15 +195,24 @@ impl Situation {
         let mut seen = Vec::new();
         let mut findings = Vec::new();
         for JudgedClaim { claim, .. } in claims.iter().filter(is_unknown) {
-            for (member, why) in self.gaps(*claim) {
-                if seen.contains(&(&member.name, why.clone())) {
+            for (member, gap) in self.gaps(*claim) {
+                if seen.contains(&(&member.name, gap.clone())) {
                     continue;
                 }
+                let remedy = match gap {
+                    Gap::Error(_) => self.check_again_after("correct that"),
+                    Gap::EarlierRelease => self.check_again_after("upgrade that host"),
+                    Gap::NoSystemd => self.check_again_after("check that with whatever runs the server"),
+                    Gap::NoClientRecord => self.check_again_after("deploy the cluster's file again"),
+                    Gap::UntriedDropIn(_) => {
+                        self.check_again_after("check that drop-in, or wait for the next planned restart")
+                    }
+                    Gap::NoBackupHere => Remedy::run(shell_command!["systemctl", "start", "holdfast-backup"]),
+                };
                 let effect = format!("it is unknown whether {}", claim.statement());
-                let remedy = self.check_again_after("correct that");
                 let finding = Finding::on(&member.name, State::Unproven, "evidence is missing", &effect, remedy);
-                findings.push(finding.detail(&why));
-                seen.push((&member.name, why));
+                findings.push(finding.detail(gap.reason()));
+                seen.push((&member.name, gap));
             }
         }
         findings
@@ -206,10 +266,11 @@ impl Situation {
             return (users.clone(), Ok(shell_command!["provision", "deploy", file]));
         }
         if access.configured.is_empty() {
-            return (implied_users(&access.state), Err("deploy the cluster's file again"));
+            let users = access.deployed.clone().unwrap_or_else(|| implied_users(&access.state));
+            return (users, Err("deploy the cluster's file again"));
         }
-        let is_in_sync = matches!(&observation.extended.drift, Some(Ok(drift)) if drift.describe().is_none());
-        let command = if is_in_sync {
+        let is_harmless = |drift: &Drift| drift.describe().is_none() || drift.cure == Some(Cure::Apply);
+        let command = if observation.drift().is_some_and(is_harmless) {
             Ok(shell_command!["provision", "apply"])
         } else {
             Err("review and apply the other pending changes")
@@ -220,10 +281,17 @@ impl Situation {
     /// The advice for a member that is down would interfere with the operation that has stopped it.
     fn running_operation(&self, found: &[Finding]) -> Option<Finding> {
         let operation = self
-            .evidence()
-            .find_map(|(_, _, evidence)| evidence.operation.as_ref())?;
-        let is_absence = |finding: &&Finding| matches!(finding.state, State::MemberDown | State::HostUnobserved);
-        let absent = &found.iter().find(is_absence)?.hosts;
+            .observations()
+            .find_map(|observation| observation.extended.evidence.as_ref()?.operation.as_ref())?;
+        let first = found
+            .iter()
+            .filter(|finding| finding.state.affects_service())
+            .min_by_key(|finding| finding.state)?;
+        if !is_absence(first.state) {
+            return None;
+        }
+
+        let absent = &first.hosts;
         let effect = format!("{} may be down on purpose", list_words(absent));
         let wait = self.check_again_after("wait for that operation to end");
         Some(Finding::about(
@@ -245,6 +313,19 @@ impl Situation {
         Some(Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy).detail(address))
     }
 
+    fn blocked_endpoint(&self, member: &Member, observation: &Observation, evidence: &Evidence) -> Option<Finding> {
+        let error = evidence.access.as_ref().ok()?.endpoint_error.as_ref()?;
+        let remedy = match observation.drift().filter(|drift| drift.describe().is_some()) {
+            Some(drift) => drift.remedy().on(&[member]),
+            None => self.check_again_after("check the host's firewall, and the server's certificate"),
+        };
+        let (cause, effect) = (
+            "the applications' endpoint does not respond",
+            "they probably cannot connect",
+        );
+        Some(Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy).detail(error))
+    }
+
     fn empty_bucket(&self, found: &[Finding]) -> Option<Finding> {
         let lacks_backup = |(_, _, evidence): &(_, _, &Evidence)| evidence.is_in_bucket == Some(Ok(false));
         let (member, ..) = self.evidence().find(lacks_backup)?;
@@ -258,6 +339,26 @@ impl Situation {
         );
         Some(Finding::about(&[member], State::NoRecentBackup, cause, effect, back_up))
     }
+}
+
+/// Whether the host sees a backup of its store, or needs none.
+fn knows_backup(observation: &Observation) -> bool {
+    let in_bucket = observation
+        .extended
+        .evidence
+        .as_ref()
+        .and_then(|evidence| evidence.is_in_bucket.as_ref());
+    observation.backup != Some(BackupAge::Missing) || in_bucket == Some(&Ok(true))
+}
+
+/// Whether a stop on purpose can cause this state.
+fn is_absence(state: State) -> bool {
+    use State::*;
+
+    matches!(
+        state,
+        NotSetUp | DataLost | QuorumLost | Stopped | NoLeader | MemberDown | HostUnobserved | Network
+    )
 }
 
 fn explains_stall(finding: &Finding) -> bool {
@@ -298,8 +399,8 @@ fn crash_loop(member: &Member, evidence: &Evidence) -> Option<Finding> {
     )))
 }
 
-fn cannot_start(member: &Member, evidence: &Evidence) -> Option<Finding> {
-    let (paths, remedy) = access_remedy(evidence.denied.as_ref()?.as_ref().ok()?)?;
+fn cannot_start(member: &Member, observation: &Observation, evidence: &Evidence) -> Option<Finding> {
+    let (paths, remedy) = access_remedy(observation, evidence.denied.as_ref()?.as_ref().ok()?)?;
     let (cause, effect) = (
         "the server lacks the permission for a file",
         "it would not return after a restart or a reboot",

@@ -1,13 +1,15 @@
 //! The findings about the units, the configuration and the backups of a host whose member serves.
 
+use std::path::Path;
+
 use provision_base::text::pluralize;
 
 use crate::command::{Hint, ShellCommand, shell_command};
-use crate::diagnosis::observation::{Backups, Drift, Unit};
+use crate::diagnosis::observation::{Backups, Cure, Drift, Unit};
 use crate::diagnosis::{BackupAge, Finding, Member, Observation, Remedy, State};
 use crate::exit_code::Exit;
 use crate::host::render::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
-use crate::paths::SERVER_UNIT;
+use crate::paths::{SERVER_UNIT, UNIT_DIR};
 use crate::setup::observe::unit_overrides::DROP_IN_PHASE;
 
 impl Unit {
@@ -29,13 +31,21 @@ impl Unit {
 
 impl Drift {
     /// A reload refuses every change that costs something. Any other needs a look at the plan.
-    fn remedy(&self) -> Remedy {
+    pub(super) fn remedy(&self) -> Remedy {
         let plan = shell_command!["provision", "plan"];
-        if self.is_reloadable {
-            Remedy::run(systemctl("reload", "holdfast")).or(Hint::run("to see the steps first", plan))
-        } else {
-            Remedy::run(plan).note("to see the steps and their command")
+        match self.cure() {
+            Some(cure) => cure,
+            None if self.is_reloadable => {
+                Remedy::run(systemctl("reload", "holdfast")).or(Hint::run("to see the steps first", plan))
+            }
+            None => Remedy::run(plan).note("to see the steps and their command"),
         }
+    }
+
+    pub(super) fn cure(&self) -> Option<Remedy> {
+        let overwrite = (self.cure? == Cure::Overwrite).then_some("--overwrite-drift");
+        let apply = Remedy::run(shell_command!["provision", "apply"].args(overwrite));
+        Some(apply.or(Hint::run("to see the steps first", shell_command!["provision", "plan"])))
     }
 
     /// `None` if the host is in sync.
@@ -67,6 +77,7 @@ pub(super) fn findings(member: &Member, observation: &Observation) -> Vec<Findin
     rules.units();
     rules.bucket_and_archive();
     rules.configuration();
+    rules.full_mounts();
     if let Some(backups) = &observation.backups {
         rules.backups(backups);
     }
@@ -137,19 +148,24 @@ impl HostRules<'_> {
 
     /// `systemctl` cannot start a unit whose file is missing or damaged, nor a timer without its service.
     fn remedy_for_unit_files(&self, unit: &str) -> Option<Remedy> {
-        let drift = self.observation.extended.drift.as_ref()?.as_ref().ok()?;
-        let stem = |name: &str| name.rsplit_once('.').map(|(stem, _)| stem.to_owned());
-        let has_other_file = drift.units.iter().any(|other| stem(other) == stem(unit));
-        if !has_other_file {
-            return None;
-        }
+        let drift = self.observation.drift()?;
+        let is_of_unit = |path: &&Path| path.starts_with(UNIT_DIR) && path.file_stem() == Path::new(unit).file_stem();
+        let has_other_file = drift.paths.iter().map(Path::new).any(|path| is_of_unit(&path));
+        self.restore_files().or_else(|| has_other_file.then(|| drift.remedy()))
+    }
 
-        // Unlike a reload, `apply` also starts the unit. It restarts nothing else if a reload could do the rest.
-        Some(if drift.is_reloadable && !drift.has_edits {
-            Remedy::run(shell_command!["provision", "apply"])
-        } else {
-            drift.remedy()
-        })
+    /// A job may fail for any file that differs, so those are restored before it is tried again.
+    fn restore_files(&self) -> Option<Remedy> {
+        self.observation.drift().filter(|drift| !drift.paths.is_empty())?.cure()
+    }
+
+    fn full_mounts(&mut self) {
+        let has_own_rule = |mount: &&String| self.observation.disks.iter().any(|disk| disk.mount_point == **mount);
+        for mount in self.observation.full_mounts.iter().filter(|mount| !has_own_rule(mount)) {
+            let remedy = Remedy::run(shell_command!["provision", "status"]).after(format!("free space on {mount}"));
+            let effect = "backups and renewals of certificates may fail";
+            self.add(State::DiskFilling, "a file system is full", mount, effect, remedy);
+        }
     }
 
     fn bucket_and_archive(&mut self) {
@@ -165,7 +181,10 @@ impl HostRules<'_> {
                 remedy,
             );
         } else if let Some(Err(error)) = &extended.archive {
-            let remedy = Remedy::run(shell_command!["journalctl", "-u", "holdfast-archive"]).note("if that lasts");
+            let log = Remedy::run(shell_command!["journalctl", "-u", "holdfast-archive"]);
+            let remedy = self
+                .restore_files()
+                .unwrap_or(log.note("to look for the cause, if that lasts"));
             self.add(
                 State::Degraded,
                 "the log archive is not current",

@@ -91,6 +91,13 @@ impl Situation {
             .any(|member| self.can_have_quorum(member.cluster, &self.voters(member.cluster)));
         let is_own_stopped = self.file.is_none() && self.members[0].condition == Condition::Stopped;
         if !can_elect && !is_own_stopped {
+            let added = Vec::from_iter(self.never_started());
+            if !added.is_empty()
+                && self.select(|member| member.condition == Condition::Unreachable).len() <= added.len()
+            {
+                return added;
+            }
+
             let mut findings = self.silence(State::Unknown, &[]);
             if findings.is_empty() {
                 return vec![self.loss(&with_data)];
@@ -343,19 +350,19 @@ impl Situation {
         peers
             .filter(|peer| peer.has_never_started())
             .map(|Peer { name, url, .. }| {
+                let cause = format!("member {name} at {url} was added, but has never started");
+                let join = self.check_again_after("run provision join on that host");
+                if self.is_outage() {
+                    let remedy = join.or(Hint::run("to continue without it", self.recover()));
+                    return Finding::about(&[name], State::NoLeader, &cause, "the cluster has no quorum", remedy);
+                }
+
                 let remove = Hint::run(
                     "to cancel its addition, on a member",
                     shell_command!["holdfast", "member", "remove", name],
                 );
-                let remedy = self.check_again_after("run provision join on that host").or(remove);
-                let cause = format!("member {name} at {url} was added, but has never started");
-                Finding::about(
-                    &[name],
-                    State::HostUnobserved,
-                    &cause,
-                    "it holds up changes and maintenance",
-                    remedy,
-                )
+                let effect = "it holds up changes and maintenance";
+                Finding::about(&[name], State::HostUnobserved, &cause, effect, join.or(remove))
             })
     }
 
@@ -480,7 +487,9 @@ fn unobservable(hidden: &[&Member], state: State, effect: &str) -> Finding {
     }
 
     let remedy = match &first.login {
-        Some(login) => Remedy::run(login.clone()).after("restore the access over SSH"),
+        Some(login) => {
+            Remedy::run(login.clone()).after("restore the access over SSH, unless that host is only rebooting")
+        }
         None => Remedy::run(shell_command!["provision", "plan"]).on(&[first]),
     };
     Finding::about(

@@ -147,7 +147,7 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
         let chown = shell_command!["chown", "-R", format!("{account}:")].args(dirs);
         return ("the server's files have the wrong owner".to_owned(), Remedy::run(chown));
     }
-    if may_lack_permission && let Some((paths, remedy)) = access_remedy(denied) {
+    if may_lack_permission && let Some((paths, remedy)) = access_remedy(observation, denied) {
         return (format!("the server lacks the permission for {paths}"), remedy);
     }
     if has_failed_with(observation, &[Errno::EROFS]) {
@@ -164,9 +164,13 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
         && !drift.has_edits
         && drift.describe().is_some()
     {
-        let remedy = match drift.conflicts {
-            0 => Remedy::run(shell_command!["provision", "apply"]),
-            _ => Remedy::run(shell_command!["provision", "plan"]).note("to see the files, and how to restore them"),
+        let remedy = match (drift.cure(), drift.conflicts) {
+            (Some(cure), _) => cure,
+            // Releases before 0.5.0 send neither paths nor a cure.
+            (None, 0) if drift.paths.is_empty() => Remedy::run(shell_command!["provision", "apply"]),
+            (None, _) => {
+                Remedy::run(shell_command!["provision", "plan"]).note("to see the files, and how to restore them")
+            }
         };
         return (
             format!(
@@ -188,10 +192,19 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
 }
 
 /// The paths that need the same fix as the first one, in words, and that fix.
-pub(super) fn access_remedy(denied: &[DeniedPath]) -> Option<(String, Remedy)> {
+pub(super) fn access_remedy(observation: &Observation, denied: &[DeniedPath]) -> Option<(String, Remedy)> {
     let (fix, account) = (denied.first()?.fix, paths::SERVICE_ACCOUNT);
     let paths = Vec::from_iter(denied.iter().filter(|other| other.fix == fix).map(|other| &other.path));
     let words = list_words(&paths);
+
+    // What provision has written, it can write again.
+    if let Some(drift) = observation.drift()
+        && paths.iter().any(|path| drift.paths.contains(path))
+        && let Some(cure) = drift.cure()
+    {
+        return Some((words, cure));
+    }
+
     let command = match fix {
         AccessFix::Owner => shell_command!["chown", format!("{account}:")],
         AccessFix::OwnerMode => shell_command!["chmod", "u+rwX"],

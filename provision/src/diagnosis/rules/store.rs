@@ -153,10 +153,12 @@ impl Situation {
         let found = self.observations().filter_map(|observation| observation.ahead.as_ref());
         let ahead = found.max_by_key(|ahead| ahead.reach())?;
         let serving = self.select(Member::is_serving);
-        let cause = format!(
-            "the data on {} was rolled back or has started empty",
-            list_words(&serving)
-        );
+        let event = if ahead.is_successor {
+            "is that of a former cluster, which has returned after a recovery"
+        } else {
+            "was rolled back or has started empty"
+        };
+        let cause = format!("the data on {} {event}", list_words(&serving));
         let remedy = Remedy::run(self.recover()).note("to choose which data continues");
         Some(
             Finding::about(

@@ -22,6 +22,20 @@ enum Event {
     RestartScheduled(Duration),
 }
 
+/// How long ago the unit's main process has started.
+pub(crate) fn time_since_start(name: &str) -> Result<Duration, HostError> {
+    const KEY: &str = "ExecMainStartTimestampMonotonic";
+    let started = property(&show(name, &format!("--property={KEY}"))?, KEY).parse();
+    let started = started.map_err(|_| not_shown("systemd", format!("{KEY} of {name}")))?;
+    Ok(time_since_boot()?.saturating_sub(Duration::from_micros(started)))
+}
+
+/// The monotonic clock is not affected by a change of the date.
+fn time_since_boot() -> Result<Duration, HostError> {
+    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_err(|errno| file_error("read", "the clock")(errno.into()))?;
+    Ok(now.into())
+}
+
 /// The crashes within `window`, but since the last manual start or `systemctl reset-failed`.
 pub(crate) fn recent_crashes(name: &str, window: Duration) -> Result<usize, HostError> {
     let properties = "--property=NRestarts,ExecMainStartTimestampMonotonic";
@@ -31,9 +45,7 @@ pub(crate) fn recent_crashes(name: &str, window: Duration) -> Result<usize, Host
         value.map_err(|_| not_shown("systemd", format!("{key} of {name}")))
     };
 
-    // The monotonic clock is not affected by a change of the date.
-    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_err(|errno| file_error("read", "the clock")(errno.into()))?;
-    let since = Duration::from(now).saturating_sub(window);
+    let since = time_since_boot()?.saturating_sub(window);
     let started = Duration::from_micros(number("ExecMainStartTimestampMonotonic")? as u64);
     let restarts = number("NRestarts")?;
     if restarts == 0 || started < since {

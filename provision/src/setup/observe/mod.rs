@@ -74,12 +74,18 @@ pub(super) fn host(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
 }
 
 pub(super) fn member(prepared: &PreparedTarget) -> Result<MemberFacts, CommandError> {
+    let is_ready = prepared.facts.unit(SERVER_UNIT).ready;
+    let status = is_ready.then(|| status_with_leader(&prepared.configuration.spec));
+    member_with(prepared, status.flatten(), clients(prepared)?)
+}
+
+/// `status` is that of this host's member, if it has a leader.
+pub(crate) fn member_with(
+    prepared: &PreparedTarget,
+    status: Option<MemberStatus>,
+    clients: single_host::Difference,
+) -> Result<MemberFacts, CommandError> {
     let (spec, facts) = (&prepared.configuration.spec, &prepared.facts);
-    let status = facts
-        .unit(SERVER_UNIT)
-        .ready
-        .then(|| status_with_leader(spec))
-        .flatten();
 
     // An earlier release has adopted the member, or an installer has run since. Only root can read the record.
     let is_unprotected = |adoption: AdoptionRecord| !adoption.keeper.is_member_protected(spec.data_dir.as_path());
@@ -93,7 +99,7 @@ pub(super) fn member(prepared: &PreparedTarget) -> Result<MemberFacts, CommandEr
             .collect(),
         has_data: has_data(spec),
         is_unprotected: facts.is_live() && AdoptionRecord::completed().ok().flatten().is_some_and(is_unprotected),
-        clients: clients(prepared)?,
+        clients,
         is_first_boot_pending: first_boot_state::is_pending(),
     })
 }

@@ -11,13 +11,16 @@ use crate::command::CommandError;
 use crate::config::{Spec, TimeSpan};
 use crate::deploy::commands::all_hosts::{relay_events, show_heading};
 use crate::deploy::commands::status::{ClusterStatus, collect};
+use crate::deploy::history::{self, History};
 use crate::diagnosis::{Condition, Member, Observation, Observer, Scope, Situation};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterArgument, GlobalArguments};
-use crate::host::prepare::{WhenMissing, configuration, is_default};
-use crate::host::systemd;
+use crate::host::arguments::{ClusterArgument, ConfigVersion, GlobalArguments};
+use crate::host::facts::recorded_state;
+use crate::host::prepare::{Configuration, WhenMissing, configuration, is_default};
+use crate::host::state::Sha256Hex;
+use crate::host::{RealHost, state_file, systemd};
 use crate::output::{Output, StepEvent};
-use crate::paths::SERVER_UNIT;
+use crate::paths::{APPLIED_CONFIG, SERVER_UNIT, STATE_FILE};
 use crate::status::render::{HostStatus, cluster};
 use crate::{clock, pki};
 
@@ -58,20 +61,17 @@ pub(crate) fn run(
     if let Some(file) = &arguments.all_hosts.cluster {
         return show_cluster(file, arguments, output);
     }
-    let spec = match configuration(global, WhenMissing::Refuse) {
-        Ok(configuration) => configuration.spec,
-        Err(error)
-            if is_default(global) && global.root.is_none() && Uid::effective().is_root() && is_server_running() =>
-        {
-            return Ok(show_without_configuration(&error, output));
-        }
+    let (spec, global) = match settings_in_force(global) {
+        Ok(found) => found,
+        Err(error) if is_set_up(global) => return Ok(show_without_configuration(&error, output)),
         Err(error) => return Err(error),
     };
+    let global = &global;
     if arguments.watch {
         return Ok(watch(global, spec, arguments, output));
     }
 
-    let status = HostStatus::new(&spec, Observer::new(&spec).observe(Scope::Bucket(global)));
+    let status = HostStatus::new(&spec, observe(&spec, Scope::Bucket(global)));
     output.line(&format!("{}\n", status.diagnosis.headline()));
     for row in status.rows() {
         output.log(row.status, &row.phase, &row.detail, row.facts);
@@ -83,16 +83,57 @@ pub(crate) fn run(
     Ok(status.diagnosis.exit())
 }
 
-fn is_server_running() -> bool {
-    systemd::is_running() && matches!(systemd::main_pid(SERVER_UNIT), Ok(Some(_)))
+/// Adds the users of the cluster's file, which only the record of the deployments has.
+fn observe(spec: &Spec, scope: Scope<'_>) -> Observation {
+    let mut observation = Observer::new(spec).observe(scope);
+    if let Some(Ok(access)) = observation
+        .extended
+        .evidence
+        .as_mut()
+        .map(|evidence| &mut evidence.access)
+    {
+        match state_file::read::<History>(Path::new(history::PATH)) {
+            Ok(history) => access.deployed = history.and_then(|history| history.users()),
+            Err(error) => observation.read_errors.push(error.to_string()),
+        }
+    }
+    observation
+}
+
+/// The applied settings, or the operator's own files if the copy of those is damaged. The plan then shows that damage.
+fn settings_in_force(global: &GlobalArguments) -> Result<(Spec, GlobalArguments), CommandError> {
+    let applied = configuration(global, WhenMissing::Refuse);
+    if !applied.as_ref().is_ok_and(|applied| !is_altered(global, applied))
+        && let Ok(edited) = configuration(&global.edited(), WhenMissing::Refuse)
+    {
+        return Ok((edited.spec, global.edited()));
+    }
+    Ok((applied?.spec, global.clone()))
+}
+
+/// A truncated copy may still be valid, with other settings.
+fn is_altered(global: &GlobalArguments, applied: &Configuration) -> bool {
+    let Ok(host) = RealHost::open(Some(global.root.as_deref().unwrap_or(Path::new("/")))) else {
+        return false;
+    };
+    let hash = Sha256Hex::of(applied.text.as_bytes());
+    applied.version == ConfigVersion::Applied
+        && recorded_state(&host).is_ok_and(|state| state.manages(APPLIED_CONFIG) && !state.wrote(APPLIED_CONFIG, &hash))
+}
+
+/// Whether root asks about a host that has been configured before, as opposed to one that only has the package.
+fn is_set_up(global: &GlobalArguments) -> bool {
+    let is_about_host = is_default(global) && global.root.is_none() && Uid::effective().is_root();
+    let has_server = || matches!(systemd::main_pid(SERVER_UNIT), Ok(Some(_)));
+    is_about_host && systemd::is_running() && (Path::new(STATE_FILE).exists() || has_server())
 }
 
 /// The member cannot be asked, because its address and certificates are unknown. Defaults would give a wrong answer.
 fn show_without_configuration(error: &CommandError, output: &Output) -> Exit {
     let observation = Observation {
-        condition: Condition::Unknown(error.to_string()),
+        condition: Condition::Unknown(error.cause().to_string()),
         has_served: true,
-        configuration_error: Some(error.to_string()),
+        configuration_error: Some(error.cause().to_string()),
         ..Observation::default()
     };
     let member = Member::observed(&pki::host_name(), observation.clone());
@@ -146,7 +187,7 @@ fn watch(global: &GlobalArguments, mut spec: Spec, arguments: &StatusArguments, 
         } else {
             Scope::Bucket(global)
         };
-        let mut observation = Observer::new(&spec).observe(scope);
+        let mut observation = observe(&spec, scope);
         let (_, extended) = last_full.get_or_insert_with(|| (clock::now(), observation.extended.clone()));
         observation.extended.clone_from(extended);
 

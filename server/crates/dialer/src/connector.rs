@@ -19,6 +19,7 @@ use crate::{Attempt, ConnectError};
 pub struct Connector {
     tls: Arc<dyn Fn() -> Option<Arc<ClientConfig>> + Send + Sync>,
     timeout: Duration,
+    tcp_timeout: Duration,
 }
 
 /// A connection with or without TLS.
@@ -41,7 +42,14 @@ impl Connector {
         Connector {
             tls: Arc::new(load),
             timeout,
+            tcp_timeout: timeout,
         }
+    }
+
+    /// Gives TCP less time than TCP and TLS together.
+    #[must_use]
+    pub fn with_tcp_timeout(self, tcp_timeout: Duration) -> Connector {
+        Connector { tcp_timeout, ..self }
     }
 
     async fn connect(self, uri: &Uri) -> Result<Box<dyn Stream>, ConnectError> {
@@ -52,7 +60,8 @@ impl Connector {
         });
         let default_port = if tls.is_some() { 443 } else { 80 };
         let attempt = Attempt::after_lookup(host, self.timeout).await?;
-        let socket = attempt.tcp(host, uri.port_u16().unwrap_or(default_port)).await?;
+        let port = uri.port_u16().unwrap_or(default_port);
+        let socket = attempt.limited_to(self.tcp_timeout).tcp(host, port).await?;
         Ok(match tls {
             Some(config) => Box::new(attempt.tls(config, host, socket).await?),
             None => Box::new(socket),

@@ -61,6 +61,15 @@ impl Attempt {
         Attempt { local_address, ..self }
     }
 
+    /// The same attempt, for a stage that must end within `timeout` of its start.
+    #[must_use]
+    pub fn limited_to(self, timeout: Duration) -> Attempt {
+        Attempt {
+            timeout: self.timeout.min(timeout),
+            ..self
+        }
+    }
+
     /// The time until the attempt times out.
     #[must_use]
     pub fn remaining(&self) -> Duration {

@@ -99,6 +99,10 @@ pub(super) fn run(
 
 impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     fn archive(&mut self) -> Result<(), CommandError> {
+        if let Err(error) = self.check_other_stores() {
+            self.archiver
+                .warn(&format!("the check for another store is incomplete: {error}"));
+        }
         let mut writer = match SegmentChain::all(&self.storage.list()?).pop() {
             Some(chain) if chain.diverged_at().is_none() => SegmentWriter::after(self.storage, chain.head()),
             diverged => self.start_chain(diverged.map_or(UnixTime::MIN, |chain| chain.head().end()))?,
@@ -123,6 +127,31 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.follow(&local, &mut writer)
     }
 
+    fn check_other_stores(&mut self) -> Result<(), BackupError> {
+        let spec = &self.archiver.configuration.spec;
+        let directory = self.archiver.arguments.backup_dir.dir(spec);
+        let repository = BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
+        let mut records = self.archiver.records(self.position);
+        ahead::check_other_stores(spec, &repository, &mut self.member, &mut records)?;
+        if records.undecided().is_some() {
+            records.share(&spec.backup)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the member has the last entry that changes the store in the chain up to `head`.
+    fn has_last_change(&mut self, head: Segment) -> Result<bool, BackupError> {
+        let chains = SegmentChain::all(&self.storage.list()?);
+        let Some(chain) = chains.iter().find(|chain| chain.head() == head) else {
+            return Ok(false);
+        };
+        let change = self.storage.last_change(chain);
+        let log = self
+            .member
+            .log(change.last.0, EntryChecksum::encode(change.entry_checksum));
+        Ok(change.entry_checksum.is_some() && log.and_then(|mut log| log.next(MESSAGE_TIMEOUT)).is_ok())
+    }
+
     /// Records that the chain up to `head` has entries that the cluster has lost, unless the member has only discarded
     /// them. This must precede the next chain, because no later run compares this one with the log.
     fn record_if_ahead(&mut self, head: Segment, is_contradicted: bool) -> Result<(), BackupError> {
@@ -130,7 +159,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.member.check_linearizable_read()?;
         let position = self.member.position()?;
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
-        if !is_contradicted && position.applied_index >= head.last.0 {
+        if (!is_contradicted && position.applied_index >= head.last.0) || self.has_last_change(head)? {
             return Ok(());
         }
 

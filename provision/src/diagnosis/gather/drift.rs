@@ -1,0 +1,106 @@
+//! Compares the host with its configuration, and finds the command that would end the difference.
+//!
+//! The plans are those that the commands make themselves, so no command is advised that would be refused or do nothing.
+
+use super::TIMEOUT;
+use crate::applications::single_host;
+use crate::client::{MemberAddress, ReachedMember};
+use crate::command::CommandError;
+use crate::diagnosis::observation::{Cure, Drift};
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{PreparedTarget, WhenMissing, ignores_edits, prepare};
+use crate::host::state::Sha256Hex;
+use crate::paths::{CONFIG_FILE, SERVER_UNIT};
+use crate::setup::confirm::{losses, reload};
+use crate::setup::observe::member_with;
+use crate::setup::plan::{MemberFacts, Phase, Plan, Step};
+use crate::setup::{Request, RestartPolicy, plan_all};
+
+pub(super) fn observe(global: &GlobalArguments) -> Result<Drift, CommandError> {
+    let edited = prepare(&global.edited(), WhenMissing::Refuse)?;
+    let member = member(&edited)?;
+    let plan = plan_all(&edited, &member, &Request::apply());
+    if plan.is_empty() {
+        return Ok(Drift::default());
+    }
+    losses::refuse_lost_file(&edited)?;
+
+    // Without the applied settings, only the hash of the operator's file shows an edit.
+    let text = Sha256Hex::of(edited.configuration.text.as_bytes());
+    let is_rewritten = edited.facts.state.manages(CONFIG_FILE) && !edited.facts.state.wrote(CONFIG_FILE, &text);
+    let has_applied = edited.applied.is_some() && global.config_version != global.edited().config_version;
+    let has_edits = if has_applied {
+        ignores_edits(global)
+    } else {
+        is_rewritten
+    };
+
+    let conflicts = plan.conflicts.iter().map(ToString::to_string);
+    let changes = plan.steps.iter().filter(|step| step.phase() != Phase::Verify);
+    let steps = changes.map(ToString::to_string);
+    let final_steps = plan.final_steps.iter().map(ToString::to_string);
+    let disk_steps = plan.disk.iter().map(ToString::to_string);
+    let first = conflicts.chain(disk_steps).chain(steps).chain(final_steps).next();
+    Ok(Drift {
+        steps: plan.step_count(),
+        conflicts: plan.conflicts.len(),
+        is_reloadable: is_reloadable(&edited, &member),
+        first: first.unwrap_or_default(),
+        has_edits,
+        paths: paths(&plan),
+        cure: if has_edits { None } else { cure(&edited, &member) },
+    })
+}
+
+/// The users are left to the claim about the applications, which compares them as a plan does.
+fn member(edited: &PreparedTarget) -> Result<MemberFacts, CommandError> {
+    let spec = &edited.configuration.spec;
+    let running = &edited.applied.as_ref().unwrap_or(&edited.configuration).spec;
+
+    // The probe of the member reports why it does not respond.
+    let is_ready = edited.facts.unit(SERVER_UNIT).ready;
+    let reached = is_ready.then(|| ReachedMember::at(MemberAddress::local(spec), TIMEOUT).ok());
+    let status = reached.flatten().map(|reached| reached.status);
+    let with_leader = status.filter(|status| status.leader_id.is_some());
+    member_with(edited, with_leader, single_host::compare_settings(running, spec))
+}
+
+fn is_reloadable(edited: &PreparedTarget, member: &MemberFacts) -> bool {
+    let request = Request {
+        restart: RestartPolicy::Never,
+        ..Request::apply()
+    };
+    let plan = plan_all(edited, member, &request);
+    !plan.is_empty() && plan.losses.is_empty() && reload::refusal(edited, &plan).is_none()
+}
+
+fn cure(edited: &PreparedTarget, member: &MemberFacts) -> Option<Cure> {
+    let is_serving = edited.facts.unit(SERVER_UNIT).ready;
+    let creates_ca = |step: &Step| matches!(step, Step::MakeCertificates(missing) if missing.creates_ca);
+    let is_harmless = |cure: &Cure| {
+        let request = Request {
+            overwrite_drift: *cure == Cure::Overwrite,
+            ..Request::apply()
+        };
+        let plan = plan_all(edited, member, &request);
+        let needs_operator = !plan.conflicts.is_empty() || !plan.losses.is_empty() || !plan.disk.is_empty();
+        let interrupts_clients = (is_serving && plan.restarts_server()) || plan.steps.iter().any(creates_ca);
+        !needs_operator && !interrupts_clients
+    };
+    [Cure::Apply, Cure::Overwrite].into_iter().find(is_harmless)
+}
+
+fn paths(plan: &Plan) -> Vec<String> {
+    let mut paths = Vec::from_iter(plan.conflicts.iter().map(|conflict| conflict.path.clone()));
+    for step in &plan.steps {
+        match step {
+            Step::WriteFile { file, .. } => paths.push(file.path.clone()),
+            Step::MakeDir { path, .. } | Step::SetAccess { path, .. } => paths.push(path.clone()),
+            Step::MakeCertificates(missing) => {
+                paths.extend(missing.inaccessible.iter().map(|path| path.display().to_string()));
+            }
+            _ => {}
+        }
+    }
+    paths
+}
