@@ -153,6 +153,23 @@ impl CertDir {
         let paths = [self.path.clone(), self.bundle_path()]
             .into_iter()
             .chain(pairs.into_iter().flatten());
+        paths
+            .filter(lacks_access)
+            .chain(self.inaccessible_to_signer())
+            .collect()
+    }
+
+    /// The signer runs as root, but without the capability to ignore owners and modes.
+    fn inaccessible_to_signer(&self) -> Vec<PathBuf> {
+        let dir = self.path.join("authority");
+        let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+        let lacks_access = |path: &PathBuf| {
+            std::fs::symlink_metadata(path).is_ok_and(|metadata| {
+                let needed = if metadata.is_dir() { 0o700 } else { 0o400 };
+                metadata.uid() != 0 || metadata.mode() & needed != needed
+            })
+        };
+        let paths = [dir].into_iter().chain(files.map(|entry| entry.path()));
         paths.filter(lacks_access).collect()
     }
 
@@ -162,11 +179,14 @@ impl CertDir {
             return Ok(());
         };
         for path in self.inaccessible() {
-            std::os::unix::fs::lchown(&path, Some(0), Some(group))
+            let is_secret = path.starts_with(self.path.join("authority"));
+            std::os::unix::fs::lchown(&path, Some(0), Some(if is_secret { 0 } else { group }))
                 .map_err(file_error("set the owner of", path.display()))?;
 
             let mode = match path.extension().and_then(OsStr::to_str) {
                 _ if path.is_symlink() => continue,
+                _ if is_secret && path.is_dir() => 0o700,
+                _ if is_secret => 0o600,
                 _ if path == self.path => 0o750,
                 Some("key") => 0o640,
                 _ => 0o644,

@@ -265,6 +265,8 @@ impl HostRules<'_> {
                 .unit(timer)
                 .and_then(|unit| unit.job_failure.as_deref())
         };
+        let restore_files = self.restore_files();
+        let retry = |unit| restore_files.clone().unwrap_or_else(|| retry(unit));
         let (backup_failure, drill_failure) = (failure_of(BACKUP_TIMER), failure_of(DRILL_TIMER));
 
         match &backups.newest {
