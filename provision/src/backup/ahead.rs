@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::other_stores::{check_other_stores, undecided_in};
+pub(crate) use self::other_stores::{check_other_stores, record_open_question, undecided_in};
 pub(crate) use self::records::Records;
 use super::archive::{ArchiveStore, Segment, SegmentChain};
-use super::catalog::{BackupRepository, Incarnation};
+use super::catalog::{BackupRepository, Incarnation, OVERLAP_MAX, start_of};
 use super::local_member::OwnUrls;
 use super::newest::terms::{self, Moment, TermWrites};
 use super::newest::{Source, SourceKind, began_after};
@@ -276,7 +276,7 @@ pub(crate) fn check_new_store(spec: &Spec) -> Option<Ahead> {
 /// Records that the operator wants the empty store of this host's member, whatever the backups have.
 pub(crate) fn keep_new_store(spec: &Spec) -> Result<(), BackupError> {
     let dir = spec.backup.dir.as_path();
-    if !local_backups(dir).is_empty()
+    if (!local_backups(dir).is_empty() || other_stores::is_question_open())
         && let Some(incarnation) = connect(spec)?.position()?.incarnation
     {
         Records::read(dir, incarnation).keep(clock::unix_seconds())?;
@@ -350,12 +350,26 @@ fn backup_ahead<'b>(
     if !has_started_empty(spec, position) {
         return None;
     }
+    earlier_store(spec, backups, position).filter(is_ahead)
+}
+
+/// The newest backup of another store with this cluster's name. One that still makes backups only shares the place.
+fn earlier_store<'b>(spec: &Spec, backups: &'b [BackupMeta], position: &LogPosition) -> Option<&'b BackupMeta> {
+    let own = position.storage_prefix();
+    let begin = position
+        .incarnation
+        .map_or(UnixTime::MAX, |id| start_of(id) + OVERLAP_MAX);
+    let is_running = |id| {
+        backups
+            .iter()
+            .any(|meta| meta.storage_prefix() == id && meta.started() > begin)
+    };
     backups
         .iter()
         .filter(|meta| !meta.is_empty() && meta.cluster_name.as_deref() == Some(spec.token.as_str()))
-        .filter(|meta| !began_after(meta.storage_prefix(), position.storage_prefix()))
+        .filter(|meta| meta.storage_prefix() != own && !began_after(meta.storage_prefix(), own))
+        .filter(|meta| !is_running(meta.storage_prefix()))
         .max_by_key(|meta| meta.unix_seconds())
-        .filter(is_ahead)
 }
 
 /// A restore derives another token, so only a bootstrap gives the cluster ID of the configuration.

@@ -3,10 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::locations::SCRATCH;
 use super::retention::Expired;
 use super::snapshot::write_private;
-use super::{BackupError, BackupName, JobSpace, ScratchDir, UnixTime};
+use super::{Author, BackupError, BackupName, LocalBackups, ScratchDir, UnixTime};
 use crate::config::{ByteSize, Spec};
 use crate::host::server_tool::ExportWith;
 use crate::host::{ServerTool, chown_like, file_error, remove_if_present, sync_parent, tree_bytes};
@@ -35,7 +34,14 @@ pub(super) fn except_marked(expired: Expired, dir: &Path, now: UnixTime) -> Expi
 
 /// The path of the snapshot file from before an upgrade from `version`.
 pub(crate) fn export_path(spec: &Spec, version: &str) -> PathBuf {
-    spec.backup.dir.as_path().join(format!("{EXPORT_PREFIX}{version}.db"))
+    let local = LocalBackups::configured(spec);
+    local
+        .dir
+        .join(format!("{EXPORT_PREFIX}{version}{}", own_suffix(&local.author())))
+}
+
+fn own_suffix(author: &Author) -> String {
+    format!("-on-{}.db", author.id)
 }
 
 /// Saves the data of the stopped member at `path`, in place of the file of an earlier upgrade. The result is no regular
@@ -48,8 +54,10 @@ pub(crate) fn export(spec: &Spec, tool: &ServerTool, path: &Path, output: &Outpu
     // The tool makes a copy of the data, and a snapshot of that copy.
     let member_bytes = tree_bytes(&data.join("member"))? + wal.map_or(Ok(0), tree_bytes)?;
     let size = ByteSize::from_bytes(member_bytes + tree_bytes(&data.join("member/snap"))?);
-    JobSpace { spec, dir }.check_headroom(size, output)?;
-    let scratch = ScratchDir::create(dir.join(SCRATCH), size)?;
+    let local = LocalBackups::configured(spec);
+    local.remove_leftovers()?;
+    local.check_headroom(size, output)?;
+    let scratch = ScratchDir::create(local.scratch(), size)?;
     let snapshot = scratch.path().join("snapshot.db");
     tool.export(data, wal, ExportWith::Nothing, &snapshot, timeout)?;
     tool.check_snapshot(&snapshot, timeout)?;
@@ -59,7 +67,7 @@ pub(crate) fn export(spec: &Spec, tool: &ServerTool, path: &Path, output: &Outpu
     for entry in std::fs::read_dir(dir).map_err(file_error("read", dir.display()))? {
         let entry = entry.map_err(file_error("read", dir.display()))?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with(EXPORT_PREFIX) && name.ends_with(".db") && entry.path() != path {
+        if name.starts_with(EXPORT_PREFIX) && name.ends_with(&own_suffix(&local.author())) && entry.path() != path {
             remove_if_present(&entry.path())?;
         }
     }

@@ -8,10 +8,9 @@ use std::time::Duration;
 use proto::etcdserverpb::ResponseHeader;
 use serde::{Deserialize, Serialize};
 
-use super::locations::SCRATCH;
 use super::snapshot::{BackupMeta, remove_tree, write_private};
 use super::source::connect;
-use super::{BackupError, JobSpace, check_free_space};
+use super::{BackupError, LocalBackups, check_free_space};
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
 use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
@@ -109,8 +108,8 @@ impl ScratchDir {
     }
 
     /// Creates the directory of a job, unless `size` would take the server's share of the disk.
-    pub(crate) fn for_job(space: JobSpace<'_>, size: ByteSize) -> Result<ScratchDir, BackupError> {
-        let path = space.dir.join(SCRATCH);
+    pub(crate) fn for_job(space: LocalBackups<'_>, size: ByteSize) -> Result<ScratchDir, BackupError> {
+        let path = space.scratch();
         ScratchDir::clear(&path)?;
         space.check_temporary(size)?;
         ScratchDir::create(path, size)

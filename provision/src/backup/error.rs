@@ -23,6 +23,11 @@ pub(crate) enum BackupError {
         missing: ByteSize,
         is_beside_server: bool,
     },
+    #[error(
+        "not enough space in {dir}, and no backup is removed for it, because the last removal has made no space; \
+         snapshots of that file system are the likely cause"
+    )]
+    SpaceNotFreed { dir: String, marker: String },
     #[error("the snapshot is incomplete or damaged: {0}; no backup was made, the old ones are kept")]
     InvalidSnapshot(String),
     #[error("the member {name} may be damaged: {why}; no backup was made, the old ones are kept")]
@@ -87,6 +92,7 @@ impl Failure for BackupError {
             | BackupError::Segment { .. }
             | BackupError::TimedOut { .. }
             | BackupError::Host(_)
+            | BackupError::SpaceNotFreed { .. }
             | BackupError::InsufficientSpace { .. } => ErrorKind::Failed,
         }
     }
@@ -117,6 +123,13 @@ impl Failure for BackupError {
                 Hint::run(
                     "to see which backups can go",
                     shell_command!["provision", "backup", "prune", "--plan"],
+                ),
+            ],
+            BackupError::SpaceNotFreed { marker, .. } => vec![
+                Hint::text("delete old snapshots of that file system, or free other space there"),
+                Hint::run(
+                    "if another program has taken the space, allow removals again",
+                    shell_command!["rm", marker],
                 ),
             ],
             BackupError::SuspectSource { .. } => vec![

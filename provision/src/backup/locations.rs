@@ -1,14 +1,13 @@
-//! Where a command finds the backups, and where it keeps temporary files.
+//! Where a command finds the backups.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use super::LocalBackups;
 use crate::command::CommandError;
 use crate::config::{Remote, Spec};
-
-/// Scratch directory inside the backup directory, which has enough space and is writable by the unit.
-pub(crate) const SCRATCH: &str = "trial.scratch";
+use crate::host::arguments::TestPaths;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BackupDirArguments {
@@ -20,6 +19,14 @@ pub(crate) struct BackupDirArguments {
 impl BackupDirArguments {
     pub(crate) fn dir<'a>(&'a self, spec: &'a Spec) -> &'a Path {
         self.dir.as_deref().unwrap_or(spec.backup.dir.as_path())
+    }
+
+    pub(crate) fn backups<'a>(&'a self, spec: &'a Spec, test_paths: &'a TestPaths) -> LocalBackups<'a> {
+        LocalBackups {
+            spec,
+            dir: self.dir(spec),
+            state: &test_paths.state_dir,
+        }
     }
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::BackupError;
 use super::check_free_space;
 use super::name::format_compact;
 use super::snapshot::remove_tree;
+use super::{Author, BackupError};
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
 use crate::host::{
@@ -196,6 +196,7 @@ fn move_into(file: &Path, dir: &Path) -> Result<(), BackupError> {
 pub(crate) fn copy_aside(
     dirs: MemberDirs<'_>,
     to: &Path,
+    author: &Author,
     tool: &ServerTool,
     deadline: Deadline,
 ) -> Result<(PathBuf, CheckSummary), BackupError> {
@@ -204,10 +205,9 @@ pub(crate) fn copy_aside(
     if let Some(wal) = dirs.wal {
         bytes += tree_bytes(wal)?;
     }
-    remove_part_copies(to)?;
+    let part = to.join(format!("{COPY_PREFIX}{}.{PART}", author.id));
+    remove_tree(&part)?;
     check_free_space(to, ByteSize::from_bytes(bytes))?;
-    let (copy, _) = unique_timestamped_path(|stamp| to.join(format!("{COPY_PREFIX}{stamp}")));
-    let part = copy.with_added_extension(PART);
     std::fs::create_dir(&part).map_err(file_error("create", part.display()))?;
     copy_tree(&member, &part.join(MEMBER))?;
     let wal = dirs.wal.map(|wal| (wal, part.join("wal")));
@@ -216,19 +216,8 @@ pub(crate) fn copy_aside(
     }
     let wal_copy = wal.as_ref().map(|(_, to)| &**to);
     let checked = tool.check(&part, wal_copy, deadline.remaining())?;
+    let (copy, _) = unique_timestamped_path(|stamp| to.join(format!("{COPY_PREFIX}{stamp}")));
     std::fs::rename(&part, &copy).map_err(file_error("rename to", copy.display()))?;
     sync_parent(&copy)?;
     Ok((copy, checked))
-}
-
-/// Removes interrupted copies.
-fn remove_part_copies(dir: &Path) -> Result<(), BackupError> {
-    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
-    for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with(COPY_PREFIX) && path.extension().is_some_and(|end| end == PART) {
-            remove_tree(&path)?;
-        }
-    }
-    Ok(())
 }

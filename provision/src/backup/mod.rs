@@ -2,13 +2,16 @@
 
 pub(crate) mod ahead;
 pub(crate) mod archive;
+mod author;
 pub(crate) mod before_upgrade;
 pub(crate) mod catalog;
 pub(crate) mod commands;
 mod confirmation;
+mod displacement;
 mod drill;
 pub(crate) mod encryption;
 mod error;
+mod local;
 pub(crate) mod local_member;
 pub(crate) mod locations;
 mod member_data;
@@ -26,9 +29,12 @@ pub(crate) mod source;
 mod space;
 mod store;
 
+pub(crate) use author::Author;
 pub(crate) use confirmation::create_confirmed;
+pub(crate) use displacement::Displacement;
 pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::BackupError;
+pub(crate) use local::LocalBackups;
 pub(crate) use member_data::{MemberDirs, NewMember, RestoreOutcome, copy_aside, restore_from_backup};
 pub(crate) use name::BackupName;
 pub(crate) use numbers::{LogIndex, TimeRange, UnixTime};
@@ -36,8 +42,7 @@ pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 #[cfg(test)]
 pub(crate) use snapshot::tests::meta as example_meta;
 pub(crate) use snapshot::{
-    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, cluster_of_newest, create, hash_file, list, verify,
-    verify_if_modified,
+    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, create, hash_file, list, verify, verify_if_modified,
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};
-pub(crate) use space::{Displacement, JobSpace, check_free_space};
+pub(crate) use space::check_free_space;

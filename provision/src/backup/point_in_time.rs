@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::backup::JobSpace;
+use crate::backup::LocalBackups;
 use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage, RestorePlan};
-use crate::backup::locations::SCRATCH;
 use crate::backup::numbers::to_seconds;
 use crate::backup::{self, BackupError, BackupMeta, ScratchDir, UnixTime, archive, catalog};
 use crate::clock::{self, Deadline};
@@ -72,7 +71,7 @@ pub(crate) struct Recovery<'a> {
     pub(crate) name: &'a str,
     data: &'a Path,
     /// Limits the temporary files. `None` in a restore, which may use the server's share of the disk.
-    space: Option<JobSpace<'a>>,
+    space: Option<LocalBackups<'a>>,
     pub(crate) tool: ServerTool,
     pub(crate) output: &'a Output,
 }
@@ -119,13 +118,18 @@ impl<'a> Recovery<'a> {
     pub(crate) fn beside_server(
         spec: &'a Spec,
         dir: &'a Path,
-        test_paths: &TestPaths,
+        test_paths: &'a TestPaths,
         output: &'a Output,
     ) -> Result<Recovery<'a>, BackupError> {
+        let state = &test_paths.state_dir;
         Ok(Recovery {
-            space: Some(JobSpace { spec, dir }),
+            space: Some(LocalBackups { spec, dir, state }),
             ..Recovery::open(spec, dir, spec.data_dir.as_path(), test_paths, output)?
         })
+    }
+
+    pub(crate) fn scratch(&self) -> PathBuf {
+        super::local::scratch_path(self.repository.directory, &self.host.author)
     }
 
     /// Whether this host has been a member of a known cluster that stored data. False for a host that was set up but
@@ -350,7 +354,7 @@ impl<'a> Recovery<'a> {
         copies: u64,
         deadline: Deadline,
     ) -> Result<(ScratchDir, PathBuf), BackupError> {
-        self.fetch_backup_into(self.repository.directory.join(SCRATCH), base, copies, deadline)
+        self.fetch_backup_into(self.scratch(), base, copies, deadline)
     }
 
     /// Like [`Recovery::fetch_backup`], with the scratch directory at `path`.

@@ -11,7 +11,9 @@ use super::ahead::Records;
 use super::catalog::{BackupRepository, HostIdentity, Incarnation};
 use super::retention::Expired;
 use super::store::StoreError;
-use super::{BackupError, BackupName, RemoteBackups, UnixTime, before_upgrade, snapshot};
+use super::{
+    BackupError, BackupInfo, BackupMeta, BackupName, LocalBackups, RemoteBackups, UnixTime, before_upgrade, snapshot,
+};
 use crate::command::Failure;
 use crate::config::{Retention, Spec, StoragePrefix};
 use crate::output::{Output, StepStatus};
@@ -21,29 +23,34 @@ use crate::progress::ProgressLine;
 const PHASE: &str = "backup";
 
 /// The backups that the configured retention removes.
-pub(super) fn expired_in_dir(spec: &Spec, dir: &Path) -> Result<Expired, BackupError> {
-    let expired = removable_in_dir(spec, dir, spec.backup.retention)?;
-    Ok(before_upgrade::except_marked(expired, dir, UnixTime::now()))
+pub(super) fn expired_in_dir(local: LocalBackups<'_>) -> Result<Expired, BackupError> {
+    let expired = removable_in_dir(local, local.spec.backup.retention)?;
+    Ok(before_upgrade::except_marked(expired, local.dir, UnixTime::now()))
 }
 
-/// The backups that may go under `retention`. For lack of space, that includes those from before an upgrade.
-pub(super) fn removable_in_dir(spec: &Spec, dir: &Path, retention: Retention) -> Result<Expired, BackupError> {
-    let mut expired = snapshot::expired(dir, retention)?;
+/// The host's own backups that may go under `retention`. For lack of space, that includes those from before an upgrade.
+pub(super) fn removable_in_dir(local: LocalBackups<'_>, retention: Retention) -> Result<Expired, BackupError> {
+    let LocalBackups { spec, dir, .. } = local;
+    let own = local.own()?;
+    let mut expired = snapshot::expired(&own, retention);
 
     // An archive in a bucket has its base backups there.
     if spec.backup.archive.enabled && spec.backup.remote.is_none() {
-        for incarnation in BackupRepository::open(&spec.backup, dir, ProgressLine::new(PHASE, false))?.incarnations()? {
-            expired = expired.except(&needed_by_archive(spec, &incarnation));
+        let repository = BackupRepository::open(&spec.backup, dir, ProgressLine::new(PHASE, false))?;
+        let metas = own.iter().filter_map(BackupInfo::verified_meta);
+        for id in BTreeSet::from_iter(metas.map(BackupMeta::storage_prefix)) {
+            expired = expired.except(&needed_by_archive(spec, &repository.incarnation(id)?));
         }
     }
     Ok(except_before_rollback(expired, spec, dir))
 }
 
 /// Returns the names of the removed backups.
-pub(super) fn prune_dir(spec: &Spec, dir: &Path, output: &Output) -> Result<Vec<String>, BackupError> {
-    let expired = expired_in_dir(spec, dir)?;
-    snapshot::remove_expired(dir, &expired)?;
-    for name in expired.names() {
+pub(super) fn prune_dir(local: LocalBackups<'_>, output: &Output) -> Result<Vec<String>, BackupError> {
+    let (expired, author) = (expired_in_dir(local)?, local.author());
+    for backup in expired.backups() {
+        snapshot::remove(local.dir, &backup, &author)?;
+        let name = backup.to_string();
         output.log(
             StepStatus::Changed,
             PHASE,

@@ -1,6 +1,7 @@
 //! Decides which backups to remove. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use super::name::BackupName;
 use crate::backup::{BackupMeta, UnixTime};
@@ -35,6 +36,16 @@ enum Slot {
 #[derive(Debug, Default)]
 pub(crate) struct Expired(BTreeSet<BackupName>);
 
+/// One of the [`Expired`] backups.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Removable(BackupName);
+
+impl fmt::Display for Removable {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}
+
 impl Quality {
     pub(super) fn of(verified: Option<&BackupMeta>) -> Quality {
         match verified {
@@ -60,6 +71,10 @@ impl Expired {
     pub(super) fn except(mut self, needed: &BTreeSet<String>) -> Expired {
         self.0.retain(|name| !needed.contains(&name.to_string()));
         self
+    }
+
+    pub(super) fn backups(&self) -> impl Iterator<Item = Removable> {
+        self.0.iter().copied().map(Removable)
     }
 
     pub(super) fn names(&self) -> Vec<String> {

@@ -1,45 +1,19 @@
-//! Keeps the jobs within their share of the disk. Only the oldest local backups are ever displaced for that.
+//! Keeps the jobs within their share of the disk. Only the host's oldest local backups are ever displaced for that.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use super::displacement::{Candidate, expected_removals, total_bytes};
+use super::pruning::{expired_in_dir, prune_dir};
+use super::{BackupError, BackupInfo, LocalBackups, UnixTime, archive};
+use crate::config::{ByteSize, StoragePrefix};
+use crate::host::space::{DATABASE_STEP, DiskUsage, FileSystem, Shares, allocated_bytes, drill_space};
+use crate::output::Output;
 
-use super::pruning::{prune_dir, removable_in_dir};
-use super::retention::Expired;
-use super::{BackupError, BackupInfo, UnixTime, snapshot};
-use crate::config::{ByteSize, Retention, Spec, StoragePrefix};
-use crate::host::maintenance::runs::write_history;
-use crate::host::space::{DATABASE_STEP, DiskUsage, FileSystem, Shares, drill_space};
-use crate::host::{remove_if_present, state_file};
-use crate::output::{Output, StepStatus};
-
-const PHASE: &str = "backup";
-/// The file in the backup directory that has the [`Displacement`].
-const RECORD: &str = "displaced.json";
 /// A restore ends with a backup, and the archiver makes another one. Both happen within this time.
 const BACKUPS_OF_RESTORE: usize = 2;
 const RESTORE_TIME: Duration = Duration::from_secs(3600);
-/// Even this retention keeps the newest verified backup, and those that the archive or a rollback needs.
-const NO_RETENTION: Retention = Retention {
-    hourly: 0,
-    daily: 0,
-    weekly: 0,
-};
-
-/// The last removal of backups that the retention would have kept. A backup that displaces none deletes the record.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Displacement {
-    pub(crate) dir: String,
-    pub(crate) names: Vec<String>,
-}
-
-impl Displacement {
-    pub(crate) fn read(dir: &Path) -> Result<Option<Displacement>, BackupError> {
-        Ok(state_file::read(&dir.join(RECORD))?)
-    }
-}
 
 /// Checks that `size` fits into `dir` at all. This is for the work that brings the server back, which may use its share.
 pub(crate) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), BackupError> {
@@ -50,16 +24,45 @@ pub(crate) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), BackupE
     refuse_if_missing(dir, missing, 0)
 }
 
-/// The space for the jobs that write to the backup directory `dir` while the server runs.
-#[derive(Clone, Copy)]
-pub(crate) struct JobSpace<'a> {
-    pub(crate) spec: &'a Spec,
-    pub(crate) dir: &'a Path,
-}
-
-impl JobSpace<'_> {
+impl LocalBackups<'_> {
+    /// The files of other hosts count like those of other programs.
     pub(super) fn shares(&self) -> Result<Shares, BackupError> {
-        Ok(DiskUsage::measure(self.spec, self.dir)?.divide(self.spec))
+        let mut usage = DiskUsage::measure(self.spec, self.dir)?;
+        let division = self.divide()?;
+        let stores = |backups: &[BackupInfo]| {
+            BTreeSet::from_iter(
+                backups
+                    .iter()
+                    .filter_map(|backup| Some(backup.meta.as_ref()?.storage_prefix())),
+            )
+        };
+        let other_stores = &stores(&division.others) - &stores(&division.own);
+        let other_archives = other_stores
+            .iter()
+            .map(|id| allocated_bytes(&archive::local_path(self.dir, *id)));
+        let other_archives: u64 = other_archives.sum();
+
+        let own = self.stored_bytes(&division.own) + allocated_bytes(&self.scratch());
+        usage.backups = usage.backups.map(|_| ByteSize::from_bytes(own));
+        usage.archive = usage
+            .archive
+            .map(|all| ByteSize::from_bytes(all.bytes().saturating_sub(other_archives)));
+
+        // A full file system does not show its reserve, but the last backup has measured it.
+        let measured = division
+            .own
+            .iter()
+            .rev()
+            .find_map(|backup| backup.meta.as_ref()?.reserved_bytes);
+        usage.file_system.reserved = usage.file_system.reserved.or(measured);
+        Ok(usage.divide(self.spec))
+    }
+
+    pub(super) fn stored_bytes(&self, backups: &[BackupInfo]) -> u64 {
+        backups
+            .iter()
+            .map(|backup| allocated_bytes(&self.dir.join(&backup.name)))
+            .sum()
     }
 
     /// Refuses a job for which `missing` bytes would have to be freed.
@@ -67,7 +70,7 @@ impl JobSpace<'_> {
         refuse_if_missing(self.dir, missing, shares.server_growth().bytes())
     }
 
-    /// Refuses a job whose temporary files of `size` would take the server's share.
+    /// Refuses a job whose temporary files of `size` would leave the server too little.
     pub(super) fn check_temporary(&self, size: ByteSize) -> Result<(), BackupError> {
         let shares = self.shares()?;
         self.require(&shares, shares.missing_to_run(size.bytes()))
@@ -76,7 +79,7 @@ impl JobSpace<'_> {
     /// Whether the backups of the incarnation `id`, with `planned` more, are only those with which its restore ends. They
     /// displace nothing, because the operator may still find that the restore has to go further back.
     pub(super) fn follows_restore(&self, id: StoragePrefix, planned: usize) -> Result<bool, BackupError> {
-        let backups = snapshot::list(self.dir)?;
+        let backups = self.own()?;
         let verified = backups.iter().filter_map(BackupInfo::verified_meta);
         let (own, earlier): (Vec<_>, Vec<_>) = verified.partition(|meta| meta.storage_prefix() == id);
         let are_recent = own
@@ -87,40 +90,41 @@ impl JobSpace<'_> {
 
     /// Refuses a backup of `size` that would not even leave the server space for its next writes.
     pub(super) fn check_headroom(&self, size: ByteSize, output: &Output) -> Result<(), BackupError> {
-        snapshot::remove_leftovers(self.dir)?;
-        if self.shares()?.missing_for_server(size.bytes()) > 0 {
-            prune_dir(self.spec, self.dir, output)?;
+        let missing = || self.shares().map(|shares| shares.missing_for_server(size.bytes()));
+        if (1..=total_bytes(&self.expired()?)).contains(&missing()?) {
+            prune_dir(*self, output)?;
         }
-        refuse_if_missing(self.dir, self.shares()?.missing_for_server(size.bytes()), 0)
+        refuse_if_missing(self.dir, missing()?, 0)
     }
 
     /// Makes space for a backup of `size`, or refuses it. Returns the names of the displaced backups.
     pub(super) fn prepare_backup(&self, size: ByteSize, output: &Output) -> Result<Vec<String>, BackupError> {
-        snapshot::remove_leftovers(self.dir)?;
-        let newest = snapshot::list(self.dir)?.last().map_or(0, |backup| backup.size);
-        let missing = |shares: Shares| shares.missing_for_backup(size.bytes(), newest);
-        if missing(self.shares()?) == 0 {
+        let missing = |shares: &Shares| shares.missing_to_run(size.bytes());
+        let shares = self.shares()?;
+        if missing(&shares) == 0 {
             return Ok(Vec::new());
         }
 
-        // Another directory is pruned only if the backup would not fit at all.
-        if self.is_configured_dir() || check_free_space(self.dir, size).is_err() {
-            prune_dir(self.spec, self.dir, output)?;
-        }
-        let shares = self.shares()?;
-        let candidates = self.candidates()?;
-        if missing(shares) <= candidates.bytes() {
-            return self.displace(&candidates.oldest(missing(shares)), output);
+        // Nothing is given up for a backup that could not be made anyway.
+        let removable = total_bytes(&self.candidates()?).max(total_bytes(&self.expired()?));
+        let mut displaced = Vec::new();
+        if shares.missing_after_freeing(removable, size.bytes()) == 0 {
+            prune_dir(*self, output)?;
+            displaced = self.displace(&missing, output)?;
         }
 
-        // Nothing is given up for a backup that cannot be made. But the server's share grows with its store.
-        self.displace(&self.in_servers_share()?, output)?;
         let shares = self.shares()?;
-        self.require(&shares, missing(shares)).map(|()| Vec::new())
+        match (missing(&shares), self.futile_removal()?) {
+            (1.., Some(futile)) => Err(BackupError::SpaceNotFreed {
+                dir: self.dir.display().to_string(),
+                marker: futile.path.display().to_string(),
+            }),
+            (missing, _) => self.require(&shares, missing).map(|()| displaced),
+        }
     }
 
     /// Now that a backup of `size` is verified, its predecessor may go too: for the server's share, and for the next drill.
-    /// `displaced` is the result of [`JobSpace::prepare_backup`].
+    /// `displaced` is the result of [`LocalBackups::prepare_backup`].
     pub(super) fn finish_backup(
         &self,
         size: ByteSize,
@@ -134,128 +138,57 @@ impl JobSpace<'_> {
         } else {
             0
         };
-        let missing = |shares: Shares| shares.missing_to_run(for_drill).max(shares.missing_to_keep(0));
+        let missing = |shares: &Shares| shares.missing_to_keep(for_drill);
 
-        if missing(self.shares()?) > 0 && self.is_configured_dir() {
-            prune_dir(self.spec, self.dir, output)?;
-            let (missing, candidates) = (missing(self.shares()?), self.candidates()?);
-            let oldest = if missing <= candidates.bytes() {
-                candidates.oldest(missing)
-            } else {
-                self.in_servers_share()?
-            };
-            displaced.extend(self.displace(&oldest, output)?);
+        if missing(&self.shares()?) > 0 && self.is_configured_dir() {
+            prune_dir(*self, output)?;
+            displaced.extend(self.displace(&missing, output)?);
         }
-
-        if displaced.is_empty() {
-            remove_if_present(&self.dir.join(RECORD))?;
+        if displaced.is_empty() && self.is_configured_dir() {
+            self.forget_displacement()?;
         }
         Ok(())
     }
 
-    /// The oldest backups that take the server's share. None if the disk would be full without them too.
-    pub(super) fn in_servers_share(&self) -> Result<Expired, BackupError> {
+    /// The oldest backups that take the server's share, if each frees its size. None if the disk would be full without
+    /// them too.
+    pub(super) fn in_servers_share(&self) -> Result<Vec<Candidate>, BackupError> {
         let shares = self.shares()?;
         if shares.missing_to_keep(0) == 0 {
-            return Ok(Expired::default());
+            return Ok(Vec::new());
         }
         if shares.missing_for_server(0) == 0
-            && let Some(id) = snapshot::cluster_of_newest(self.dir)?
+            && let Some(id) = self.newest_store()?
             && self.follows_restore(id, 0)?
         {
-            return Ok(Expired::default());
-        }
-
-        let candidates = self.candidates()?;
-        let would_stay_full = shares.missing_for_server(0) > candidates.bytes();
-        Ok(candidates.oldest(if would_stay_full { 0 } else { shares.missing_to_keep(0) }))
-    }
-
-    /// The size of [`JobSpace::in_servers_share`].
-    pub(crate) fn prunable_bytes(&self) -> Result<u64, BackupError> {
-        let names = self.in_servers_share()?.names();
-        let backups = snapshot::list(self.dir)?.into_iter();
-        Ok(backups
-            .filter(|backup| names.contains(&backup.name))
-            .map(|backup| backup.size)
-            .sum())
-    }
-
-    /// Removes `backups`, and records that the retention is not met. Returns their names.
-    pub(super) fn displace(&self, backups: &Expired, output: &Output) -> Result<Vec<String>, BackupError> {
-        let record = Displacement {
-            dir: self.dir.display().to_string(),
-            names: backups.names(),
-        };
-        if record.names.is_empty() {
             return Ok(Vec::new());
         }
 
-        // The newest backup may be the only one left, and its disk may have damaged it since it was made.
-        let all = snapshot::list(self.dir)?;
-        if let Some((name, meta)) = all
-            .iter()
-            .rev()
-            .find_map(|backup| Some((&backup.name, backup.verified_meta()?)))
-        {
-            snapshot::verify_checksum(&self.dir.join(name), meta)?;
+        let candidates = self.candidates()?;
+        if shares.missing_for_server(0) > total_bytes(&candidates) {
+            return Ok(Vec::new());
         }
+        Ok(expected_removals(&candidates, shares.missing_to_keep(0)).to_vec())
+    }
 
-        snapshot::remove_expired(self.dir, backups)?;
-        for name in &record.names {
-            let text = format!("removed {name} for lack of space, although backup.retention would keep it");
-            output.log(StepStatus::Warning, PHASE, &text, json!({ "name": name }));
+    /// Displaces the backups [`LocalBackups::in_servers_share`], and returns their names.
+    pub(super) fn return_servers_share(&self, output: &Output) -> Result<Vec<String>, BackupError> {
+        if self.in_servers_share()?.is_empty() {
+            return Ok(Vec::new());
         }
-        write_history(&self.dir.join(RECORD), &record)?;
-        Ok(record.names)
+        self.displace(&|shares| shares.missing_to_keep(0), output)
     }
 
-    /// Backups in any other directory are the operator's own.
-    fn is_configured_dir(&self) -> bool {
-        self.dir == self.spec.backup.dir.as_path()
+    /// The size of [`LocalBackups::in_servers_share`].
+    pub(crate) fn prunable_bytes(&self) -> Result<u64, BackupError> {
+        Ok(total_bytes(&self.in_servers_share()?))
     }
 
-    fn candidates(&self) -> Result<Candidates, BackupError> {
-        if !self.is_configured_dir() {
-            return Ok(Candidates::default());
-        }
-        let removable = removable_in_dir(self.spec, self.dir, NO_RETENTION)?;
-        let names = removable.names();
-        let mut backups = snapshot::list(self.dir)?;
-        backups.retain(|backup| names.contains(&backup.name));
-        Ok(Candidates {
-            removable,
-            backups,
-            absorbed: FileSystem::of(self.dir)?.taken_from_reserved,
-        })
-    }
-}
-
-/// The backups that may be displaced.
-#[derive(Default)]
-struct Candidates {
-    removable: Expired,
-    /// The oldest first.
-    backups: Vec<BackupInfo>,
-    /// The bytes that must be freed before any become available.
-    absorbed: u64,
-}
-
-impl Candidates {
-    fn bytes(&self) -> u64 {
-        let all: u64 = self.backups.iter().map(|backup| backup.size).sum();
-        all.saturating_sub(self.absorbed)
-    }
-
-    /// As few as free `bytes`, or all.
-    fn oldest(self, bytes: u64) -> Expired {
-        let mut freed = 0_u64;
-        let kept = self.backups.into_iter().skip_while(|backup| {
-            let is_needed = freed.saturating_sub(self.absorbed) < bytes;
-            freed += backup.size;
-            is_needed
-        });
-        self.removable.except(&kept.map(|backup| backup.name).collect())
+    fn expired(&self) -> Result<Vec<Candidate>, BackupError> {
+        Ok(expired_in_dir(*self)?
+            .backups()
+            .map(|backup| self.with_size(backup))
+            .collect())
     }
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
 
-use super::mount::{Mount, mount_of};
+use crate::host::mount::{Mount, mount_of};
 use crate::host::space::existing_ancestor;
 
 /// Real block device stacks are never this deep; the limit guards against cycles.

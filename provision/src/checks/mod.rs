@@ -17,7 +17,6 @@ mod load;
 mod machine;
 mod measure;
 mod measure_error;
-mod mount;
 mod peers;
 mod ports;
 pub(crate) mod preflight;

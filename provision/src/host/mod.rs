@@ -19,6 +19,7 @@ pub(crate) mod fake;
 pub(crate) mod journal;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
+pub(crate) mod mount;
 pub(crate) mod os_update;
 mod partition;
 pub(crate) mod prepare;

@@ -33,6 +33,7 @@ pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T 
 /// A host with all its directories below a temporary one.
 pub(crate) struct Host {
     dir: tempfile::TempDir,
+    backups: PathBuf,
     /// The fixed first part of the host's configuration file.
     base_config: String,
 }
@@ -87,7 +88,12 @@ impl Host {
         }
         let tls = pki::PROVISION_SETTINGS;
         let base_config = format!("schema = 1\n{tls}[node]\nname = \"{name}\"\n[listen]\nclient = [\"{url}\"]\n");
-        let host = Host { dir, base_config };
+        let backups = dir.path().join("backups");
+        let host = Host {
+            dir,
+            backups,
+            base_config,
+        };
         host.configure(more);
         host
     }
@@ -115,7 +121,7 @@ impl Host {
     }
 
     pub(crate) fn backups(&self) -> PathBuf {
-        self.path("backups")
+        self.backups.clone()
     }
 
     /// Copies the backups of `other` to this host, to simulate a directory that both hosts mount.
@@ -128,6 +134,31 @@ impl Host {
                 .status();
             assert!(copied.expect("cp").success());
         }
+    }
+
+    /// Makes `dir` this host's `backup.dir`, unless it is in `/tmp`, which that setting does not accept. `more` has further
+    /// keys of that table.
+    pub(crate) fn with_backup_dir(mut self, dir: &Path, more: &str) -> Host {
+        let setting = (!dir.starts_with(std::env::temp_dir())).then(|| format!("dir = {dir:?}"));
+        self.configure(&format!("[backup]\n{}\n{more}", setting.unwrap_or_default()));
+        self.backups = dir.to_owned();
+        self
+    }
+
+    /// Like [`Host::backup`], with a clock that is `days` ahead.
+    pub(crate) fn backup_on_day(&self, days: u32, subcommand: &str) -> CommandOutput {
+        let library = format!(
+            "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
+            std::env::consts::ARCH
+        );
+        assert!(Path::new(&library).exists(), "install the Debian package libfaketime");
+        let mut command = self.backup_command(subcommand);
+        command.env("LD_PRELOAD", library).env("FAKETIME", format!("+{days}d"));
+        run_command(
+            command
+                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+                .env("FAKETIME_DISABLE_SHM", "1"),
+        )
     }
 
     /// Runs `provision backup SUBCOMMAND ...`.

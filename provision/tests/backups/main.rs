@@ -4,6 +4,7 @@ mod archive;
 mod clouds;
 mod cluster_status;
 mod disaster;
+mod file_systems;
 mod formats;
 mod full_store;
 mod host;
@@ -15,6 +16,7 @@ mod recovery_model;
 mod remote;
 mod rollback;
 mod s3_server;
+mod shared_dir;
 #[path = "../transcript/mod.rs"]
 mod transcript;
 mod transcripts;

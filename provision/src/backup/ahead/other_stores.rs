@@ -1,11 +1,16 @@
 //! Finds the writes of another incarnation that the serving cluster should have continued.
 
-use super::{Ahead, Records, adopt_decision, connect};
+use std::path::Path;
+
+use super::{Ahead, Records, adopt_decision, connect, earlier_store, has_started_empty};
 use crate::backup::catalog::{BackupRepository, successor};
 use crate::backup::newest::began_after;
 use crate::backup::{BackupError, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberMetrics};
 use crate::config::Spec;
+use crate::host::maintenance::runs::write_state_file;
+use crate::host::{file_error, parent_dir};
+use crate::paths::OPEN_QUESTION;
 
 /// Like [`undecided`](super::undecided), after a look at the other incarnations in `repository`.
 pub(crate) fn undecided_in(spec: &Spec, repository: &BackupRepository<'_>) -> Result<Option<Ahead>, BackupError> {
@@ -23,7 +28,7 @@ pub(crate) fn undecided_in(spec: &Spec, repository: &BackupRepository<'_>) -> Re
     }
 }
 
-/// Records the newest backup of a cluster that has replaced the member's. This must precede the member's next backup or
+/// Records the newest backup of a cluster that has replaced the member's, or of one that `bootstrap` could not see. This must precede the member's next backup or
 /// segment, after which the two would look like a cluster and its copy.
 pub(crate) fn check_other_stores(
     spec: &Spec,
@@ -40,7 +45,51 @@ pub(crate) fn check_other_stores(
         records.add(ahead)?;
         adopt_decision(member, records)?;
     }
+
+    // Only a listing of all places answers the question.
+    let lists_all = repository.remote.is_some() == spec.backup.remote.is_some();
+    if is_question_open() && lists_all {
+        if let Some(ahead) = find_earlier(spec, repository, &position)? {
+            records.fetch(repository.settings)?;
+            records.add(ahead)?;
+            adopt_decision(member, records)?;
+        }
+        // The records now have the answer. If this user may not remove the file, the next job does.
+        let _ = std::fs::remove_file(OPEN_QUESTION);
+    }
     Ok(())
+}
+
+/// Records that a store is about to be created, although it is unknown whether backups of an earlier one exist.
+pub(crate) fn record_open_question() -> Result<(), BackupError> {
+    let path = Path::new(OPEN_QUESTION);
+    std::fs::create_dir_all(parent_dir(path)).map_err(file_error("create", parent_dir(path).display()))?;
+    Ok(write_state_file(
+        path,
+        b"bootstrap could not list the backups. The first listing removes this file.\n",
+    )?)
+}
+
+pub(super) fn is_question_open() -> bool {
+    Path::new(OPEN_QUESTION).exists()
+}
+
+/// Unlike the comparison of revisions, this also finds a store whose revision the new one has passed meanwhile.
+fn find_earlier(
+    spec: &Spec,
+    repository: &BackupRepository<'_>,
+    position: &LogPosition,
+) -> Result<Option<Ahead>, BackupError> {
+    if !has_started_empty(spec, position) {
+        return Ok(None);
+    }
+    let bases = repository
+        .incarnations()?
+        .into_iter()
+        .flat_map(|incarnation| incarnation.bases);
+    let backups = Vec::from_iter(bases.map(|base| base.meta));
+    let earlier = earlier_store(spec, &backups, position);
+    Ok(earlier.map(|meta| Ahead::of_backup(meta, position.storage_prefix(), position.now)))
 }
 
 fn find_successor(

@@ -18,7 +18,7 @@ pub(crate) use chain::SegmentChain;
 pub(crate) use download::{DownloadError, download};
 pub(crate) use read_only::is_read_only;
 pub(crate) use segment::{EntryChecksum, Segment, SegmentChecksum};
-pub(crate) use storage::{ArchiveStore, open};
+pub(crate) use storage::{ArchiveStore, local_path, open};
 pub(crate) use writer::SegmentWriter;
 
 /// Once no change has arrived for this long, segments are written only once per this interval.

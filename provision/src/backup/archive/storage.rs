@@ -66,6 +66,11 @@ pub(crate) fn open<'s>(
     })
 }
 
+/// The directory of an incarnation's segments, if there is no bucket. `directory` is the backup directory.
+pub(crate) fn local_path(directory: &Path, id: StoragePrefix) -> PathBuf {
+    directory.join(DIRECTORY).join(id.to_string())
+}
+
 impl ArchiveStore<'_> {
     pub(super) fn local(directory: &Path, cluster: &str) -> ArchiveStore<'static> {
         ArchiveStore {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::super::BackupError;
+use super::super::{Author, BackupError};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::config::{Spec, StoragePrefix};
 use crate::host::maintenance::runs::write_state_file;
@@ -26,6 +26,9 @@ pub(crate) struct HostIdentity {
     pub(crate) incarnation: Option<u64>,
     /// The storage prefixes of the incarnations that this host has been part of earlier.
     pub(super) recorded: Vec<StoragePrefix>,
+    pub(crate) author: Author,
+    /// `cluster.token`
+    pub(super) cluster_name: String,
 }
 
 impl HostIdentity {
@@ -33,7 +36,7 @@ impl HostIdentity {
     pub(crate) fn query(spec: &Spec, data: &Path, state: &Path) -> HostIdentity {
         let position = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT)
             .and_then(|mut member| member.position());
-        HostIdentity::new(position.ok().as_ref(), data, state)
+        HostIdentity::new(spec, position.ok().as_ref(), data, state)
     }
 
     /// Whether the member's data belongs to the incarnation with the storage prefix `id`.
@@ -41,8 +44,13 @@ impl HostIdentity {
         self.running == Some(id) || (self.incarnation.is_some() && self.incarnation == id.incarnation)
     }
 
+    /// Whether the host remembers no store, as after a reinstallation.
+    pub(crate) fn is_new(&self) -> bool {
+        self.running.is_none() && self.incarnation.is_none() && self.recorded.is_empty()
+    }
+
     /// `position` is the member's log position, or `None` if the member does not respond.
-    pub(crate) fn new(position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
+    pub(crate) fn new(spec: &Spec, position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
         // The server's `member/incarnation` file starts with the incarnation in hexadecimal.
         let stored = std::fs::read_to_string(data.join("member/incarnation")).unwrap_or_default();
         let stored = u64::from_str_radix(stored.split(' ').next().unwrap_or_default(), 16);
@@ -53,6 +61,8 @@ impl HostIdentity {
                 None => stored.ok().filter(|incarnation| *incarnation != 0),
             },
             recorded: recorded_incarnations(state),
+            author: Author::of_host(spec, state),
+            cluster_name: spec.token.as_str().to_owned(),
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::config::StoragePrefix;
 /// A timestamp that is further ahead of this host's clock is assumed to come from a wrong clock.
 const AHEAD_MAX: Duration = Duration::from_secs(5);
 /// How long after the start of its successor an incarnation's files may be dated, to allow for clock skew.
-const OVERLAP_MAX: Duration = Duration::from_secs(60);
+pub(crate) const OVERLAP_MAX: Duration = Duration::from_secs(60);
 
 /// A verified backup.
 #[derive(Clone, Debug)]

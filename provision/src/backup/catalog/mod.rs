@@ -8,6 +8,7 @@ mod choice;
 mod expiry;
 mod host;
 mod incarnation;
+mod ownership;
 mod restore_plan;
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,8 @@ use std::path::Path;
 
 pub(crate) use choice::{candidates, describe, rivals, successor};
 pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
-pub(crate) use incarnation::{BaseBackup, Incarnation, UnusableBackup, start_of};
+pub(crate) use incarnation::{BaseBackup, Incarnation, OVERLAP_MAX, UnusableBackup, start_of};
+pub(crate) use ownership::Division;
 pub(crate) use restore_plan::{RestorePlan, Unrestorable};
 
 use super::archive::{self, ArchiveStore, SegmentChain};
@@ -69,6 +71,22 @@ impl<'a> BackupRepository<'a> {
             .iter()
             .filter_map(BackupInfo::verified_meta)
             .map(super::BackupMeta::storage_prefix)
+    }
+
+    /// The incarnations of the local backups that `host` has made or continues.
+    pub(crate) fn own_ids(&self, host: &HostIdentity) -> BTreeSet<StoragePrefix> {
+        let own = host.divide(self.local.clone()).own;
+        let metas = own.iter().filter_map(BackupInfo::verified_meta);
+        metas.map(super::BackupMeta::storage_prefix).collect()
+    }
+
+    /// A host that remembers no store may have had any.
+    fn local_ids_of(&self, host: &HostIdentity) -> BTreeSet<StoragePrefix> {
+        let own = self.own_ids(host);
+        if own.is_empty() && host.is_new() {
+            return self.local_ids().collect();
+        }
+        own
     }
 
     /// The storage prefixes of the incarnations that have backups in this repository.
@@ -153,7 +171,7 @@ impl<'a> BackupRepository<'a> {
                 .find(|id| host.is_member_of(*id)),
             (None, None) => None,
         };
-        let ids = self.local_ids().chain(host.recorded.iter().copied());
+        let ids = self.local_ids_of(host).into_iter().chain(host.recorded.iter().copied());
         let incarnations = self.with_predecessors(ids.chain(current).collect())?;
         let started_at = host.incarnation.map(incarnation::start_of);
         Ok(Lineage::new(incarnations, current, started_at))

@@ -10,12 +10,12 @@ use serde_json::json;
 use super::common::PHASE;
 use crate::backup::ahead::{self, Records};
 use crate::backup::catalog::BackupRepository;
-use crate::backup::locations::{BackupDirArguments, SCRATCH};
+use crate::backup::locations::BackupDirArguments;
 use crate::backup::pruning::{prune_bucket, prune_dir};
 use crate::backup::store::StoreError;
 use crate::backup::{
-    self, BackupError, BackupMeta, BackupOptions, CreatedBackup, JobSpace, RemoteBackups, ScratchDir, SnapshotSource,
-    catalog,
+    self, Author, BackupError, BackupInfo, BackupMeta, BackupOptions, CreatedBackup, LocalBackups, RemoteBackups,
+    SnapshotSource, catalog,
 };
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
@@ -196,7 +196,7 @@ pub(super) fn base_for_archive(
 pub(crate) fn fix_ownership(spec: &Spec) -> Result<(), BackupError> {
     // The backup directory may also contain unrelated files, so change only the owner of the backups.
     let dir = spec.backup.dir.as_path();
-    for backup in backup::list(dir)? {
+    for backup in LocalBackups::configured(spec).own()? {
         chown_like(&dir.join(backup.name), dir)?;
     }
     let dir = Path::new(paths::MAINTENANCE_DIR);
@@ -237,13 +237,31 @@ fn save(
     let mut incarnations = catalog::recorded_incarnations(&arguments.test_paths.state_dir);
     // If the bucket fails, the upload reports it.
     let earlier = remote.and_then(|remote| backups_in(remote, &mut client, output).ok());
-    let dir = arguments.backup_dir.dir(spec);
+    let space = arguments.backup_dir.backups(spec, &arguments.test_paths);
+    let dir = space.dir;
     let kept_at = check_for_rollback(spec, dir, earlier.as_deref(), &mut client, output);
     let earlier = earlier.unwrap_or_default();
     // Only the host that has restored the cluster knows the predecessors by itself, and its backups may be pruned.
     incarnations.extend(earlier.iter().flat_map(|meta| &meta.predecessors));
+    incarnations.extend(
+        space
+            .own()?
+            .iter()
+            .filter_map(BackupInfo::verified_meta)
+            .map(BackupMeta::storage_prefix),
+    );
+
+    // On a full disk, the backup is made under the provisional ID.
+    if let Err(error) = space.remove_leftovers().and(Author::create_id(space.state)) {
+        output.progress(&format!(
+            "The backup directory could not be prepared: {}",
+            error.with_advice()
+        ));
+    }
     let backup_job = BackupOptions {
         dir,
+        author: space.author(),
+        taken: &Vec::from_iter(earlier.iter().map(|meta| meta.name.clone())),
         kept_at,
         tool: &arguments.test_paths.tool(),
         config: &configuration.text,
@@ -253,15 +271,9 @@ fn save(
         deadline: Deadline::within(spec.backup.timeout.as_duration()),
         bar: &bar,
     };
-    if let Err(error) = ScratchDir::clear(&backup_job.dir.join(SCRATCH)) {
-        output.progress(&format!(
-            "Files of an earlier test could not be removed: {}",
-            error.with_advice()
-        ));
-    }
 
     // An upgrade or a restore must not cost older backups. The next regular one gives the server its share back.
-    let (space, size) = (JobSpace { spec, dir }, client.status().map_err(BackupError::from)?.size);
+    let size = client.status().map_err(BackupError::from)?.size;
     let id = client.position().map_err(BackupError::from)?.storage_prefix();
     let displaced = if occasion != Occasion::Regular || space.follows_restore(id, 1)? {
         space.check_headroom(size, output)?;
@@ -330,7 +342,7 @@ fn save(
         }
         // The local backup is valid even though the upload failed. Prune, so that local backups do not fill the disk
         // while the remote is unavailable.
-        prune_dir(spec, backup_job.dir, output)?;
+        prune_dir(space, output)?;
     }
     let uploaded = uploaded.transpose()?;
     Ok(SavedBackup {

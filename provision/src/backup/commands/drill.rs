@@ -8,7 +8,7 @@ use crate::backup::catalog::Unrestorable;
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::numbers::to_seconds;
 use crate::backup::point_in_time::{Recovery, RestoreTarget};
-use crate::backup::{self, BackupError, BackupMeta, JobSpace, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::backup::{self, BackupError, BackupMeta, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
@@ -110,8 +110,8 @@ fn test_newest_backup(
     drill: &mut LastDrill,
     output: &Output,
 ) -> Result<(), BackupError> {
-    let dir = arguments.backup_dir.dir(spec);
-    let local_backups = backup::list(dir)?;
+    let local = arguments.backup_dir.backups(spec, &arguments.test_paths);
+    let (dir, local_backups) = (local.dir, local.own_or_named()?);
     let newest = local_backups.iter().rev().find_map(|backup| backup.verified_meta());
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let readable = remote.filter(|remote| can_decrypt_backups(remote, output));
@@ -137,7 +137,7 @@ fn test_newest_backup(
                 return Err(BackupError::NoBackup(remote.display_url()));
             };
             drill.backup.clone_from(&backup.name);
-            let scratch = ScratchDir::for_job(JobSpace { spec, dir }, space_needed_for(backup))?;
+            let scratch = ScratchDir::for_job(local, space_needed_for(backup))?;
             let snapshot = scratch.path().join("snapshot.db");
             let meta = remote.fetch(backup, &snapshot, deadline)?;
             (scratch, snapshot, meta)
@@ -149,7 +149,7 @@ fn test_newest_backup(
             };
             drill.backup.clone_from(&meta.name);
             let space_needed = with_drill_log(ByteSize::from_bytes(meta.size));
-            let scratch = ScratchDir::for_job(JobSpace { spec, dir }, space_needed)?;
+            let scratch = ScratchDir::for_job(local, space_needed)?;
             let snapshot = dir.join(&meta.name).join("snapshot.db");
             (scratch, snapshot, meta.clone())
         }

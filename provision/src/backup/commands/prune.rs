@@ -2,7 +2,6 @@
 //! share of the disk.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use clap::Args;
 use provision_base::text::pluralize;
@@ -10,10 +9,9 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::backup::catalog::HostIdentity;
-use crate::backup::locations::{BackupDirArguments, SCRATCH};
+use crate::backup::locations::BackupDirArguments;
 use crate::backup::pruning::{expired_in_bucket, expired_in_dir, prune_bucket, prune_dir};
-use crate::backup::snapshot::remove_leftovers;
-use crate::backup::{self, BackupError, BackupInfo, BackupMeta, JobSpace, RemoteBackups, ScratchDir};
+use crate::backup::{BackupError, BackupInfo, BackupMeta, LocalBackups, RemoteBackups};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
@@ -44,10 +42,10 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         return Ok(deferred(PHASE, output));
     }
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
-    let dir = arguments.backup_dir.dir(spec);
-    let space = JobSpace { spec, dir };
+    let space = arguments.backup_dir.backups(spec, &arguments.test_paths);
+    let dir = space.dir;
     let shares = space.shares()?;
-    let next_backup = backup::list(dir)?.last().map_or(0, |newest| newest.size);
+    let next_backup = space.own()?.last().map_or(0, |newest| newest.size);
     let lacks_space = shares.missing_to_run(next_backup) > 0 || shares.missing_to_keep(0) > 0;
 
     // A bucket that responds may refuse backups because it is full.
@@ -70,14 +68,12 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         }
     };
 
-    let count = backup::list(dir)?.len();
+    let count = space.own()?.len();
     let removed = if arguments.plan {
-        let mut expired = expired_in_dir(spec, dir)?.names();
+        let mut expired = expired_in_dir(space)?.names();
         show(&expired, "");
-        let displaced = space
-            .in_servers_share()?
-            .except(&expired.iter().cloned().collect())
-            .names();
+        let mut displaced = Vec::from_iter(space.in_servers_share()?.iter().map(|(backup, _)| backup.to_string()));
+        displaced.retain(|name| !expired.contains(name));
         show(
             &displaced,
             " for lack of space, although backup.retention would keep it",
@@ -86,14 +82,13 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         expired
     } else {
         if lacks_space {
-            remove_leftovers(dir)?;
-            ScratchDir::clear(&dir.join(SCRATCH))?;
+            space.remove_leftovers()?;
         }
-        let mut removed = prune_dir(spec, dir, output)?;
-        removed.extend(space.displace(&space.in_servers_share()?, output)?);
+        let mut removed = prune_dir(space, output)?;
+        removed.extend(space.return_servers_share(output)?);
         removed
     };
-    let removed_remotely = match remote.and(own_incarnation(spec, dir, &arguments.test_paths.state_dir)?) {
+    let removed_remotely = match remote.and(own_incarnation(space)?) {
         Some(id) if arguments.plan => expired_in_bucket(spec, dir, id, output)?.names(),
         Some(id) => prune_bucket(spec, dir, id, output)?,
         None => Vec::new(),
@@ -120,10 +115,10 @@ pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<S
         return Ok(BTreeSet::new());
     }
 
-    let local = expired_in_dir(spec, dir)?.names();
+    let local = expired_in_dir(LocalBackups::configured(spec))?.names();
     let mut expired: BTreeSet<String> = local.iter().map(|name| dir.join(name).display().to_string()).collect();
 
-    if let Some(id) = own_incarnation(spec, dir, paths::MAINTENANCE_DIR.as_ref())? {
+    if let Some(id) = own_incarnation(LocalBackups::configured(spec))? {
         let remote = expired_in_bucket(spec, dir, id, output)?.names();
         expired.extend(remote.iter().map(|name| format!("{name} in the bucket")));
     }
@@ -132,9 +127,10 @@ pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<S
 
 /// The incarnation of this host's newest backup, unless the host has left it: a cloned machine has the backups of its
 /// source.
-fn own_incarnation(spec: &Spec, dir: &Path, state_dir: &Path) -> Result<Option<StoragePrefix>, BackupError> {
-    let host = HostIdentity::query(spec, spec.data_dir.as_path(), state_dir);
-    let backups = backup::list(dir)?;
+fn own_incarnation(local: LocalBackups<'_>) -> Result<Option<StoragePrefix>, BackupError> {
+    let spec = local.spec;
+    let host = HostIdentity::query(spec, spec.data_dir.as_path(), local.state);
+    let backups = local.own()?;
     Ok(backups
         .iter()
         .rev()

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::common::PHASE;
 use crate::backup::locations::{BackupDirArguments, remote_of};
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupInfo, BackupMeta, JobSpace, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{ByteSize, Spec};
@@ -37,7 +37,8 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
     let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)? else {
         return Ok(deferred(PHASE, output));
     };
-    let dir = arguments.backup_dir.dir(spec);
+    let local = arguments.backup_dir.backups(spec, &arguments.test_paths);
+    let dir = local.dir;
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
     let tool = arguments.test_paths.tool();
     let results = if arguments.remote {
@@ -46,7 +47,9 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
         if arguments.names.is_empty() {
             // Another host may be uploading a backup.
             available.retain(|backup| backup.is_complete);
-            let own = backup::cluster_of_newest(dir)?.filter(|own| available.iter().any(|it| it.directory == *own));
+            let own = local
+                .newest_store()?
+                .filter(|own| available.iter().any(|it| it.directory == *own));
             available.retain(|backup| arguments.all || own.as_ref().is_none_or(|own| backup.directory == *own));
         }
         let location = remote.display_url();
@@ -54,7 +57,7 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
         let verify_one = |backup: &RemoteBackupInfo| {
             // The encrypted and the decrypted copy exist at the same time, so twice the backup's size is needed.
             let space_needed = ByteSize::from_bytes(backup.size.saturating_mul(2));
-            let scratch = ScratchDir::for_job(JobSpace { spec, dir }, space_needed)?;
+            let scratch = ScratchDir::for_job(local, space_needed)?;
             remote.verify(backup, &scratch.path().join("snapshot.db"), &tool, deadline)
         };
         chosen
@@ -62,7 +65,12 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
             .map(|one| (one.name.clone(), verify_one(one)))
             .collect::<Vec<_>>()
     } else {
-        let available: Vec<BackupInfo> = backup::list(dir)?;
+        // The operator may name the backup of any host.
+        let available: Vec<BackupInfo> = if arguments.names.is_empty() {
+            local.own_or_named()?
+        } else {
+            backup::list(dir)?
+        };
         let location = dir.display().to_string();
         let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
         let bar = output.bar(PHASE);

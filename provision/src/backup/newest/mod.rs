@@ -15,5 +15,6 @@ pub(crate) mod terms;
 pub(crate) use comparison::{Comparison, Found};
 pub(crate) use snapshot::SelectedSnapshot;
 pub(crate) use source::{
-    Ancestor, Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind, began_after, writes,
+    Ancestor, Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind, began_after, is_same_log,
+    writes,
 };

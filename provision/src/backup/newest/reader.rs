@@ -8,7 +8,6 @@ use super::{Extent, Position, SelectedSnapshot, Source, SourceKind, Survey, Unre
 use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{self, Incarnation, RestorePlan};
 use crate::backup::local_member::LocalMember;
-use crate::backup::locations::SCRATCH;
 use crate::backup::point_in_time::{BackupSelection, Recovery};
 use crate::backup::{BackupError, BackupMeta, ScratchDir, check_free_space};
 use crate::clock::Deadline;
@@ -44,7 +43,7 @@ impl<'a> HostReader<'a> {
         selection: BackupSelection<'a>,
         deadline: Deadline,
     ) -> Result<HostReader<'a>, BackupError> {
-        let path = recovery.repository.directory.join(SCRATCH);
+        let path = recovery.scratch();
         Ok(HostReader {
             recovery,
             member,

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use super::super::BackupError;
 use super::super::name::BackupName;
-use super::meta::{BackupInfo, BackupMeta, META_SCHEMA};
-use super::prune::remove_leftovers;
+use super::super::{Author, BackupError};
+use super::meta::{BackupMeta, META_SCHEMA};
 use super::verify::summarize_snapshot;
-use super::{CONFIG, META, PART, SNAPSHOT, SUMS, list, new_file, sums_text, write_private};
+use super::{CONFIG, META, SNAPSHOT, SUMS, new_file, part_path, sums_text, write_private};
 use crate::backup::LogIndex;
 use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::config::{IncarnationId, StoragePrefix};
+use crate::host::space::FileSystem;
 use crate::host::state::Sha256Hex;
 use crate::host::{ServerTool, chown_like, file_error, sync_parent};
 use crate::progress::ProgressLine;
@@ -39,7 +39,10 @@ pub(crate) struct BackupOptions<'a> {
     pub(crate) config: &'a str,
     pub(crate) cluster_name: &'a str,
     pub(crate) ca_fingerprint: Option<String>,
-    /// The incarnations that the host has been part of, in addition to the ones recorded in its backups.
+    pub(crate) author: Author,
+    /// The names of the cluster's backups in the bucket, which other hosts may have made in this second.
+    pub(crate) taken: &'a [String],
+    /// The incarnations that the host has been part of.
     pub(crate) incarnations: &'a [StoragePrefix],
     /// See [`BackupMeta::kept_at`].
     pub(crate) kept_at: Option<u64>,
@@ -71,24 +74,17 @@ pub(crate) fn create(
     let has_quorum = client.status()?.leader_id.is_some() && client.check_linearizable_read().is_ok();
     let before = client.position()?;
     let status = client.status()?;
-    let mut predecessors: BTreeSet<StoragePrefix> = list(dir)?
-        .iter()
-        .filter_map(BackupInfo::verified_meta)
-        .map(BackupMeta::storage_prefix)
-        .collect();
-    predecessors.extend(options.incarnations);
+    let mut predecessors = BTreeSet::from_iter(options.incarnations.iter().copied());
     predecessors.remove(&before.storage_prefix());
-    remove_leftovers(dir)?;
-    let mut name = BackupName {
-        unix_seconds: clock::unix_seconds(),
-        revision: u64::try_from(status.revision).unwrap_or(0),
-    };
-    // Avoids a name collision between two backups of the same revision within a second.
-    while dir.join(name.to_string()).exists() {
-        name.unix_seconds += 1;
-    }
-    let path = dir.join(name.to_string());
-    let part = dir.join(format!("{name}{PART}"));
+    let reserved_bytes = FileSystem::of(dir)?.reserved;
+    let name = free_name(
+        BackupName {
+            unix_seconds: clock::unix_seconds(),
+            revision: u64::try_from(status.revision).unwrap_or(0),
+        },
+        options,
+    );
+    let part = part_path(dir, &name.to_string(), &options.author);
     let filled = create_private_dir(&part).and_then(|()| {
         // Change the owner before writing anything: if a run as root is interrupted, the timer's user must be able to
         // remove the directory.
@@ -130,6 +126,8 @@ pub(crate) fn create(
             is_confirmed,
             ca_fingerprint: options.ca_fingerprint.clone(),
             kept_at: options.kept_at,
+            host: Some(options.author.clone()),
+            reserved_bytes,
             member_id: status.member_id,
             server_version: status.version.clone(),
             size,
@@ -143,10 +141,7 @@ pub(crate) fn create(
             config_sha256: Sha256Hex::of(options.config.as_bytes()),
             stored: None,
         };
-        write_sidecar_files(&part, &meta, options.config)?;
-        // The timer must be able to prune a backup that root created.
-        chown_like(&part, dir)?;
-        Ok(meta)
+        publish(&part, name, meta, options)
     });
     let meta = match filled {
         Ok(meta) => meta,
@@ -156,13 +151,47 @@ pub(crate) fn create(
             return Err(error);
         }
     };
-    std::fs::rename(&part, &path).map_err(file_error("rename to", path.display()))?;
+    let path = dir.join(&meta.name);
     sync_parent(&path)?;
     Ok(CreatedBackup {
         path,
         meta,
         elapsed: started.elapsed(),
     })
+}
+
+/// Two backups of the same revision within a second would have the same name, so the later one gets the next second.
+fn free_name(mut name: BackupName, options: &BackupOptions<'_>) -> BackupName {
+    while options.dir.join(name.to_string()).exists() || options.taken.contains(&name.to_string()) {
+        name.unix_seconds += 1;
+    }
+    name
+}
+
+/// Completes the backup in `part`, and gives it its name. Another host may have taken that meanwhile.
+fn publish(
+    part: &Path,
+    mut name: BackupName,
+    mut meta: BackupMeta,
+    options: &BackupOptions<'_>,
+) -> Result<BackupMeta, BackupError> {
+    loop {
+        name = free_name(name, options);
+        (meta.name, meta.time) = (name.to_string(), timespec::format_utc(name.unix_seconds));
+        write_sidecar_files(part, &meta, options.config)?;
+        // The timer must be able to prune a backup that root created.
+        chown_like(part, options.dir)?;
+
+        let path = options.dir.join(&meta.name);
+        match std::fs::rename(part, &path) {
+            Err(_) if path.exists() => {}
+            renamed => {
+                return Ok(renamed
+                    .map(|()| meta)
+                    .map_err(file_error("rename to", path.display()))?);
+            }
+        }
+    }
 }
 
 /// The hash of a snapshot at the revisions of `other`, or `None` if it ends earlier. `newest` is that of all its

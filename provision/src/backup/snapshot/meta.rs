@@ -4,7 +4,7 @@ use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 
 use super::super::name::BackupName;
-use crate::backup::{LogIndex, UnixTime};
+use crate::backup::{Author, LogIndex, UnixTime};
 use crate::client::KeyHash;
 use crate::config::{ByteSize, ClusterId, IncarnationId, MemberId, StoragePrefix};
 use crate::host::state::Sha256Hex;
@@ -50,6 +50,13 @@ pub(crate) struct BackupMeta {
     /// The Unix time at which the operator has kept this history after a rollback, if that has happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kept_at: Option<u64>,
+    /// Absent from releases before 0.5.0, like the next key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) host: Option<Author>,
+    /// The bytes that the file system of the backup directory has reserved for root, unless it was too full to tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) reserved_bytes: Option<u64>,
+    /// The member that has sent the snapshot, which may be that of another host.
     pub(crate) member_id: MemberId,
     pub(crate) server_version: String,
     /// Size of the snapshot file, including its trailer.
@@ -159,6 +166,9 @@ pub(crate) struct BackupInfo {
     pub(crate) revision: u64,
     /// Whether the backup was verified, still has the same size, and has not failed a later check.
     pub(crate) verified: bool,
+    /// Whether this user may not read it.
+    #[serde(skip)]
+    pub(crate) is_denied: bool,
     pub(crate) meta: Option<BackupMeta>,
 }
 

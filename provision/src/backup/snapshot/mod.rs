@@ -8,7 +8,7 @@
 //!     SHA256SUMS       of these three files, for sha256sum -c
 //! ```
 //!
-//! A backup is created as `NAME.part`, opened and hashed by the server's own tool, synced, and only then renamed. A
+//! A backup is created as `NAME.HOST.part`, opened and hashed by the server's own tool, synced, and only then renamed. A
 //! directory without `.part` was therefore once a complete and verified backup. If the directory contains a file
 //! `DAMAGED`, a later check failed, and the backup no longer counts as verified.
 
@@ -21,17 +21,16 @@ pub(crate) mod verify;
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::BackupError;
 use super::name::BackupName;
+use super::{Author, BackupError};
 use crate::clock;
-use crate::config::StoragePrefix;
 use crate::host::state::Sha256Hex;
 use crate::host::{Ownership, file_error, replace_file};
 pub(crate) use create::{BackupOptions, CreatedBackup, create};
 pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
-pub(crate) use prune::{expired, remove_expired, remove_leftovers};
+pub(crate) use prune::{expired, remove};
 pub(super) use verify::verify_snapshot;
 pub(crate) use verify::{hash_file, verify, verify_checksum, verify_if_modified};
 
@@ -42,7 +41,7 @@ pub(super) const SUMS: &str = "SHA256SUMS";
 /// Name of the marker file in a damaged backup. It contains the reason why verification failed.
 pub(super) const DAMAGED: &str = "DAMAGED";
 /// Suffix of a backup that is being created or removed.
-const PART: &str = ".part";
+pub(super) const PART: &str = ".part";
 
 /// The backups in `dir`, the newest last.
 pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, BackupError> {
@@ -56,17 +55,19 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, BackupError> {
     Ok(names.into_iter().map(|name| info(dir, name)).collect())
 }
 
-/// The storage prefix of the newest verified backup in `dir`.
-pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<StoragePrefix>, BackupError> {
-    let backups = list(dir)?;
-    let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);
-    Ok(newest.map(BackupMeta::storage_prefix))
+/// The directory in which `author` creates or removes the backup `name`.
+fn part_path(dir: &Path, name: &str, author: &Author) -> PathBuf {
+    dir.join(format!("{name}.{}{PART}", author.id))
 }
 
 fn info(dir: &Path, name: BackupName) -> BackupInfo {
     let path = dir.join(name.to_string());
     let size = std::fs::metadata(path.join(SNAPSHOT)).map_or(0, |metadata| metadata.len());
-    let meta = std::fs::read(path.join(META))
+    let content = std::fs::read(path.join(META));
+    let is_denied = content
+        .as_ref()
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
+    let meta = content
         .ok()
         .and_then(|bytes| serde_json::from_slice::<BackupMeta>(&bytes).ok());
     let verified = meta.as_ref().is_some_and(|meta| meta.size == size)
@@ -78,11 +79,12 @@ fn info(dir: &Path, name: BackupName) -> BackupInfo {
         size,
         revision: meta.as_ref().map_or(name.revision, |meta| meta.revision),
         verified,
+        is_denied,
         meta,
     }
 }
 
-fn file_names(dir: &Path) -> Result<Vec<String>, BackupError> {
+pub(super) fn file_names(dir: &Path) -> Result<Vec<String>, BackupError> {
     let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     // Backup names are always UTF-8, so other names are skipped.
     Ok(entries

@@ -1,4 +1,4 @@
-//! Removes expired backups and the leftovers of interrupted runs.
+//! Finds and removes expired backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use super::super::BackupError;
 use super::super::name::BackupName;
-use super::super::retention::{self, Expired, Quality};
+use super::super::retention::{self, Expired, Quality, Removable};
 use super::meta::BackupInfo;
-use super::{PART, SUMS, file_names, list};
-use crate::backup::UnixTime;
+use super::{SUMS, part_path};
+use crate::backup::{Author, UnixTime};
 use crate::config::Retention;
 use crate::host::{file_error, remove_if_present, sync_parent};
 
 /// How long the last backup of each cluster stays, because this host's present cluster may have been created by mistake.
 const LAST_BACKUP_MIN_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The backups in `dir` that `retention` does not keep.
-pub(crate) fn expired(dir: &Path, retention: Retention) -> Result<Expired, BackupError> {
-    let (existing, now) = (list(dir)?, UnixTime::now());
+/// Those of a host's backups that `retention` does not keep.
+pub(crate) fn expired(existing: &[BackupInfo], retention: Retention) -> Expired {
+    let now = UnixTime::now();
     let qualities = existing
         .iter()
         .filter_map(|backup| Some((BackupName::parse(&backup.name)?, Quality::of(backup.verified_meta()))))
@@ -31,32 +31,17 @@ pub(crate) fn expired(dir: &Path, retention: Retention) -> Result<Expired, Backu
         .filter(|meta| now.since(meta.started()) < LAST_BACKUP_MIN_RETENTION)
         .map(|meta| meta.name.clone())
         .collect();
-    Ok(retention::expired(&qualities, retention, now).except(&recent))
-}
-
-pub(crate) fn remove_expired(dir: &Path, expired: &Expired) -> Result<(), BackupError> {
-    expired.names().iter().try_for_each(|name| remove(dir, name))
+    retention::expired(&qualities, retention, now).except(&recent)
 }
 
 /// Removes a backup. Renames it first, so that a partly removed backup is not taken for a complete one.
-fn remove(dir: &Path, name: &str) -> Result<(), BackupError> {
-    let (path, part) = (dir.join(name), dir.join(format!("{name}{PART}")));
+pub(crate) fn remove(dir: &Path, backup: &Removable, author: &Author) -> Result<(), BackupError> {
+    let name = backup.to_string();
+    let (path, part) = (dir.join(&name), part_path(dir, &name, author));
     // On a full disk, the rename may need the block of this file. A backup without it does not count as verified.
     remove_if_present(&path.join(SUMS))?;
     std::fs::rename(&path, &part).map_err(file_error("remove", path.display()))?;
     sync_parent(&path)?;
     std::fs::remove_dir_all(&part).map_err(file_error("remove", part.display()))?;
-    Ok(())
-}
-
-/// Removes the leftovers of interrupted runs. The caller holds the lock, so no other run is using them.
-pub(crate) fn remove_leftovers(dir: &Path) -> Result<(), BackupError> {
-    for name in file_names(dir)? {
-        let ours = name.strip_suffix(PART).and_then(BackupName::parse);
-        if ours.is_some() {
-            let path = dir.join(name);
-            std::fs::remove_dir_all(&path).map_err(file_error("remove", path.display()))?;
-        }
-    }
     Ok(())
 }

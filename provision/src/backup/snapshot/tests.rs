@@ -18,7 +18,6 @@ use tonic::{Request, Response, Status};
 
 use super::create::write_sidecar_files;
 use super::meta::META_SCHEMA;
-use super::prune::remove_leftovers;
 use super::*;
 use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberAddress, MemberClient};
@@ -141,6 +140,8 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
         kept_at: None,
         cluster_name: "test",
         ca_fingerprint: None,
+        author: Author::default(),
+        taken: &[],
         incarnations: &[],
         dir,
         tool: &tool,
@@ -158,9 +159,11 @@ fn prune_to_days(dir: &Path, daily: u32, dry_run: bool) -> Vec<String> {
         daily,
         weekly: 0,
     };
-    let expired = expired(dir, retention).expect("listed");
+    let expired = expired(&list(dir).expect("listed"), retention);
     if !dry_run {
-        remove_expired(dir, &expired).expect("removed");
+        for backup in expired.backups() {
+            remove(dir, &backup, &Author::default()).expect("removed");
+        }
     }
     expired.names()
 }
@@ -192,6 +195,8 @@ pub(crate) fn meta(cluster: &str, name: &str) -> BackupMeta {
         incarnation: None,
         predecessors: Vec::new(),
         completed: None,
+        host: None,
+        reserved_bytes: None,
         member_id: MemberId(1),
         server_version: "3.6.0".to_owned(),
         size: 1,
@@ -238,15 +243,29 @@ fn invalid_snapshot_creates_no_backup_and_keeps_old_backups() {
 #[test]
 fn cleanup_removes_only_our_partial_backups() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    for name in [
-        "holdfast-20260101T000000Z-r1.part",
-        "notes.part",
+    let spec = crate::config::parse("", None).expect("the defaults");
+    let local = crate::backup::LocalBackups {
+        spec: &spec,
+        dir: dir.path(),
+        state: dir.path(),
+    };
+    let id = local.author().id;
+    let own = [
+        format!("holdfast-20260101T000000Z-r1.{id}.part"),
+        format!("trial-{id}.scratch"),
+        "holdfast-20260101T000000Z-r1.part".to_owned(),
+    ];
+    let others = [
+        "holdfast-20260101T000000Z-r1.0123456789ab.part",
         "holdfast-20260102T000000Z-r2",
-    ] {
+        "notes.part",
+        "trial-0123456789ab.scratch",
+    ];
+    for name in own.iter().map(String::as_str).chain(others) {
         write_unverified(dir.path(), name);
     }
-    remove_leftovers(dir.path()).expect("removed");
-    assert_eq!(names(dir.path()), ["holdfast-20260102T000000Z-r2", "notes.part"]);
+    local.remove_leftovers().expect("removed");
+    assert_eq!(names(dir.path()), others);
 }
 
 #[test]

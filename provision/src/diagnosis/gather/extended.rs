@@ -191,7 +191,7 @@ fn list_bucket(spec: &Spec) -> Result<Bucket, BackupError> {
 
     // The member may hang, so it is asked only if its directory does not identify the store.
     let (data, state) = (spec.data_dir.as_path(), Path::new(paths::MAINTENANCE_DIR));
-    let mut host = HostIdentity::new(None, data, state);
+    let mut host = HostIdentity::new(spec, None, data, state);
     if host.incarnation.is_none() {
         host = HostIdentity::query(spec, data, state);
     }
@@ -209,6 +209,7 @@ fn restorable_span(spec: &Spec) -> Observed<String> {
     let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT);
     let position = member.and_then(|mut member| member.position()).ok();
     let host = HostIdentity::new(
+        spec,
         position.as_ref(),
         spec.data_dir.as_path(),
         Path::new(paths::MAINTENANCE_DIR),

@@ -9,7 +9,7 @@ use nix::unistd::User;
 use provision_base::image_release::ImageRelease;
 
 use super::{Observer, ReadErrors, file_access};
-use crate::backup::{BackupError, Displacement, JobSpace, MemberDirs};
+use crate::backup::{BackupError, LocalBackups, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
 use crate::config::{ByteSize, Spec, TlsMode, shared_ca_note};
@@ -125,10 +125,7 @@ fn units(spec: &Spec) -> Observed<Vec<Unit>> {
 fn disk(spec: &Spec, dir: &Path, errors: &mut ReadErrors) -> Option<Disk> {
     let usage = errors.keep(DiskUsage::measure(spec, dir))?;
     let (shares, file_system) = (usage.divide(spec), usage.file_system);
-    let backups = JobSpace {
-        spec,
-        dir: spec.backup.dir.as_path(),
-    };
+    let backups = LocalBackups::configured(spec);
     let has_backups = usage.backups.is_some_and(|size| size.bytes() > 0);
     let prunable = has_backups.then(|| errors.keep(backups.prunable_bytes())).flatten();
 
@@ -304,7 +301,8 @@ fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Ce
 }
 
 fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<BackupAge>) {
-    let mut listed = backup::list(spec.backup.dir.as_path());
+    let local = LocalBackups::configured(spec);
+    let mut listed = local.own_or_named();
     if let Some(newest) = listed.as_mut().ok().and_then(|listed| listed.last_mut())
         && let Some(meta) = newest.verified_meta()
     {
@@ -333,6 +331,7 @@ fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<B
         .flatten();
     let failed_drill = drill.filter(|drill| spec.drill.enabled && !drill.passed);
     let set_aside = errors.keep(DiskUsage::measure(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside));
+    let is_listed = listed.is_ok();
     let backups = Backups {
         set_aside: set_aside.into_iter().flatten().map(|(path, _)| path).collect(),
         count: listed.as_ref().map_or(0, Vec::len),
@@ -345,7 +344,7 @@ fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<B
             })
         }),
         has_last_run_failed: runs.and_then(|runs| runs.result).is_some_and(|code| code != 0),
-        displacement: errors.keep(Displacement::read(spec.backup.dir.as_path())).flatten(),
+        displacement: is_listed.then(|| errors.keep(local.displacement())).flatten().flatten(),
         failed_drill: failed_drill.map(|drill| (drill.unix_seconds, drill.why)),
     };
     (backups, age)

@@ -312,13 +312,24 @@ impl HostRules<'_> {
             if !backups.set_aside.is_empty() {
                 detail += &format!("; set aside on that disk: {}", backups.set_aside.join(", "));
             }
-            self.add(
-                State::RetentionNotMet,
-                "old backups were removed for lack of space",
-                &detail,
-                "backup.retention is not met",
-                back_up().after("free space there, move backup.dir, or shorten backup.retention"),
-            );
+            let (cause, effect, remedy) = match &displacement.marker {
+                Some(marker) => (
+                    "the removal of an old backup has made no space",
+                    "no further backup is removed, and new ones may not fit",
+                    back_up()
+                        .after("delete old snapshots of that file system, or free other space there")
+                        .or(Hint::run(
+                            "if another program has taken the space, allow removals again",
+                            shell_command!["rm", marker],
+                        )),
+                ),
+                None => (
+                    "old backups were removed for lack of space",
+                    "backup.retention is not met",
+                    back_up().after("free space there, move backup.dir, or shorten backup.retention"),
+                ),
+            };
+            self.add(State::RetentionNotMet, cause, &detail, effect, remedy);
         }
 
         let is_drill_wanted = self.observation.unit(DRILL_TIMER).is_none_or(|unit| unit.is_wanted);

@@ -3,11 +3,12 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, OVERLAYFS_SUPER_MAGIC, statfs};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, XFS_SUPER_MAGIC, statfs};
 use nix::sys::statvfs::statvfs;
 
 use super::DiskUsage;
 use crate::config::{ByteSize, Spec};
+use crate::host::mount::mount_of;
 use crate::host::{HostError, file_error, is_set_aside};
 
 const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
@@ -21,8 +22,8 @@ pub(crate) struct FileSystem {
     /// Without the blocks that are reserved for root.
     pub(crate) available: ByteSize,
     pub(crate) has_free_inodes: bool,
-    /// An estimate of the reserved blocks that root has used. Freed space goes there first, and helps no service.
-    pub(crate) taken_from_reserved: u64,
+    /// The bytes that are reserved for root. They cannot be measured while nothing is available.
+    pub(crate) reserved: Option<u64>,
 }
 
 impl FileSystem {
@@ -35,22 +36,19 @@ impl FileSystem {
             _ => ByteSize::from_bytes(blocks.saturating_mul(found.fragment_size())),
         };
 
-        // statvfs does not report the number of reserved blocks. ext4's default is 5 % of the whole device.
-        let may_be_ext4 = statfs(&existing_ancestor(dir))
-            .is_ok_and(|found| [EXT4_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC].contains(&found.filesystem_type()));
-        let reserved = if may_be_ext4 && found.blocks_available() == 0 {
-            found.blocks() / 18
-        } else {
-            0
-        };
-
+        let reserved = found.blocks_free().saturating_sub(found.blocks_available()) * found.fragment_size();
         Ok(FileSystem {
-            taken_from_reserved: reserved.saturating_sub(found.blocks_free()) * found.fragment_size(),
+            reserved: (found.blocks_available() > 0).then_some(reserved),
             size: size_of(found.blocks()),
             used: size_of(found.blocks().saturating_sub(found.blocks_free())),
             available: size_of(found.blocks_available()),
             has_free_inodes: found.files() == 0 || found.files_available() > 0,
         })
+    }
+
+    /// With the blocks that are reserved for root.
+    pub(crate) fn free(&self) -> u64 {
+        self.size.bytes().saturating_sub(self.used.bytes())
     }
 }
 
@@ -110,17 +108,19 @@ fn is_kept_copy(name: &str) -> bool {
     is_set_aside(name) || name.starts_with("removed-")
 }
 
-/// Subvolumes of btrfs and datasets of ZFS have their own device numbers, but share their free space.
+/// Subvolumes of btrfs and datasets of ZFS have their own device numbers, but share the free space of their disk or pool.
+/// Directories with project quotas share a device, but report their own sizes.
 fn have_same_space(left: &Path, right: &Path) -> bool {
     let pool = |path: &Path| {
         let path = existing_ancestor(path);
         let found = statfs(&path).ok()?;
-        let number = match found.filesystem_type() {
-            BTRFS_SUPER_MAGIC => found.blocks(),
-            ZFS_SUPER_MAGIC => 0,
-            _ => path.metadata().ok()?.dev(),
+        let pool = match found.filesystem_type() {
+            BTRFS_SUPER_MAGIC => mount_of(&path)?.source,
+            ZFS_SUPER_MAGIC => mount_of(&path)?.source.split('/').next()?.to_owned(),
+            XFS_SUPER_MAGIC | EXT4_SUPER_MAGIC => format!("{} {}", path.metadata().ok()?.dev(), found.blocks()),
+            _ => path.metadata().ok()?.dev().to_string(),
         };
-        Some((found.filesystem_type(), number))
+        Some((found.filesystem_type(), pool))
     };
     pool(left) == pool(right)
 }
@@ -133,7 +133,7 @@ fn entries(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
 }
 
 /// The server and the jobs remove files at any time, so one that cannot be read counts as empty.
-fn allocated_bytes(path: &Path) -> u64 {
+pub(crate) fn allocated_bytes(path: &Path) -> u64 {
     match path.symlink_metadata() {
         Ok(metadata) if metadata.is_dir() => entries(path, |_| true).iter().map(|path| allocated_bytes(path)).sum(),
         Ok(metadata) => metadata.blocks() * 512,

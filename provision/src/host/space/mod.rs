@@ -7,7 +7,7 @@ mod measure;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use measure::{FileSystem, existing_ancestor};
+pub(crate) use measure::{FileSystem, allocated_bytes, existing_ancestor};
 
 use crate::config::{ByteSize, Cluster, Spec};
 
@@ -21,6 +21,9 @@ const LOG_USUAL: u64 = 6 * LOG_SEGMENT.bytes();
 const LOG_MAX: u64 = 11 * LOG_SEGMENT.bytes();
 /// With less free space, the next write can stop the server.
 const SERVER_HEADROOM: u64 = LOG_SEGMENT.bytes() + DATABASE_STEP.bytes();
+/// Up to this size, the jobs get a third of a small disk. With the default quota, it leaves the server its whole need on
+/// every disk that passes the checks.
+const FLOOR_MAX: u64 = 768 << 20;
 /// The log of a drill's test member.
 const DRILL_LOG: ByteSize = ByteSize::from_mib(256);
 
@@ -37,30 +40,24 @@ pub(crate) struct DiskUsage {
     pub(crate) set_aside: Vec<(String, ByteSize)>,
 }
 
-/// How much of the server's need a file system can hold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fit {
-    Whole,
-    /// The quota fits. The server gets nine tenths, because a small store would otherwise get no backup at all.
-    QuotaOnly,
-    /// The quota never fits, so keeping it free would protect nothing. The server gets two thirds of what it does not use
-    /// yet.
-    BelowQuota,
-}
-
 /// The result of [`DiskUsage::divide`], in bytes.
+///
+/// What the jobs may use never shrinks with more capacity or with a lower quota, so neither costs a backup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shares {
-    pub(crate) fit: Fit,
     /// What the server needs in addition to its present files.
     server_growth: u64,
-    /// The share of the jobs.
+    /// What the server's need leaves for the jobs.
     rest: u64,
+    /// What the jobs may keep even so.
+    floor: u64,
     /// What the jobs have stored.
     stored: u64,
     /// The part of that which is the log archive.
     archive: u64,
     available: u64,
+    /// The bytes of the reserve that root has used. Freed space goes there first.
+    deficit: u64,
 }
 
 impl DiskUsage {
@@ -73,24 +70,21 @@ impl DiskUsage {
     pub(crate) fn divide(&self, spec: &Spec) -> Shares {
         let (capacity, used) = (self.capacity().bytes(), sum([self.database, self.log]));
         let need = self.server_need(spec, self.database.unwrap_or(ByteSize::from_bytes(0)));
-        let at_quota = self.database.map_or(0, |_| spec.quota.bytes()) + self.log.map_or(0, |_| LOG_USUAL);
 
-        let (fit, server) = if capacity < at_quota {
-            (Fit::BelowQuota, used + (capacity - used) / 3 * 2)
-        } else if capacity / 10 * 9 < need {
-            (Fit::QuotaOnly, capacity / 10 * 9)
-        } else {
-            (Fit::Whole, need)
-        };
-        let server = server.max(need.min(used + SERVER_HEADROOM));
+        // A small store gets backups also on a disk that is too small for its quota.
+        let unused = capacity - used;
+        let floor = if need == 0 { unused } else { unused / 3 };
+        let floor = floor.min(FLOOR_MAX).max(unused / 10);
 
+        let file_system = self.file_system;
         Shares {
-            fit,
             server_growth: need - used,
-            rest: capacity.saturating_sub(server),
+            rest: capacity.saturating_sub(need),
+            floor: floor.min(unused.saturating_sub(SERVER_HEADROOM.min(need - used))),
             stored: sum([self.backups, self.archive]),
             archive: sum([self.archive]),
-            available: self.file_system.available.bytes(),
+            available: file_system.available.bytes(),
+            deficit: file_system.reserved.unwrap_or(0).saturating_sub(file_system.free()),
         }
     }
 
@@ -129,7 +123,7 @@ impl DiskUsage {
             then.backups = Some(*size);
             let used = sum([then.database, then.log, then.backups, then.archive]);
             then.file_system.available = ByteSize::from_bytes(self.capacity().bytes().saturating_sub(used));
-            then.divide(spec).missing_for_backup(size.bytes(), size.bytes()) == 0
+            then.divide(spec).missing_to_run(size.bytes()) == 0
         };
         let sizes = (1..=100).map(|percent| ByteSize::from_bytes(spec.quota.bytes() / 100 * percent));
         sizes
@@ -158,37 +152,42 @@ impl Shares {
 
     /// For the server's next writes, after a job has written `bytes`.
     pub(crate) fn missing_for_server(&self, bytes: u64) -> u64 {
-        (bytes + SERVER_HEADROOM.min(self.server_growth).max(DATABASE_STEP.bytes())).saturating_sub(self.available)
+        self.missing_to_leave(self.headroom(), bytes, 0)
     }
 
-    /// For `bytes` more that stay. With 0, this is how much of the server's share the jobs have taken.
-    pub(crate) fn missing_to_keep(&self, bytes: u64) -> u64 {
-        self.stored.saturating_add(bytes).saturating_sub(self.rest)
+    /// For the stored files to be within the jobs' share, of which a drill takes `for_drill`.
+    pub(crate) fn missing_to_keep(&self, for_drill: u64) -> u64 {
+        self.stored
+            .saturating_sub(self.rest.saturating_sub(for_drill).max(self.floor))
     }
 
-    /// For a job that needs `bytes` while it runs. If the disk is too small anyway, the server keeps only its headroom.
+    /// For a job that needs `bytes` while it runs.
     pub(crate) fn missing_to_run(&self, bytes: u64) -> u64 {
-        let kept_free = match self.fit {
-            Fit::Whole => self.server_growth.max(DATABASE_STEP.bytes()),
-            Fit::QuotaOnly | Fit::BelowQuota => SERVER_HEADROOM,
-        };
-        bytes.saturating_add(kept_free).saturating_sub(self.available)
+        self.missing_after_freeing(0, bytes)
     }
 
-    /// For `bytes` more of the archive, which must leave space for the `next_backup`. On a small disk, backups may have
-    /// the whole share, and the next one displaces them.
+    /// Like [`Shares::missing_to_run`], once `freed` bytes of the stored files are gone. A job is short, so it may borrow
+    /// from the server, which keeps a quarter of the space that it does not use yet.
+    pub(crate) fn missing_after_freeing(&self, freed: u64, bytes: u64) -> u64 {
+        let quarter = (self.available + self.stored) / 4;
+        self.missing_to_leave(quarter.min(self.server_growth).max(self.headroom()), bytes, freed)
+    }
+
+    /// For `bytes` more of the archive, which must leave space for the `next_backup`. Backups may have the whole share,
+    /// and the next one displaces them.
     pub(crate) fn missing_for_archive(&self, bytes: u64, next_backup: u64) -> u64 {
-        let to_keep = (self.archive + bytes + next_backup).saturating_sub(self.rest);
+        let to_keep = (self.archive + bytes + next_backup).saturating_sub(self.rest.max(self.floor));
         self.missing_to_run(bytes + next_backup).max(to_keep)
     }
 
-    /// For a backup of `bytes`, which may displace `replaceable` bytes of older ones once it is verified.
-    pub(crate) fn missing_for_backup(&self, bytes: u64, replaceable: u64) -> u64 {
-        let to_keep = match self.fit {
-            Fit::Whole | Fit::QuotaOnly => self.missing_to_keep(bytes).saturating_sub(replaceable),
-            Fit::BelowQuota => 0,
-        };
-        self.missing_to_run(bytes).max(to_keep)
+    fn headroom(&self) -> u64 {
+        SERVER_HEADROOM.min(self.server_growth).max(DATABASE_STEP.bytes())
+    }
+
+    fn missing_to_leave(&self, kept_free: u64, bytes: u64, freed: u64) -> u64 {
+        bytes
+            .saturating_add(kept_free + self.deficit)
+            .saturating_sub(self.available + freed)
     }
 }
 

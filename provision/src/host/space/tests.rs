@@ -1,6 +1,9 @@
+use std::sync::LazyLock;
+
 use super::*;
 
 const MIB: u64 = 1 << 20;
+static DEFAULTS: LazyLock<Spec> = LazyLock::new(|| spec(""));
 
 impl DiskUsage {
     /// A disk for the server and its backups, with only a database on it.
@@ -12,7 +15,7 @@ impl DiskUsage {
                 used: database,
                 available: ByteSize::from_bytes(capacity.bytes() - database.bytes()),
                 has_free_inodes: true,
-                taken_from_reserved: 0,
+                reserved: Some(0),
             },
             database: Some(database),
             log: empty,
@@ -25,6 +28,13 @@ impl DiskUsage {
 
 fn disk(capacity_mib: u64, database_mib: u64) -> DiskUsage {
     DiskUsage::example(ByteSize::from_mib(capacity_mib), ByteSize::from_mib(database_mib))
+}
+
+/// The same disk, of whose capacity backups have taken `mib`.
+fn with_backups(mut usage: DiskUsage, mib: u64) -> DiskUsage {
+    usage.backups = Some(ByteSize::from_mib(mib));
+    usage.file_system.available = ByteSize::from_bytes(usage.file_system.available.bytes() - mib * MIB);
+    usage
 }
 
 fn spec(text: &str) -> Spec {
@@ -43,8 +53,14 @@ fn small_store_gets_backups_and_drills_on_a_disk_of_any_size() {
     let spec = spec("");
     for capacity in 400..10_000 {
         let shares = disk(capacity, 16).divide(&spec);
-        assert_eq!(shares.missing_to_keep(7 * 16 * MIB), 0, "{capacity}");
-        assert_eq!(shares.missing_for_backup(16 * MIB, 0), 0, "{capacity}");
+        assert_eq!(
+            with_backups(disk(capacity, 16), 7 * 16)
+                .divide(&spec)
+                .missing_to_keep(0),
+            0,
+            "{capacity}"
+        );
+        assert_eq!(shares.missing_to_run(16 * MIB), 0, "{capacity}");
         assert_eq!(
             shares.missing_to_run(drill_space(&spec, ByteSize::from_mib(16)).bytes()),
             0,
@@ -57,13 +73,59 @@ fn small_store_gets_backups_and_drills_on_a_disk_of_any_size() {
 fn jobs_leave_the_whole_need_on_every_disk_that_passes_the_checks() {
     let spec = spec("");
     for capacity in (4096..20_000).step_by(64) {
-        let shares = disk(capacity, 1000).divide(&spec);
-        let too_much = (capacity - 2560 - 704) * MIB + 1;
-        assert_eq!(
-            (shares.missing_to_keep(too_much), shares.missing_to_run(too_much)),
-            (1, 1)
-        );
+        let shares = with_backups(disk(capacity, 1000), capacity - 2560 - 704 + 1).divide(&spec);
+        assert_eq!(shares.missing_to_keep(0), MIB);
     }
+}
+
+#[test]
+fn more_space_or_a_lower_quota_never_costs_a_backup() {
+    let mut random = fastrand::Rng::with_seed(1);
+    for _ in 0..50_000 {
+        let scale = 1 << random.u32(4..16);
+        let mut mib = || random.u64(0..scale);
+        let (database, log, stored, free, more) = (mib(), mib() % 704, mib(), mib(), mib() / (1 + mib() % 100));
+        let (quota, lower, wanted) = (16 + mib(), mib(), mib() * MIB);
+        let (is_own_disk, is_cluster) = (random.u8(..4) == 0, random.bool());
+
+        let missing = |free: u64, quota: u64| {
+            let mut usage = with_backups(disk(database + stored + free, database), stored);
+            usage.log = Some(ByteSize::from_mib(log));
+            if is_own_disk {
+                (usage.database, usage.log) = (None, None);
+            }
+            let mut spec = Spec {
+                quota: ByteSize::from_mib(quota),
+                ..DEFAULTS.clone()
+            };
+            if is_cluster {
+                spec.cluster = Cluster::Unset;
+            }
+            let shares = usage.divide(&spec);
+            [
+                shares.missing_to_keep(0),
+                shares.missing_to_keep(wanted),
+                shares.missing_to_run(wanted),
+            ]
+        };
+        let before = missing(free, quota + lower);
+        for after in [missing(free + more, quota + lower), missing(free, quota)] {
+            let is_no_worse = before.iter().zip(after).all(|(before, after)| after <= *before);
+            assert!(
+                is_no_worse,
+                "{before:?} {after:?}: {database} {log} {stored} {free} {more} {quota} {lower}"
+            );
+        }
+    }
+}
+
+#[test]
+fn space_that_root_has_taken_from_its_reserve_is_missing_too() {
+    let mut usage = with_backups(disk(1000, 0), 1000);
+    (usage.database, usage.log) = (None, None);
+    usage.file_system.used = ByteSize::from_bytes(usage.file_system.size.bytes() - 10 * MIB);
+    usage.file_system.reserved = Some(50 * MIB);
+    assert_eq!(usage.divide(&DEFAULTS).missing_to_run(4 * MIB), (40 + 16 + 4) * MIB);
 }
 
 #[test]
@@ -98,7 +160,7 @@ fn check_jobs_on_recommended_disk(spec: &Spec, database: ByteSize, log: u64) {
 
     let shares = usage.divide(spec);
     let missing = [
-        shares.missing_for_backup(database.bytes(), database.bytes()),
+        shares.missing_to_run(database.bytes()),
         shares.missing_to_run(drill_space(spec, database).bytes()),
     ];
     assert_eq!(missing, [0, 0], "quota {}: {usage:?}", spec.quota);
@@ -110,7 +172,7 @@ fn number_and_size_of_backups_follow_the_capacity() {
     let recommended = disk(0, 0).recommended_capacity(&spec).bytes() / MIB;
     let counts = [4096, recommended, recommended + 23 * 2048].map(|capacity| disk(capacity, 0).backups_at_quota(&spec));
     assert_eq!(counts, [0, 1, 24]);
-    assert_eq!(disk(4096, 0).largest_backup(&spec).bytes() / MIB, 409);
+    assert_eq!(disk(4096, 0).largest_backup(&spec).bytes() / MIB, 1003);
 }
 
 #[test]
@@ -118,7 +180,7 @@ fn backups_have_their_own_disk_to_themselves() {
     let own = DiskUsage {
         database: None,
         log: None,
-        ..disk(1000, 0)
+        ..with_backups(disk(1000, 0), 1000)
     };
-    assert_eq!(own.divide(&spec("")).missing_to_keep(1000 * MIB), 0);
+    assert_eq!(own.divide(&spec("")).missing_to_keep(0), 0);
 }

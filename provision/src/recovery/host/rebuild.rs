@@ -122,7 +122,14 @@ impl<'a> Rebuild<'a> {
 
     /// Copies all data of the stopped member into the backup directory.
     pub(crate) fn copy_data(&self) -> Result<PathBuf, CommandError> {
-        let (copy, _) = copy_aside(self.member.dirs(), self.backup_dir(), &self.tool, self.deadline)?;
+        let author = crate::backup::Author::of_host(self.spec, self.state_dir());
+        let (copy, _) = copy_aside(
+            self.member.dirs(),
+            self.backup_dir(),
+            &author,
+            &self.tool,
+            self.deadline,
+        )?;
         Ok(copy)
     }
 

@@ -13,6 +13,7 @@ use super::execute::DISK_PHASE;
 use super::observe::{hidden_files, overridden_edits, schedules, store, unit_overrides};
 use super::plan::Plan;
 use super::{Checks, Request, RestartPolicy, first_boot_state};
+use crate::backup::ahead;
 use crate::checks;
 use crate::command::{CommandError, Hint, guard, shell_command};
 use crate::config::{CheckId, ClientEntry, Cluster, protection};
@@ -74,7 +75,10 @@ pub(super) fn refuse_empty_start(
     // A disk that is not mounted yet may have the store.
     let may_have_store = is_data_disk_unmounted(&prepared.configuration.spec);
     if request.checks == Checks::Run && request.recreate.is_none() && !may_have_store {
-        store::check_backups(prepared, output)?;
+        let is_unknown = store::check_backups(prepared, output)?;
+        if is_unknown && !request.is_plan && prepared.facts.is_live() {
+            ahead::record_open_question()?;
+        }
     }
     Ok(())
 }

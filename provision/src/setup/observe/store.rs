@@ -124,19 +124,19 @@ pub(crate) fn check_start(prepared: &PreparedTarget, recreate: Option<&str>) -> 
 }
 
 /// Fails if this host would create an empty store in place of one that a recovery can bring back. After a
-/// reinstallation, only the backups remember it.
-pub(crate) fn check_backups(prepared: &PreparedTarget, output: &Output) -> Result<(), CommandError> {
+/// reinstallation, only the backups remember it. Returns whether that is still unknown.
+pub(crate) fn check_backups(prepared: &PreparedTarget, output: &Output) -> Result<bool, CommandError> {
     let spec = &prepared.configuration.spec;
     let can_create = !matches!(spec.cluster, Cluster::Join { .. } | Cluster::Unset);
     let has_begun = has_existed(prepared) || request_path(prepared).exists() || prepared.record().is_some();
     if !can_create || has_begun {
-        return Ok(());
+        return Ok(false);
     }
 
     let (survey, name) = (Survey::of_listings(spec, output), spec.token.as_str());
     match survey.earlier_data() {
         // A first member that starts late gets the data of the others.
-        Some(_) if founding::is_any_running(spec) => Ok(()),
+        Some(_) if founding::is_any_running(spec) => Ok(false),
         Some(earlier) => Err(CommandError::refused(format!(
             "this host has no data, but {name} has existed before: there is {earlier}"
         ))
@@ -153,12 +153,12 @@ pub(crate) fn check_backups(prepared: &PreparedTarget, output: &Output) -> Resul
         None => {
             for unread in &survey.unread {
                 let text = format!(
-                    "it is unknown whether {} has backups of {name}: {}",
+                    "it is unknown whether {} has backups of {name}, until provision status can list it: {}",
                     unread.description, unread.why
                 );
                 output.log(StepStatus::Warning, "backup", &text, json!({}));
             }
-            Ok(())
+            Ok(!survey.unread.is_empty())
         }
     }
 }

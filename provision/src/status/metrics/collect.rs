@@ -163,7 +163,11 @@ fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Co
         deferred: "holdfast_backup_deferred_runs",
     };
     runs(sources, paths::BACKUP_RUNS, &names, page)?;
-    let backups = backup::list(sources.spec.backup.dir.as_path())?;
+    let local = backup::LocalBackups {
+        state: sources.maintenance,
+        ..backup::LocalBackups::configured(sources.spec)
+    };
+    let backups = local.own_or_named()?;
     page.set("holdfast_backups", backups.len() as f64);
     if let Some(newest) = backups.last() {
         page.set_integer("holdfast_backup_last_success_seconds", newest.unix_seconds());

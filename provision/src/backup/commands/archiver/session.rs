@@ -12,7 +12,7 @@ use crate::backup::archive::{self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, S
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
 use crate::backup::commands::create::base_for_archive;
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupMeta, BackupName, JobSpace, LogIndex, UnixTime};
+use crate::backup::{self, BackupError, BackupMeta, BackupName, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
 use crate::command::{CommandError, Failure};
@@ -354,10 +354,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let spec = &self.archiver.configuration.spec;
         let is_due = bytes > self.allowed_bytes || clock::now() >= self.space_check_due;
         if is_due && spec.backup.remote.is_none() {
-            let space = JobSpace {
-                spec,
-                dir: self.archiver.arguments.backup_dir.dir(spec),
-            };
+            let arguments = self.archiver.arguments;
+            let space = arguments.backup_dir.backups(spec, &arguments.test_paths);
             let (shares, wanted) = (space.shares()?, bytes.max(SPACE_CHECK_BYTES));
             let next_backup = self.member.status()?.size.bytes();
             space.require(&shares, shares.missing_for_archive(wanted as u64, next_backup))?;
@@ -475,7 +473,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let spec = &configuration.spec;
         let directory = arguments.backup_dir.dir(spec);
         let repository = BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?;
-        let host = HostIdentity::new(Some(position), spec.data_dir.as_path(), &arguments.test_paths.state_dir);
+        let host = HostIdentity::new(
+            spec,
+            Some(position),
+            spec.data_dir.as_path(),
+            &arguments.test_paths.state_dir,
+        );
         let mut lineage = repository.lineage(&host)?;
         // An archive in a bucket must not depend on this host's disk, so only backups that are stored in the same place
         // as the archive count as base backups.
@@ -494,12 +497,13 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let protected_until = Records::protected_until(directory, || position.incarnation);
 
         self.obsolete.clear();
-        // In a bucket, a predecessor may be the source of a clone, which still runs and has its own retention.
-        for incarnation in lineage
-            .incarnations
-            .iter()
-            .filter(|it| it.id == own || spec.backup.remote.is_none())
-        {
+        // A predecessor may be the source of a clone, which still runs and has its own retention.
+        let own_ids = repository.own_ids(&host);
+        let is_own = |incarnation: &&Incarnation| {
+            let has_only_own_backups = own_ids.contains(&incarnation.id) || incarnation.bases.is_empty();
+            incarnation.id == own || (spec.backup.remote.is_none() && has_only_own_backups)
+        };
+        for incarnation in lineage.incarnations.iter().filter(is_own) {
             let all = repository.storage(incarnation.id)?.list()?;
             let obsolete = incarnation
                 .obsolete_segments(&all, since)

@@ -16,7 +16,7 @@ pub(crate) struct Mount {
 
 /// The kernel is asked for the mount's ID. A device number would not do, because btrfs gives each subvolume one that no
 /// mount has. A path would not do, because a mount can be hidden by a later one.
-pub(super) fn mount_of(path: &Path) -> Option<Mount> {
+pub(crate) fn mount_of(path: &Path) -> Option<Mount> {
     let mountinfo = std::fs::read("/proc/self/mountinfo").ok()?;
     let root_id = mount_id(Path::new("/"))?;
     find_mount(&String::from_utf8_lossy(&mountinfo), &mount_id(path)?, &root_id)

@@ -1,0 +1,50 @@
+//! The host that has made a backup or a temporary file, in a directory that other hosts may share.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::BackupError;
+use crate::config::Spec;
+use crate::host::file_error;
+use crate::host::maintenance::runs::write_state_file;
+use crate::host::state::Sha256Hex;
+use crate::pki;
+
+/// The file in the maintenance directory with the random part of the ID. Machines from one template often have the same
+/// machine ID and the same name.
+const RANDOM_FILE: &str = "host-id";
+const ID_DIGITS: usize = 12;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Author {
+    /// The member's name, which outlasts a reinstallation.
+    pub(crate) name: String,
+    /// It outlasts a change of the name, and is safe to use in a file name.
+    pub(crate) id: String,
+}
+
+impl Author {
+    /// Until [`Author::create_id`] has run, the name stands in for the random part.
+    pub(crate) fn of_host(spec: &Spec, state: &Path) -> Author {
+        let name = spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
+        let random = std::fs::read_to_string(state.join(RANDOM_FILE)).unwrap_or_else(|_| name.clone());
+        let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+        let hash = Sha256Hex::of(format!("{machine}{random}").as_bytes());
+        Author {
+            name,
+            id: hash.as_str()[..ID_DIGITS].to_owned(),
+        }
+    }
+
+    /// Does nothing if the host has its ID. The caller holds the maintenance lock.
+    pub(super) fn create_id(state: &Path) -> Result<(), BackupError> {
+        let path = state.join(RANDOM_FILE);
+        if std::fs::read_to_string(&path).is_ok_and(|text| text.ends_with('\n')) {
+            return Ok(());
+        }
+        let random = getrandom::u64()
+            .map_err(|error| file_error("create", path.display())(std::io::Error::other(error.to_string())))?;
+        Ok(write_state_file(&path, format!("{random:016x}\n").as_bytes())?)
+    }
+}

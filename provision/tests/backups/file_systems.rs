@@ -1,0 +1,170 @@
+//! Backups on real file systems that something else has filled.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::statvfs::statvfs;
+
+use crate::host::Host;
+use crate::member::{Member, single_member};
+
+const MOUNT: &str = "/srv";
+const DAYS: u32 = 6;
+const MIB: u64 = 1 << 20;
+
+/// A file system on a loop device. Only the thread that has made it, and its child processes, see the mount.
+pub(crate) struct Disk {
+    dir: tempfile::TempDir,
+}
+
+#[track_caller]
+fn shell(script: &str, dir: &Path) {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output();
+    let output = output.expect("sh runs");
+    assert!(output.status.success(), "{script}: {output:?}");
+}
+
+impl Disk {
+    pub(crate) fn new(mkfs: &str) -> Disk {
+        unshare(CloneFlags::CLONE_NEWNS).expect("a mount namespace");
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let mount = format!("mount -o loop image {MOUNT}; mkdir {MOUNT}/backups");
+        shell(
+            &format!("mount --make-rprivate /; truncate -s 512M image; {mkfs} image; {mount}"),
+            dir.path(),
+        );
+        Disk { dir }
+    }
+
+    pub(crate) fn backups(&self) -> PathBuf {
+        Path::new(MOUNT).join("backups")
+    }
+
+    fn run(&self, script: &str) {
+        shell(script, Path::new(MOUNT));
+    }
+
+    /// Takes all space that a service could use, and `beyond` bytes of the reserve of root.
+    pub(crate) fn fill(&self, beyond: u64) {
+        self.run("sync -f .");
+        let found = statvfs(&self.backups()).expect("a file system");
+        let bytes = found.blocks_available() * found.fragment_size() + beyond;
+        self.run(&format!("fallocate -l {} filler; sync -f .", bytes - 2 * MIB));
+
+        // The file system may need some of the rest for itself.
+        let mut rest = File::create(Path::new(MOUNT).join("rest")).expect("a file");
+        let _ = (0..512).try_for_each(|_| rest.write_all(&[1; 4096]));
+        self.run("sync -f .");
+    }
+
+    pub(crate) fn free(&self) {
+        self.run("rm filler rest; sync -f .");
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        shell(&format!("umount --lazy {MOUNT}"), self.dir.path());
+    }
+}
+
+/// A host with one backup of about 10 MiB for each of the days up to `DAYS`.
+fn host_with_backups(disk: &Disk) -> (tempfile::TempDir, Member, Host) {
+    let (dir, member) = single_member(10, 1_000_000);
+    let host = Host::for_member(&member, "").with_backup_dir(&disk.backups(), "");
+    for day in 1..=DAYS {
+        host.backup_on_day(day, "create").expect(0);
+    }
+    (dir, member, host)
+}
+
+fn count_gone(before: &[String], host: &Host) -> usize {
+    let after = host.names();
+    before.iter().filter(|name| !after.contains(name)).count()
+}
+
+/// A backup needs its own size, and leaves 16 MiB free.
+fn check_full_disk(mkfs: &str) {
+    prerequisites::require!(prerequisites::Need::Root);
+    let disk = Disk::new(mkfs);
+    let (_dir, _member, host) = host_with_backups(&disk);
+    let before = host.names();
+    disk.fill(0);
+
+    let created = host.backup_on_day(DAYS + 1, "create").expect(0);
+    let size = created.result()["backup"]["size"].as_u64().expect("a size");
+    assert_eq!(count_gone(&before, &host) as u64, (size + 16 * MIB).div_ceil(size));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn full_ext4_without_a_reserve_loses_only_the_backups_that_make_space() {
+    check_full_disk("mkfs.ext4 -q -m 0");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn full_xfs_loses_only_the_backups_that_make_space() {
+    check_full_disk("mkfs.xfs -q");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn full_btrfs_loses_only_the_backups_that_make_space() {
+    check_full_disk("mkfs.btrfs -q");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn no_backup_is_removed_to_refill_the_reserve_of_root() {
+    prerequisites::require!(prerequisites::Need::Root);
+    let disk = Disk::new("mkfs.ext4 -q -m 25");
+    let (_dir, _member, host) = host_with_backups(&disk);
+    let before = host.names();
+    disk.fill(100 * MIB);
+
+    host.backup_on_day(DAYS + 1, "create")
+        .expect(1)
+        .expect_text("not enough space");
+    host.backup_on_day(DAYS + 1, "prune").expect(0);
+    assert_eq!(host.names(), before);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn backup_that_cannot_fit_removes_none() {
+    prerequisites::require!(prerequisites::Need::Root);
+    let disk = Disk::new("mkfs.ext4 -q -m 0");
+    let (_dir, member, host) = host_with_backups(&disk);
+    let before = host.names();
+    disk.fill(0);
+    member.fill(40, 1_000_000);
+
+    host.backup_on_day(DAYS + 1, "create")
+        .expect(1)
+        .expect_text("not enough space");
+    assert_eq!(host.names(), before);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn snapshot_costs_one_backup_until_it_is_deleted() {
+    prerequisites::require!(prerequisites::Need::Root);
+    let disk = Disk::new("mkfs.btrfs -q");
+    let (_dir, _member, host) = host_with_backups(&disk);
+    let before = host.names();
+    disk.run("btrfs subvolume snapshot -r . snapshot");
+    disk.fill(0);
+
+    for day in DAYS + 1..DAYS + 4 {
+        host.backup_on_day(day, "create").expect(1).expect_text("snapshots");
+        host.backup_on_day(day, "prune").expect(0);
+        assert_eq!(count_gone(&before, &host), 1);
+    }
+
+    disk.run("btrfs subvolume delete --commit-after snapshot; btrfs subvolume sync .; sync -f .");
+    host.backup_on_day(DAYS + 4, "create").expect(0);
+}
