@@ -7,7 +7,7 @@ use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CLIENT_HTTP_URLS, MemberId, Spec};
 use crate::existing_etcd::{
-    Dependents, Derived, EtcdServer, FileToCopy, RunningEtcd, Settings, Supervisor, effective_settings,
+    Dependents, Derived, EtcdServer, FileToCopy, Inheritance, RunningEtcd, Settings, Supervisor, effective_settings,
     find_nested_data, tmpfiles_problem,
 };
 use crate::setup::observe::server_check;
@@ -16,6 +16,7 @@ use crate::setup::observe::server_check;
 pub(super) struct DiscoveredEtcd {
     pub(super) etcd: RunningEtcd,
     pub(super) dependents: Dependents,
+    pub(super) inheritance: Option<Inheritance>,
     pub(super) version: String,
     pub(super) endpoint: MemberAddress,
     pub(super) text: String,
@@ -86,6 +87,13 @@ pub(super) fn discover(
     }
     let others = Vec::from_iter(candidates.servers.iter().filter(|other| other.pid != selected.pid));
     check_directories(&spec, &others).map_err(|error| error.context(REFUSAL))?;
+    let inheritance = etcd.supervisor.inheritance()?;
+    if let Some(inheritance) = &inheritance {
+        let dirs = std::iter::once(&spec.data_dir).chain(&spec.wal_dir);
+        inheritance
+            .check_data_at_boot(&Vec::from_iter(dirs.map(|dir| dir.as_path())))
+            .map_err(|error| error.context(REFUSAL))?;
+    }
     let endpoint = MemberAddress::with_files(&spec, spec.local_client(), login.tls.as_ref());
     check_reachable(&spec, &endpoint, login.status.member_id).map_err(refused)?;
 
@@ -109,6 +117,7 @@ pub(super) fn discover(
     if !others.is_empty() {
         warnings.push(format!("other etcd servers are left alone: {}", describe(others)));
     }
+    warnings.extend(inheritance.as_ref().and_then(Inheritance::warning));
     warnings.push(INSTALLER_WARNING.to_owned());
     Ok(Some(DiscoveredEtcd {
         spec,
@@ -117,6 +126,7 @@ pub(super) fn discover(
         certificates: login.tls.iter().flat_map(|tls| settings.files_to_copy(tls)).collect(),
         etcd,
         dependents,
+        inheritance,
         version: login.status.version,
         endpoint,
         text,
@@ -231,6 +241,10 @@ fn may_break_json_clients(login: &mut Login) -> bool {
 }
 
 impl DiscoveredEtcd {
+    pub(super) fn inheritance_step(&self) -> Option<String> {
+        self.inheritance.as_ref()?.step()
+    }
+
     /// What happens to etcd's unit, if it has one.
     pub(super) fn stand_in_step(&self) -> Option<String> {
         let Supervisor::Unit(unit) = &self.etcd.supervisor else {

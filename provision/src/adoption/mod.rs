@@ -54,12 +54,14 @@ pub(crate) fn preview(wanted: &Spec) -> Result<Preview, CommandError> {
             ..Preview::default()
         });
     };
-    let step = discovered
-        .stand_in_step()
+    let steps = [discovered.inheritance_step(), discovered.stand_in_step()];
+    let steps = steps
+        .into_iter()
+        .flatten()
         .map(|step| format!("the adoption will {step}"));
     Ok(Preview {
         config: Some(discovered.text),
-        notes: step.into_iter().chain(discovered.warnings).collect(),
+        notes: steps.chain(discovered.warnings).collect(),
         other: None,
     })
 }

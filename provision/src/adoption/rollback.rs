@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::MemberId;
-use crate::existing_etcd::{AdoptionRecord, EtcdServer, ownership};
+use crate::existing_etcd::{AdoptionRecord, EtcdServer, Inheritance, ownership};
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::host::{Host, HostError, UnitAction, systemd};
@@ -138,6 +138,8 @@ impl AdoptionRecord {
             return Err(HostError::NotServing(text).into());
         }
         self.start_dependents(output);
+        // Until here, a failure starts holdfast again, which needs these dependencies.
+        Inheritance::remove()?;
         Ok(AdoptionRecord::remove_records()?)
     }
 }

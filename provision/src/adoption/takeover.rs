@@ -18,7 +18,8 @@ use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, t
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::existing_etcd::{
-    AdoptionRecord, ConfigManager, FileToCopy, Supervisor, detect_config_managers, ownership, write_private_file,
+    AdoptionRecord, ConfigManager, FileToCopy, Inheritance, Supervisor, detect_config_managers, ownership,
+    write_private_file,
 };
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -298,6 +299,7 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
     steps.extend(conflicts.map(|conflict| format!("stop here: {conflict}")));
     steps.extend([
         "wait for this host's turn, and make a backup".to_owned(),
+        discovered.inheritance_step().unwrap_or_default(),
         match discovered.stand_in_step() {
             Some(step) => format!("stop etcd, and {step}"),
             None => format!("stop and disable {}", etcd.supervisor),
@@ -356,6 +358,11 @@ impl Takeover<'_> {
 
     fn take_over(&self) -> Result<(), CommandError> {
         self.rollback.write()?;
+        match &self.discovered.inheritance {
+            Some(inheritance) => inheritance.install()?,
+            // `--back` of release 0.4.0 leaves the drop-in of an earlier adoption.
+            None => Inheritance::remove()?,
+        }
         self.rollback
             .keeper
             .stop_and_disable(self.discovered.spec.data_dir.as_path())?;

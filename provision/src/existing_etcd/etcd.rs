@@ -10,7 +10,7 @@ use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use super::next_start::{self, Source};
-use super::{Dependents, EtcdServer, ownership, shared_unit, stand_in};
+use super::{Dependents, EtcdServer, Inheritance, ownership, shared_unit, stand_in};
 use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::host::dependents::UnitGraph;
@@ -172,6 +172,34 @@ impl Supervisor {
         })
     }
 
+    /// What the member gets of etcd's unit, if there is one.
+    pub(crate) fn inheritance(&self) -> Result<Option<Inheritance>, HostError> {
+        match self {
+            Supervisor::Unit(unit) => Inheritance::read(unit).map(Some),
+            Supervisor::StaticPod | Supervisor::Hand(_) => Ok(None),
+        }
+    }
+
+    /// Gives a member that release 0.4.0 or earlier has adopted the dependencies of etcd's unit, and returns them. They
+    /// take effect with [`Supervisor::protect_member`].
+    pub(crate) fn add_missing_inheritance(&self) -> Result<Option<Inheritance>, HostError> {
+        let Some(unit) = self.unit_to_inherit_from() else {
+            return Ok(None);
+        };
+        let inheritance = Inheritance::read(unit)?.for_running_member()?;
+        inheritance.install()?;
+        Ok(Some(inheritance))
+    }
+
+    /// etcd's unit, if the member has yet to inherit from it.
+    fn unit_to_inherit_from(&self) -> Option<&str> {
+        if Inheritance::is_installed() {
+            None
+        } else {
+            self.occupied_unit()
+        }
+    }
+
     /// Stops the etcd on `data_dir`, if it runs, and protects the member from its supervisor and its installer.
     ///
     /// # Errors
@@ -205,10 +233,13 @@ impl Supervisor {
         *self == Supervisor::StaticPod && has_manifest_for(data_dir)
     }
 
-    /// Whether [`Supervisor::protect_member`] has nothing to do.
+    /// Whether [`Supervisor::add_missing_inheritance`] and [`Supervisor::protect_member`] have nothing to do.
     pub(crate) fn is_member_protected(&self, data_dir: &Path) -> bool {
         let unit = self.occupied_unit();
-        unit.is_none_or(stand_in::is_complete) && !self.has_new_manifest(data_dir) && ownership::has_hooks(unit)
+        unit.is_none_or(stand_in::is_complete)
+            && !self.has_new_manifest(data_dir)
+            && ownership::has_hooks(unit)
+            && self.unit_to_inherit_from().is_none()
     }
 
     /// Lets the member on `data_dir` survive a run of etcd's installer. A running member is not interrupted.

@@ -15,8 +15,10 @@ use crate::config::{
 use crate::host::EffectiveSettings;
 
 pub(crate) mod config_management;
+mod dropped;
 mod effective;
 pub(crate) mod etcd;
+mod inheritance;
 mod nested_data;
 mod next_start;
 pub(crate) mod ownership;
@@ -29,12 +31,14 @@ mod stand_in;
 mod tests;
 mod tls;
 mod tmpfiles;
+mod unit_files;
 mod values;
 
 pub(crate) use crate::host::dependents::{Dependents, UnitGraph};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
 pub(crate) use effective::{effective_settings, tool_message};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
+pub(crate) use inheritance::Inheritance;
 pub(crate) use nested_data::find_nested_data;
 pub(crate) use record::{AdoptionRecord, write_private_file};
 pub(crate) use servers::EtcdServer;

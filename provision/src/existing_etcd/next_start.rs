@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
+use super::unit_files;
 use crate::command::{CommandError, Hint};
 use crate::host::HostError;
 use crate::host::systemd;
@@ -57,44 +58,22 @@ pub(super) fn refusal(place: &str) -> CommandError {
 
 /// The files of a unit and systemd's own environment. systemd cannot show these files while the stand-in hides them.
 pub(super) fn unit_sources(unit: &str) -> Result<Vec<Source>, HostError> {
-    let stem = unit.trim_end_matches(".service");
-    let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
-    let mut names = vec![unit.to_owned()];
-    if !instance.is_empty() {
-        names.push(format!("{prefix}@.service"));
-    }
-
-    let systemctl = |arguments: &[&str]| systemd::control().args(arguments).run();
+    let names = unit_files::file_names(unit);
     let mut files = Vec::new();
-    for dir in systemctl(&["show", "--property=UnitPath", "--value"])?
-        .stdout_text()
-        .split_whitespace()
-    {
+    for dir in unit_files::search_path()? {
         for name in &names {
-            files.push(Path::new(dir).join(name));
-            files.extend(expand(&Path::new(dir).join(format!("{name}.d/*.conf"))));
+            files.push(dir.join(name));
+            files.extend(expand(&dir.join(format!("{name}.d/*.conf"))));
         }
     }
 
-    let host = crate::pki::host_name();
-    let specifiers = [
-        ("%n", unit),
-        ("%N", stem),
-        ("%p", prefix),
-        ("%i", instance),
-        ("%I", instance),
-        ("%H", &host),
-        ("%E", "/etc"),
-    ];
     let mut sources: Vec<Source> = files.iter().filter_map(|path| Source::file(path)).collect();
     for source in &mut sources {
-        for (specifier, value) in specifiers {
-            source.text = source.text.replace(specifier, value);
-        }
+        source.text = unit_files::expand_specifiers(unit, &source.text);
     }
     sources.push(Source {
         name: "systemd's environment (systemctl show-environment)".to_owned(),
-        text: systemctl(&["show-environment"])?.stdout_text(),
+        text: systemd::control().arg("show-environment").run()?.stdout_text(),
     });
     Ok(sources)
 }

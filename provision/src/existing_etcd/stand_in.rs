@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use provision_base::subprocess::Subprocess;
 
+use super::inheritance::{self, Inheritance};
 use crate::host::{HostError, Ownership, file_error, remove_if_present, replace_file, sync_parent, systemd};
 
 const DIR: &str = "/etc/systemd/system.control";
@@ -43,6 +44,9 @@ SuccessExitStatus=SIGTERM 143
 /// Follows the command once the stand-in is active, because it also refuses the restart that replaces etcd.
 const REFUSAL: &str = "\n[Unit]\nRefuseManualStop=yes\n";
 const COMMAND_FILE: &str = "zzz-holdfast.conf";
+/// A link to the inherited dependencies. While neither server runs, systemd would otherwise stop a unit that has
+/// `StopWhenUnneeded=`, and with it perhaps the data volume.
+const DEPENDENCIES_LINK: &str = "holdfast-inherited.conf";
 
 fn drop_in_dir(unit: &str) -> PathBuf {
     Path::new(DIR).join(format!("{unit}.d"))
@@ -59,6 +63,11 @@ fn remove_blocking_drop_in(unit: &str) -> Result<(), HostError> {
     // Removal fails if the directory contains other drop-ins, so the error is ignored.
     let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's directory"));
     Ok(())
+}
+
+/// Whether any release has written the file at `path` to keep etcd from running.
+pub(super) fn owns(unit: &str, path: &Path, text: &str) -> bool {
+    text.starts_with(HEADER) || path == blocking_drop_in(unit) || path.ends_with(DEPENDENCIES_LINK)
 }
 
 /// Whether any release keeps etcd from running as `unit`. If not, the operator has freed the name for another use.
@@ -84,9 +93,8 @@ pub(super) fn replace_etcd(unit: &str) -> Result<(), HostError> {
     let drop_ins = systemd::unit_property(unit, "DropInPaths")?;
     let mut text = "[Unit]\n".to_owned();
     for key in KEPT_DEPENDENCIES {
-        let names = systemd::unit_property(unit, key)?;
-        // systemctl quotes names that contain a backslash, but unit files have no such quoting.
-        text.push_str(&format!("{key}={}\n", names.replace('"', "").replace("\\\\", "\\")));
+        let names = systemd::unit_names(&systemd::unit_property(unit, key)?);
+        text.push_str(&format!("{key}={}\n", names.join(" ")));
     }
     text.push_str(UNIT);
     let dir = drop_in_dir(unit);
@@ -95,6 +103,10 @@ pub(super) fn replace_etcd(unit: &str) -> Result<(), HostError> {
     sync_parent(&dir)?;
     // The command comes first, so that etcd never starts with a part of its settings after a power failure.
     write(dir.join(COMMAND_FILE), COMMAND)?;
+    let link = dir.join(DEPENDENCIES_LINK);
+    if Inheritance::is_installed() && !link.is_symlink() {
+        std::os::unix::fs::symlink(inheritance::DROP_IN_FILE, &link).map_err(file_error("create", link.display()))?;
+    }
     write(Path::new(DIR).join(unit), &text)?;
     // An empty drop-in hides one of the same name. Those of `systemctl set-property` are in the same directory.
     let hidden = drop_ins.split(' ').map(Path::new).filter(|path| !path.starts_with(DIR));
@@ -122,6 +134,7 @@ pub(super) fn remove(unit: &str) -> Result<(), HostError> {
             remove_if_present(&path)?;
         }
     }
+    remove_if_present(&dir.join(DEPENDENCIES_LINK))?;
     sync_parent(&command)?;
     remove_if_present(&Path::new(DIR).join(unit))?;
     sync_parent(&dir)?;

@@ -47,31 +47,52 @@ pub(crate) fn unit_drop_ins(target: &Target, unit: &str) -> Vec<DropInSetting> {
     settings
 }
 
+/// One assignment in a unit file.
+#[derive(Debug)]
+pub(crate) struct Directive {
+    pub(crate) section: String,
+    pub(crate) key: String,
+    pub(crate) value: String,
+}
+
 /// See systemd.syntax(7).
-fn parse(file: &str, text: &str, settings: &mut Vec<DropInSetting>) {
+pub(crate) fn parse_directives(text: &str) -> Vec<Directive> {
     let lines: Vec<&str> = text
         .lines()
         .map(str::trim)
         .filter(|line| !line.starts_with(['#', ';']))
         .collect();
+    let (mut directives, mut section) = (Vec::new(), String::new());
     for line in lines.join("\n").replace("\\\n", " ").lines() {
-        let Some((key, value)) = line.split_once('=') else {
-            continue;
-        };
-        let (key, words) = (key.trim(), split_words(value));
+        if line.starts_with('[') {
+            section = line.trim_matches(['[', ']']).to_owned();
+        } else if let Some((key, value)) = line.split_once('=') {
+            directives.push(Directive {
+                section: section.clone(),
+                key: key.trim().to_owned(),
+                value: value.trim().to_owned(),
+            });
+        }
+    }
+    directives
+}
+
+fn parse(file: &str, text: &str, settings: &mut Vec<DropInSetting>) {
+    for Directive { key, value, .. } in parse_directives(text) {
+        let words = split_words(&value);
         if words.is_empty() {
             settings.retain(|earlier| earlier.key != key);
         }
         settings.extend(words.into_iter().map(|value| DropInSetting {
             file: file.to_owned(),
-            key: key.to_owned(),
+            key: key.clone(),
             value,
         }));
     }
 }
 
 /// Splits at blanks outside quotes.
-fn split_words(text: &str) -> Vec<String> {
+pub(crate) fn split_words(text: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
     let mut characters = text.chars();
     while let Some(character) = characters.next() {

@@ -104,6 +104,12 @@ pub(crate) fn property<'a>(output: &'a str, key: &str) -> &'a str {
     output.lines().find_map(value).unwrap_or_default()
 }
 
+/// The units in the value of a property. systemctl quotes names that contain a backslash.
+pub(crate) fn unit_names(value: &str) -> Vec<String> {
+    let unquote = |word: &str| word.trim_matches('"').replace("\\\\", "\\");
+    value.split_whitespace().map(unquote).collect()
+}
+
 fn parse_unit(output: &str) -> UnitFacts {
     let value = |key| property(output, key);
     UnitFacts {

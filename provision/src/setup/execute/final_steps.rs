@@ -42,7 +42,11 @@ pub(crate) fn execute(
             FinalStep::FinishFirstBoot => first_boot_state::mark_done("an operator")?,
             FinalStep::ProtectAdoptedMember => {
                 if let Some(adoption) = AdoptionRecord::completed()? {
+                    let inheritance = adoption.keeper.add_missing_inheritance()?;
                     adoption.keeper.protect_member(spec.data_dir.as_path())?;
+                    if let Some(warning) = inheritance.and_then(|inheritance| inheritance.warning()) {
+                        output.log(StepStatus::Warning, "adopt", &warning, json!({}));
+                    }
                 }
             }
             // The member serves without this step, and the next plan has it again.

@@ -30,11 +30,12 @@ const MANAGED_DIRS: [(&str, &str); 4] = [
     ("RuntimeDirectory", "/run"),
 ];
 /// A drop-in with a key that starts like one of these makes another sandbox, which is not judged here.
-const OTHER_SANDBOX: [&str; 9] = [
+const OTHER_SANDBOX: [&str; 10] = [
     "ProtectSystem",
     "ProtectHome",
     "PrivateTmp",
-    "Bind",
+    "BindPaths",
+    "BindReadOnlyPaths",
     "LoadCredential",
     "User",
     "Group",

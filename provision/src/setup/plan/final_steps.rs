@@ -15,7 +15,7 @@ pub(crate) struct MemberFacts {
     pub(crate) listed_peer_urls: Option<Vec<String>>,
     pub(crate) wanted_peer_urls: Vec<String>,
     pub(crate) has_data: bool,
-    /// Whether the installer of the etcd that it has replaced could harm it.
+    /// Whether the installer of the etcd that it has replaced could harm it, or it lacks that etcd's dependencies.
     pub(crate) is_unprotected: bool,
     pub(crate) is_first_boot_pending: bool,
     pub(crate) clients: single_host::Difference,

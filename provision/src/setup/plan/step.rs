@@ -313,7 +313,7 @@ impl fmt::Display for FinalStep {
             FinalStep::SetClients(changes) => formatter.write_str(&changes.join("; ")),
             FinalStep::FinishFirstBoot => formatter.write_str("mark the first boot of this image as done"),
             FinalStep::ProtectAdoptedMember => formatter
-                .write_str("protect this member from the installer and the runbooks of the etcd that it has replaced"),
+                .write_str("protect this member from the installer and the runbooks of the etcd that it has replaced, and keep that etcd's dependencies"),
         }
     }
 }

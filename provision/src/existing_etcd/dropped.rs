@@ -1,0 +1,188 @@
+//! Finds the directives of etcd's unit that have an effect, and that the member does not get.
+//!
+//! The lists name the directives that need no mention, so that an unknown one is reported.
+
+use super::inheritance::is_dependency;
+use crate::host::Directive;
+
+/// The stand-in has `Before=`. The others make up the process, whose settings become provision.toml.
+const CARRIED_OVER: &str =
+    "Before ExecStart Environment EnvironmentFile PassEnvironment UnsetEnvironment WorkingDirectory";
+/// These describe etcd's unit, or say how systemd supervises etcd's binary.
+const SUPERVISION: &str = "Description Documentation SourcePath Type NotifyAccess PIDFile GuessMainPID RemainAfterExit \
+    Restart RestartSec RestartSteps RestartMaxDelaySec RestartPreventExitStatus RestartForceExitStatus SuccessExitStatus \
+    StartLimitInterval StartLimitIntervalSec StartLimitBurst TimeoutSec TimeoutStartSec TimeoutStopSec WatchdogSec \
+    KillMode KillSignal SendSIGKILL PermissionsStartOnly SyslogIdentifier";
+/// The member has its own account and directories, and a sandbox that is at least as strict in these respects.
+const SANDBOX: &str = "User Group UMask StateDirectory StateDirectoryMode RuntimeDirectory RuntimeDirectoryMode \
+    ConfigurationDirectory ConfigurationDirectoryMode ReadWritePaths ReadWriteDirectories NoNewPrivileges ProtectSystem \
+    ProtectHome PrivateTmp PrivateDevices ProtectClock ProtectKernelTunables ProtectKernelModules ProtectKernelLogs \
+    ProtectControlGroups RestrictNamespaces RestrictRealtime RestrictSUIDSGID LockPersonality MemoryDenyWriteExecute \
+    RemoveIPC CapabilityBoundingSet SystemCallArchitectures";
+/// Assignments that repeat systemd's default.
+const DEFAULTS: [(&str, &str); 5] = [
+    ("DefaultDependencies", "yes"),
+    ("Slice", "system.slice"),
+    ("StandardOutput", "journal"),
+    ("StandardError", "journal"),
+    ("StandardError", "inherit"),
+];
+/// The values of keys that begin like these are not printed.
+const SECRETS: [&str; 2] = ["SetCredential", "StandardInput"];
+
+const BEFORE_START: [&str; 2] = ["ExecCondition", "ExecStartPre"];
+const STORAGE_PROGRAMS: &str = "mount systemd-mount cryptsetup systemd-cryptsetup cryptdisks_start clevis losetup mdadm \
+    vgchange lvchange zpool zfs drbdadm iscsiadm nvme rbd";
+/// Programs that attach no storage.
+const PLAIN_PROGRAMS: &str = "mkdir chown chgrp chmod install touch rm test mountpoint sleep echo true";
+
+fn has_word(list: &str, word: &str) -> bool {
+    list.split_whitespace().any(|listed| listed == word)
+}
+
+/// The directives of `[Unit]` and `[Service]` that no later empty assignment has reset. Dependencies cannot be reset.
+pub(super) fn in_effect(directives: Vec<Directive>) -> Vec<Directive> {
+    // An empty condition resets those of all kinds, and so does an empty assertion.
+    fn family(key: &str) -> &str {
+        let mut families = ["Condition", "Assert"].into_iter();
+        families.find(|family| key.starts_with(family)).unwrap_or(key)
+    }
+
+    let mut kept: Vec<Directive> = Vec::new();
+    for directive in directives {
+        let is_dependency = is_dependency(&directive.key);
+        let is_read = directive.section == "Unit" || (directive.section == "Service" && !is_dependency);
+        if !is_read || directive.key.starts_with("X-") {
+            continue;
+        }
+        if !directive.value.is_empty() {
+            kept.push(directive);
+        } else if !is_dependency {
+            kept.retain(|earlier| family(&earlier.key) != family(&directive.key));
+        }
+    }
+    kept
+}
+
+/// The directives to name, as they are written. Dependencies are not among them.
+pub(super) fn with_effect(directives: &[Directive]) -> Vec<String> {
+    let needs_mention = |Directive { key, value, .. }: &&Directive| {
+        let is_listed = [CARRIED_OVER, SUPERVISION, SANDBOX]
+            .iter()
+            .any(|list| has_word(list, key));
+        !is_listed && !is_dependency(key) && !DEFAULTS.contains(&(key, value))
+    };
+    directives.iter().filter(needs_mention).map(describe).collect()
+}
+
+fn describe(Directive { key, value, .. }: &Directive) -> String {
+    let is_secret = SECRETS.iter().any(|prefix| key.starts_with(prefix));
+    format!("{key}={}", if is_secret { "(not shown)" } else { value })
+}
+
+/// The first command that runs a program for attaching storage, also in a wrapper shell around etcd.
+pub(super) fn storage_command(directives: &[Directive]) -> Option<String> {
+    let starts =
+        |directive: &&Directive| BEFORE_START.contains(&directive.key.as_str()) || directive.key == "ExecStart";
+    let attaches = |directive: &&Directive| programs(&directive.value).any(|name| has_word(STORAGE_PROGRAMS, name));
+    directives.iter().filter(starts).find(attaches).map(describe)
+}
+
+/// The first command before etcd's start that could attach storage, such as a script.
+pub(super) fn unknown_command(directives: &[Directive]) -> Option<String> {
+    let precedes = |directive: &&Directive| BEFORE_START.contains(&directive.key.as_str());
+    let is_unknown = |directive: &&Directive| programs(&directive.value).any(|name| !has_word(PLAIN_PROGRAMS, name));
+    directives.iter().filter(precedes).find(is_unknown).map(describe)
+}
+
+/// The file names of the programs in a command line, including those in the argument of `sh -c`.
+fn programs(command: &str) -> impl Iterator<Item = &str> {
+    let commands = command
+        .split([';', '&', '|'])
+        .flat_map(|part| part.split(" -c ").flat_map(|it| it.split(" -ec ")));
+    commands.filter_map(|command| {
+        let first = command
+            .trim_start_matches([' ', '"', '\'', '-', '+', '@', '!', ':'])
+            .split(' ')
+            .next()?;
+        first.rsplit('/').next().filter(|name| !name.is_empty())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::parse_directives;
+
+    fn unit(text: &str) -> Vec<Directive> {
+        in_effect(parse_directives(&text.replace(" / ", "\n")))
+    }
+
+    #[track_caller]
+    fn check(text: &str, expected: &[&str]) {
+        assert_eq!(with_effect(&unit(text)), expected);
+    }
+
+    #[test]
+    fn directives_without_effect_on_the_member_are_not_named() {
+        check(
+            "[Unit] / Description=etcd / After=a.service / Before=b.service / X-Owner=me",
+            &[],
+        );
+        check(
+            "[Service] / Type=notify / User=etcd / ExecStart=/bin/etcd / StandardOutput=journal",
+            &[],
+        );
+        check("[Install] / WantedBy=multi-user.target / [X-Fleet] / Global=true", &[]);
+    }
+
+    #[test]
+    fn every_other_directive_is_named() {
+        for line in [
+            "ExecStartPre=/bin/prepare a b",
+            "ExecStopPost=/bin/alert",
+            "IPAddressAllow=10.0.0.0/8",
+            "ConditionPathExists=/data",
+            "MemoryMax=1G",
+            "LimitNOFILE=40000",
+            "PartOf=stack.target",
+            "StandardOutput=append:/var/log/etcd",
+            "DirectiveOfALaterSystemd=yes",
+        ] {
+            check(&format!("[Service] / {line}"), &[line]);
+        }
+        check("[Service] / SetCredential=key:secret", &["SetCredential=(not shown)"]);
+    }
+
+    #[test]
+    fn empty_assignment_resets_earlier_ones() {
+        check(
+            "[Service] / ExecStartPre=/a / ExecStartPre= / ExecStartPre=/b",
+            &["ExecStartPre=/b"],
+        );
+        check(
+            "[Unit] / ConditionHost=a / AssertHost=b / ConditionPathExists=",
+            &["AssertHost=b"],
+        );
+    }
+
+    #[test]
+    fn commands_are_classified_by_their_programs() {
+        for (line, expected) in [
+            ("ExecStartPre=-+/bin/mount /dev/vdb /data", (true, true)),
+            (
+                "ExecStartPre=/bin/sh -c 'mountpoint /data || mount /data'",
+                (true, true),
+            ),
+            ("ExecStart=/bin/sh -c \"cryptsetup open a b; exec etcd\"", (true, false)),
+            ("ExecStartPre=/usr/local/bin/prepare", (false, true)),
+            ("ExecStartPre=/bin/mkdir -p /srv/mount", (false, false)),
+            ("ExecStart=/usr/bin/etcd --data-dir /zfs", (false, false)),
+            ("ExecStopPost=/bin/mount -o remount,ro /data", (false, false)),
+        ] {
+            let unit = unit(&format!("[Service] / {line}"));
+            let found = (storage_command(&unit).is_some(), unknown_command(&unit).is_some());
+            assert_eq!(found, expected, "{line}");
+        }
+    }
+}
