@@ -173,10 +173,15 @@ impl Shares {
         self.missing_to_leave(quarter.min(self.server_growth).max(self.headroom()), bytes, freed)
     }
 
-    /// For `bytes` more of the archive, which must leave space for the `next_backup`. Backups may have the whole share,
-    /// and the next one displaces them.
+    /// For `bytes` more of the archive, which must leave space for the `next_backup`. On a small disk, backups may have
+    /// the whole share, and the next one displaces them.
     pub(crate) fn missing_for_archive(&self, bytes: u64, next_backup: u64) -> u64 {
-        let to_keep = (self.archive + bytes + next_backup).saturating_sub(self.rest.max(self.floor));
+        let staying = if self.rest > self.floor {
+            self.stored
+        } else {
+            self.archive
+        };
+        let to_keep = (staying + bytes + next_backup).saturating_sub(self.rest.max(self.floor));
         self.missing_to_run(bytes + next_backup).max(to_keep)
     }
 
