@@ -23,7 +23,7 @@ impl Incarnation {
     /// A backup that may have newer data than `chosen`: one that is further ahead, or else one that a quorum has
     /// confirmed later although it is behind. Then the data directory was rolled back, or a clock was wrong.
     pub(crate) fn better_than(&self, chosen: &BackupMeta) -> Option<&BackupMeta> {
-        let later = chosen.usable_from()..=self.last_seen();
+        let later = chosen.usable_from()..=self.last_seen_beside(chosen.started());
         let went_back = |meta: &BackupMeta| {
             meta.revision < chosen.revision && meta.has_quorum == Some(true) && later.contains(&meta.started())
         };

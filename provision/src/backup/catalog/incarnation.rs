@@ -113,20 +113,39 @@ impl Incarnation {
     /// The last time at which the cluster is known to have run. A member without a quorum proves nothing, nor does a
     /// future-dated file.
     pub(super) fn last_seen(&self) -> UnixTime {
+        self.last_seen_by(self.horizon)
+    }
+
+    /// Like [`Incarnation::last_seen`], for a comparison with the stored time `other`. If that is in the future too, it
+    /// is this host's clock that is behind, and it must hide no file.
+    pub(super) fn last_seen_beside(&self, other: UnixTime) -> UnixTime {
+        self.last_seen_by(if other > self.horizon {
+            UnixTime::MAX
+        } else {
+            self.horizon
+        })
+    }
+
+    fn last_seen_by(&self, limit: UnixTime) -> UnixTime {
         let backups = self
             .metas()
             .filter(|meta| !meta.lacks_quorum())
             .map(BackupMeta::started);
-        let archive = self.chains.iter().map(|chain| chain.head().end());
+
+        // The head of a growing archive is in the future of any clock that is a few seconds behind.
+        let archive = self.chains.iter().filter_map(|chain| {
+            let mut ends = chain.segments().iter().map(Segment::end);
+            ends.rfind(|end| *end <= limit)
+        });
         backups
+            .filter(|time| *time <= limit)
             .chain(archive)
-            .filter(|time| *time <= self.horizon)
             .max()
             .unwrap_or_default()
     }
 
     pub(super) fn has_ended_by(&self, time: UnixTime) -> bool {
-        self.last_seen() <= time + OVERLAP_MAX
+        self.last_seen_beside(time) <= time + OVERLAP_MAX
     }
 
     /// Whether its successor in the lineage is a copy, so that its later data is that of another cluster.

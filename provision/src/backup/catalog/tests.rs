@@ -127,6 +127,20 @@ fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
 }
 
 #[test]
+fn slow_clock_does_not_let_a_copy_replace_its_running_source() {
+    for now in [0, 900, 1090, 1200, 1490, 3000] {
+        let mut copy = vec![base(5, 1105, &[id(800)])];
+        copy[0].meta.revision = BUMP_MIN;
+        let archive = SegmentChain::all(&segments(1010..=1500));
+        let both = [
+            Incarnation::new(id(800), vec![base(1005, 1005, &[])], archive, UnixTime(now)),
+            Incarnation::new(id(1100), copy, Vec::new(), UnixTime(now)),
+        ];
+        assert_eq!(candidates(&both, "prod").len(), 2, "at {now}");
+    }
+}
+
+#[test]
 fn legacy_format_archive_is_not_restorable_past_a_repeated_restore() {
     let legacy = |segment: Segment| Segment {
         legacy_term: Some(2),
