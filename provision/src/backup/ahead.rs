@@ -83,7 +83,7 @@ impl fmt::Display for Ahead {
 }
 
 impl Ahead {
-    fn of_backup(meta: &BackupMeta, serving: StoragePrefix, now: u64) -> Ahead {
+    pub(crate) fn of_backup(meta: &BackupMeta, serving: StoragePrefix, now: u64) -> Ahead {
         Ahead {
             serving,
             origin: meta.storage_prefix(),

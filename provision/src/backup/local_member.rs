@@ -11,7 +11,7 @@ use clap::Args;
 use crate::backup::{MemberDirs, NewMember};
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{AdvertisedUrl, Cluster, ClusterRecord, NodeName, RecordedMember, Spec, Stage};
+use crate::config::{AdvertisedUrl, Cluster, ClusterId, ClusterRecord, NodeName, RecordedMember, Spec, Stage};
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::{recorded_state, write_state};
 use crate::host::prepare::lock_host;
@@ -157,6 +157,11 @@ impl<'a> LocalMember<'a> {
             peers.extend(member.peer_urls.iter().map(|url| (url.clone(), member.label())));
         }
         peers
+    }
+
+    /// The cluster that this host has last joined or created.
+    pub(crate) fn recorded_cluster(&self) -> Option<ClusterId> {
+        recorded_state(self.host.as_ref()?).ok()?.cluster?.cluster_id
     }
 
     pub(crate) fn status(&self) -> Option<MemberStatus> {

@@ -10,6 +10,7 @@ use super::snapshot::remove_tree;
 use super::{Author, BackupError};
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
+use crate::host::space::{DATABASE_STEP, FileSystem};
 use crate::host::{
     CheckSummary, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent, tree_bytes,
 };
@@ -71,6 +72,22 @@ pub(crate) struct RestoreOutcome {
     pub(crate) keys: u64,
     /// Where the previous data was moved; empty if there was none.
     pub(crate) kept: Vec<PathBuf>,
+}
+
+/// The free space that [`restore_from_backup`] requires for a snapshot of `size`.
+pub(crate) fn space_to_restore(size: ByteSize) -> ByteSize {
+    size.plus(FREE_SPACE_MARGIN).plus(DATABASE_STEP)
+}
+
+/// The bytes that [`restore_from_backup`] has in `data`, once it has removed the files of an interrupted run.
+pub(crate) fn space_for_restore(data: &Path) -> Result<u64, BackupError> {
+    let restored = data.join(RESTORED);
+    let unfinished = UNFINISHED_SUFFIXES.map(|end| restored.with_added_extension(end));
+    let mut bytes = FileSystem::of(data)?.available.bytes();
+    for leftover in unfinished.iter().chain([&restored]).filter(|path| path.exists()) {
+        bytes += tree_bytes(leftover)?;
+    }
+    Ok(bytes)
 }
 
 /// Restores the backup next to the data of the stopped member, checks the restored data, and exchanges the old and the

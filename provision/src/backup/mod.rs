@@ -35,7 +35,9 @@ pub(crate) use displacement::Displacement;
 pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::BackupError;
 pub(crate) use local::LocalBackups;
-pub(crate) use member_data::{MemberDirs, NewMember, RestoreOutcome, copy_aside, restore_from_backup};
+pub(crate) use member_data::{
+    MemberDirs, NewMember, RestoreOutcome, copy_aside, restore_from_backup, space_for_restore, space_to_restore,
+};
 pub(crate) use name::BackupName;
 pub(crate) use numbers::{LogIndex, TimeRange, UnixTime};
 pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};

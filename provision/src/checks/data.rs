@@ -1,5 +1,6 @@
 //! The state of the data directory before the server starts.
 
+use std::fs::DirEntry;
 use std::io::Read;
 use std::path::Path;
 
@@ -46,11 +47,13 @@ pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
         if !is_database(&data_dir.join("member/snap/db")) {
             return DataState::NotADatabase;
         }
-        let has_log = std::fs::read_dir(wal).is_ok_and(|mut entries| entries.next().is_some());
-        return if has_log {
-            DataState::Member
-        } else {
-            DataState::Incomplete("the log")
+
+        // The server's spare segment, `N.tmp`, has no entries.
+        let is_segment = |entry: DirEntry| entry.path().extension().is_some_and(|extension| extension == "wal");
+        return match std::fs::read_dir(wal).map(|entries| entries.flatten().any(is_segment)) {
+            Ok(true) => DataState::Member,
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => DataState::Unreadable,
+            Ok(false) | Err(_) => DataState::Incomplete("the log"),
         };
     }
     names.into_iter().next().map_or(DataState::Empty, DataState::Foreign)
@@ -158,6 +161,8 @@ mod tests {
         std::fs::write(path.join("member/snap/db"), "").expect("file");
         assert_eq!(state(), DataState::Incomplete("the log"));
         std::fs::create_dir(path.join("member/wal")).expect("directory");
+        std::fs::write(path.join("member/wal/1.tmp"), "").expect("file");
+        assert_eq!(state(), DataState::Incomplete("the log"));
         std::fs::write(path.join("member/wal/0.wal"), "").expect("file");
         assert_eq!(state(), DataState::Member);
         let mut database = vec![0; 8192];

@@ -26,7 +26,9 @@ mod updates;
 pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
 pub(crate) use device::instance_disks;
-pub(crate) use evaluate::{QUOTA_ADVISED_MAX, class_for_requests, evaluate, fitting_quota};
+pub(crate) use evaluate::{
+    QUOTA_ADVISED_MAX, class_for_requests, evaluate, fitting_quota, is_quota_too_low, sufficient_quota,
+};
 pub(crate) use finding::{Finding, FindingEvent, Verdict};
 pub(crate) use fix::{Fix, apply_fixes, fixes, recorded_fixes, undo_fixes};
 pub(crate) use measure::{OtherMembers, measure, measure_again, measure_machine, taken_port};

@@ -69,12 +69,15 @@ pub(crate) enum ExportWith<'a> {
     Archive(&'a Path),
     /// A snapshot in place of its damaged database.
     Database(&'a Path),
+    /// Nothing or such a directory, in place of its missing or damaged log.
+    NoLog(Option<&'a Path>),
 }
 
 /// The output of `holdfast snapshot export`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct ExportSummary {
-    pub(crate) cluster_id: ClusterId,
+    /// Only the member's log has it.
+    pub(crate) cluster_id: Option<ClusterId>,
     /// The term, the index and the revision of the last entry.
     pub(crate) term: u64,
     pub(crate) index: u64,
@@ -415,10 +418,11 @@ impl ServerTool {
         let mut child = self
             .child(timeout)
             .args(["snapshot", "export", "--data-dir"])
-            .arg(data_dir);
+            .arg(data_dir)
+            .args(matches!(with, ExportWith::NoLog(_)).then_some("--without-wal"));
         let addition = match with {
-            ExportWith::Nothing => None,
-            ExportWith::Archive(dir) => Some(("--log", dir)),
+            ExportWith::Nothing | ExportWith::NoLog(None) => None,
+            ExportWith::Archive(dir) | ExportWith::NoLog(Some(dir)) => Some(("--log", dir)),
             ExportWith::Database(file) => Some(("--database", file)),
         };
         for (flag, path) in [

@@ -44,6 +44,15 @@ pub(super) struct ArchiveActivity {
     pub(super) has_grown: bool,
 }
 
+/// How the log archive is observed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Watch {
+    /// Until its next segment is overdue.
+    Wait,
+    /// Only its end is read, which the caller compares with an earlier one.
+    ReadEnd,
+}
+
 /// The members without which a new cluster begins.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
@@ -120,8 +129,9 @@ impl Liveness {
             && stopping.is_empty()
             && !has_read_majority(situation, decision, voters, origin)
         {
-            liveness.archive = target.watch_archive(host, origin)?;
             let earlier_end = earlier.and_then(|earlier| earlier.archive.end);
+            let watch = earlier_end.map_or(Watch::Wait, |_| Watch::ReadEnd);
+            liveness.archive = target.watch_archive(host, origin, watch)?;
             if liveness.archive.has_grown || (earlier_end.is_some() && liveness.archive.end > earlier_end) {
                 let cause = format!(
                     "the log archive of cluster {} is growing, so that cluster still serves elsewhere",

@@ -5,7 +5,7 @@
 //! 1. **Survey.** The target, [`host`] or [`cluster`], observes the members and reads their data.
 //! 2. **Choose.** [`decision`] finds the data that continues. Between the two histories of a [`fork`], the operator
 //!    chooses.
-//! 3. **Plan.** [`plan`] lists the steps, and what they lose.
+//! 3. **Plan.** [`plan`] lists the steps, and what they lose. [`fit`] compares the data with the disks and the quotas.
 //! 4. **Confirm.** The question names the members that were not read. A sign of life from one is a refusal ([`liveness`]).
 //! 5. **Execute.** The target runs the steps of the plan.
 //!
@@ -14,6 +14,7 @@
 mod cluster;
 pub(crate) mod commands;
 mod decision;
+mod fit;
 mod fork;
 mod host;
 mod liveness;

@@ -3,15 +3,16 @@
 use serde_json::{Value, json};
 
 use super::decision::{self, Decision, Stored, Way};
+use super::fit::Fit;
 use super::fork::{Continuation, Fork};
-use super::liveness::{ArchiveActivity, Contact, Liveness};
+use super::liveness::{ArchiveActivity, Contact, Liveness, Watch};
 use super::plan::{Plan, Step};
 use super::request::{Goal, Request};
 use crate::backup::ahead::Ahead;
-use crate::backup::newest::{Comparison, Found, Reading, Source};
+use crate::backup::newest::{Comparison, Found, Reading, Source, free_space_hint, is_lack_of_space};
 use crate::command::CommandError;
-use crate::command::guard::{self, Consent};
-use crate::config::StoragePrefix;
+use crate::command::guard::{self, Consent, Loss};
+use crate::config::{ByteSize, StoragePrefix};
 use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
 use crate::output::Output;
@@ -39,7 +40,10 @@ pub(super) trait Target {
     /// Probes the other members from `host`. Fails if any has a leader, except those that the run is `stopping`.
     fn probe_members(&self, host: &str, stopping: &[String]) -> Result<Vec<Contact>, CommandError>;
 
-    fn watch_archive(&self, host: &str, origin: StoragePrefix) -> Result<ArchiveActivity, CommandError>;
+    fn watch_archive(&self, host: &str, origin: StoragePrefix, watch: Watch) -> Result<ArchiveActivity, CommandError>;
+
+    /// The quota that each host's member will have.
+    fn quotas(&self) -> Vec<(String, ByteSize)>;
 
     /// Adds the steps, losses and refusals that depend on how the hosts are set up.
     fn complete_plan(&mut self, plan: &mut Plan, decision: &Decision) -> Result<(), CommandError>;
@@ -95,8 +99,12 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     // 3. Plan.
     let mut plan = Plan::new(&situation, &decision, request.goal)?;
     target.complete_plan(&mut plan, &decision)?;
-    let liveness = Liveness::check(target, &situation, &decision, &request, None);
-    let liveness = match liveness {
+    refuse_to_discard_for_lack_of_space(&plan.losses, &request)?;
+
+    let fit = Fit::of(&situation, &decision, target.quotas());
+    fit.iter().for_each(|fit| fit.show(request.goal, output));
+    let fits = fit.as_ref().map_or(Ok(()), |fit| fit.require(request.goal));
+    let liveness = match fits.and_then(|()| Liveness::check(target, &situation, &decision, &request, None)) {
         // An operator wants to see the plan of a restore before stopping the cluster.
         Err(refusal) if request.is_plan && request.goal.is_restore() => {
             plan.obstacle = Some(refusal.to_string());
@@ -137,7 +145,14 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     for step in &plan.steps {
         target.execute(step, &decision)?;
     }
-    let exit = target.finish(&plan)?;
+    let finished = target.finish(&plan);
+    let exit = match fit.and_then(|fit| fit.refused_writes()) {
+        Some(text) => {
+            output.line(&text);
+            finished.map(|exit| if exit == Exit::Done { Exit::Unhealthy } else { exit })?
+        }
+        None => finished?,
+    };
     if decision.choice.is_some() && plan.needs_confirmation && decision.way != Way::Rebuild {
         output.line("Clients may have seen revisions of the other history, so restart those that watch.");
     }
@@ -166,7 +181,19 @@ fn observe(target: &mut dyn Target, request: &Request) -> Result<(Situation, Rea
     Ok((situation, reading))
 }
 
+/// A refusal names the sources that could not be read, because one of them may be the way out.
 fn choose(
+    target: &mut dyn Target,
+    situation: &Situation,
+    comparison: Comparison,
+    request: &Request,
+    output: &Output,
+) -> Result<Decision, CommandError> {
+    choose_among(target, situation, comparison.clone(), request, output)
+        .map_err(|error| comparison.naming_unread(error))
+}
+
+fn choose_among(
     target: &mut dyn Target,
     situation: &Situation,
     comparison: Comparison,
@@ -184,7 +211,15 @@ fn choose(
     };
 
     output.event(json!({ "histories": fork }));
-    let choice = fork.choice(request, situation, target.cluster_name())?;
+    let choice = match fork.choice(request, situation, target.cluster_name()) {
+        Ok(choice) => choice,
+        Err(refusal) => {
+            // Its hints would offer to give up a side whose writes nobody has counted.
+            let unread = newest.comparison.unread_losses(&newest.newest.source);
+            refuse_to_discard_for_lack_of_space(&unread, request)?;
+            return Err(refusal);
+        }
+    };
     let mut decision = match choice.continuation(situation, newest, request.goal)? {
         Continuation::Members(decision) => decision,
         Continuation::Ahead {
@@ -199,6 +234,16 @@ fn choose(
     decision::refuse_unobserved_service(situation, &decision)?;
     decision.choice = Some(choice);
     Ok(decision)
+}
+
+/// Space can be freed, so neither a hint nor a question offers to give such a source up. A consent that is given holds.
+fn refuse_to_discard_for_lack_of_space(losses: &[Loss], request: &Request) -> Result<(), CommandError> {
+    let open = guard::without_consent(losses, &request.consents);
+    if !open.iter().any(|loss| is_lack_of_space(&loss.text)) {
+        return Ok(());
+    }
+    let texts: Vec<&str> = open.iter().map(|loss| loss.text.as_str()).collect();
+    Err(CommandError::refused(texts.join("\n")).hint(free_space_hint()))
 }
 
 fn end_before_setup(

@@ -201,3 +201,137 @@ fn silent_member_is_named_and_a_sign_of_life_needs_its_name() {
         .expect_text("--allow discard:n3");
     run(&host, "recover", &data, &[CONFIRM, "--allow=discard:n3"]).expect(0);
 }
+
+fn log_segments(member: &Member) -> Vec<PathBuf> {
+    let mut files = files_in(&member.data.join("member/wal"));
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    files
+}
+
+fn delete_log(member: &Member) {
+    for segment in log_segments(member) {
+        std::fs::remove_file(segment).expect("removed");
+    }
+}
+
+#[test]
+fn database_is_a_source_if_its_log_is_deleted_or_damaged() {
+    let damage_log = |member: &Member| std::fs::write(&log_segments(member)[0], vec![b'x'; 1 << 16]).expect("written");
+    for (has_backup, harm) in [
+        (true, delete_log as fn(&Member)),
+        (true, damage_log),
+        (false, delete_log),
+    ] {
+        let (_dir, mut member) = single_member(1, 1);
+        let host = Host::for_member(&member, "");
+        if has_backup {
+            host.backup("create", &[]).expect(0);
+        }
+        member.put("only in the database", "x");
+        member.stop(Signal::SIGTERM);
+        harm(&member);
+
+        let recovered = run(&host, "recover", &member.data, &[CONFIRM]).expect(0);
+        recovered.expect_text("database without the log is restored");
+        recovered.expect_text("It may have an unknown number of later writes");
+        member.restart();
+        assert!(member.get("key-0").is_some() && member.get("only in the database").is_some());
+    }
+}
+
+#[test]
+fn archive_continues_a_database_without_its_log_across_a_gap() {
+    let (dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, ARCHIVE);
+    archive(&host);
+    let gap = put_and_archive(&host, &member, "in the gap");
+    let (database, earlier) = (member.data.join("member/snap/db"), dir.path().join("earlier.db"));
+    member.stop(Signal::SIGTERM);
+    std::fs::copy(&database, &earlier).expect("copied");
+    member.restart();
+    put_and_archive(&host, &member, "only archived");
+    member.stop(Signal::SIGKILL);
+    std::fs::rename(earlier, database).expect("moved");
+    delete_log(&member);
+    gap.iter().for_each(|path| std::fs::remove_file(path).expect("removed"));
+
+    run(&host, "recover", &member.data, &[CONFIRM]).expect(0);
+    member.restart();
+    assert!(member.get("in the gap").is_some() && member.get("only archived").is_some());
+}
+
+#[test]
+fn database_that_is_marked_as_damaged_is_no_source() {
+    let (_dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    member.put("may be wrong", "x");
+    member.stop(Signal::SIGTERM);
+    delete_log(&member);
+    std::fs::write(member.data.join("member/damaged"), "a value has changed\n").expect("written");
+
+    let recovered = run(&host, "recover", &member.data, &[CONFIRM]).expect(0);
+    assert_eq!(chosen_kind(&recovered), "backup");
+}
+
+#[test]
+fn refusal_of_an_empty_backup_names_the_damaged_segment() {
+    let (_dir, mut member) = single_member(0, 1);
+    let host = Host::for_member(&member, ARCHIVE);
+    archive(&host);
+    for segment in put_and_archive(&host, &member, "damaged") {
+        flip_bit(&segment);
+    }
+    lose_data(&mut member);
+
+    for command in [&["recover"][..], &["restore", "--at=latest"]] {
+        let refused = run(&host, command[0], &member.data, &[&command[1..], &[CONFIRM]].concat()).expect(8);
+        refused.expect_text("there are no keys");
+        refused.expect_text("wrong checksum");
+    }
+}
+
+#[test]
+fn member_that_lacks_the_space_to_be_read_is_not_offered_for_discarding() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut members = cluster(dir.path(), &[]);
+    members[0].put("a", "x");
+    let host = Host::for_member(&members[0], "");
+    host.backup("create", &[]).expect(0);
+    for member in &mut members {
+        member.stop(Signal::SIGTERM);
+    }
+
+    // A copy of this sparse file fits on no disk.
+    let data = &members[0].data;
+    let sparse = std::fs::File::create(data.join("member/sparse")).expect("created");
+    sparse.set_len(8 << 40).expect("extended");
+    for flag in ["--plan", CONFIRM] {
+        let refused = run(&host, "recover-quorum", data, &[flag]).expect(8);
+        refused.expect_text(&format!("in {}: about", host.backups().display()));
+        assert!(!refused.text().contains("discard"), "{refused:#?}");
+    }
+    run(&host, "recover-quorum", data, &["--plan", "--allow=discard:n1"]).expect(4);
+}
+
+#[test]
+fn restore_and_recovery_above_the_quota_say_so_and_do_not_succeed() {
+    let (_dir, mut member) = single_member(20, 1 << 20);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    lose_data(&mut member);
+    run(&host, "restore", &member.data, &["--plan"])
+        .expect(4)
+        .expect_text("fits the disk and the quota");
+
+    host.configure("[storage]\nquota = \"16MiB\"");
+    for command in ["recover", "restore"] {
+        for (flag, code) in [("--plan", 4), (CONFIRM, 6)] {
+            let output = run(&host, command, &member.data, &[flag]).expect(code);
+            output.expect_text("is too low for the data of 2");
+            output.expect_text("Set storage.quota = ");
+        }
+    }
+    member.restart();
+    assert!(member.get("key-19").is_some());
+}

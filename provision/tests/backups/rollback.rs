@@ -239,3 +239,20 @@ fn empty_store_beside_backups_is_a_finding_but_a_restore_is_not() {
     member.wait_until_ready();
     expect_no_finding(&host, &member);
 }
+
+#[test]
+fn content_shows_that_a_stopped_member_has_rewritten_the_revisions_of_a_backup() {
+    let (_dir, member) = single_member(1, 1);
+    let host = Host::for_member(&member, "");
+    let mut members = [member];
+    copy_disks(&mut members);
+    members[0].fill(5, 1);
+    host.backup("create", &[]).expect(0);
+    roll_back(&mut members);
+    members[0].put("served", "x");
+    members[0].stop(Signal::SIGTERM);
+
+    // The times of the writes show nothing if they are within the backup's second, or if a clock was wrong.
+    std::fs::remove_file(members[0].data.join("member/times")).expect("removed");
+    expect_finding(&host, &members[0], "there are two histories");
+}

@@ -79,7 +79,7 @@ impl Records {
     }
 
     /// Whether the operator has decided about data from the Unix time `time`.
-    pub(super) fn is_decided(&self, time: u64) -> bool {
+    pub(crate) fn is_decided(&self, time: u64) -> bool {
         Some(time) <= self.kept_at
     }
 

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use provision_base::text::align_columns;
 use serde_json::json;
 
-use super::source::{began_after, is_same_log, writes};
+use super::source::{began_after, is_lack_of_space, is_same_log, writes};
 use super::{Ancestor, Source, SourceKind, Survey, Unread, UnreadKind};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, rerun, shell_command};
@@ -114,16 +114,35 @@ impl Comparison {
     }
 
     fn nothing_found(&self) -> CommandError {
-        let mut lines = vec!["found no member's data and no backup that can be read".to_owned()];
-        lines.extend(self.unread().map(|(host, unread)| describe_unread(host, unread)));
-        CommandError::refused(lines.join("\n"))
-            .hint(Hint::text(
-                "if a disk with data or backups still exists, mount it, and run this again",
-            ))
-            .hint(Hint::run(
-                "to list the backups of all clusters in the bucket",
-                shell_command!["provision", "backup", "list", "--remote"],
-            ))
+        self.naming_unread(CommandError::refused(
+            "found no member's data and no backup that can be read",
+        ))
+        .hint(Hint::text(
+            "if a disk with data or backups still exists, mount it, and run this again",
+        ))
+        .hint(Hint::run(
+            "to list the backups of all clusters in the bucket",
+            shell_command!["provision", "backup", "list", "--remote"],
+        ))
+    }
+
+    /// Adds to `error` each source that cannot be read, unless it has that reason already.
+    pub(crate) fn naming_unread(&self, error: CommandError) -> CommandError {
+        let cause = error.cause().to_string();
+        let mut added: Vec<String> = self
+            .unread()
+            .filter(|(_, unread)| cause != unread.why)
+            .map(|(host, unread)| describe_unread(host, unread))
+            .collect();
+        added.retain(|line| !cause.contains(line));
+        if added.is_empty() {
+            return error;
+        }
+
+        let free_space = added.iter().any(|line| is_lack_of_space(line)).then(free_space_hint);
+        CommandError::new(error.kind(), format!("{cause}\n{}", added.join("\n")))
+            .with_hints(free_space)
+            .with_hints(error.hints().to_vec())
     }
 
     /// What continuing with `chosen` loses from sources that cannot be read now. Damaged and silent members are left out,
@@ -257,6 +276,10 @@ impl Comparison {
             );
         }
     }
+}
+
+pub(crate) fn free_space_hint() -> Hint {
+    Hint::text("free that space, or mount a larger disk there, and run this again")
 }
 
 fn describe_unread(host: &str, unread: &Unread) -> String {

@@ -12,9 +12,9 @@ mod snapshot;
 mod source;
 pub(crate) mod terms;
 
-pub(crate) use comparison::{Comparison, Found};
+pub(crate) use comparison::{Comparison, Found, free_space_hint};
 pub(crate) use snapshot::SelectedSnapshot;
 pub(crate) use source::{
-    Ancestor, Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind, began_after, is_same_log,
-    writes,
+    Ancestor, Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind, began_after, is_lack_of_space,
+    is_same_log, writes,
 };

@@ -9,7 +9,7 @@ use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{self, Incarnation, RestorePlan};
 use crate::backup::local_member::LocalMember;
 use crate::backup::point_in_time::{BackupSelection, Recovery};
-use crate::backup::{BackupError, BackupMeta, ScratchDir, check_free_space};
+use crate::backup::{BackupError, BackupMeta, MemberDirs, ScratchDir, check_free_space};
 use crate::clock::Deadline;
 use crate::command::{CommandError, ErrorKind, Failure};
 use crate::config::{ByteSize, ClusterId, StoragePrefix};
@@ -22,6 +22,7 @@ const ATTEMPTS_WHILE_RUNNING: usize = 3;
 /// The names in the scratch directory: the snapshot of the newest source so far, and the files of the present attempt.
 const NEWEST: &str = "newest.db";
 const ATTEMPT: &str = "attempt";
+const DATABASE: &str = "its database without the log";
 
 pub(crate) struct HostReader<'a> {
     recovery: &'a Recovery<'a>,
@@ -34,6 +35,8 @@ pub(crate) struct HostReader<'a> {
     newest: Option<(Source, Option<BackupMeta>)>,
     /// Why the first backup has failed.
     backup_error: Option<CommandError>,
+    /// A backup with other writes than the member has at the same revisions.
+    pub(crate) other_history: Option<BackupMeta>,
 }
 
 impl<'a> HostReader<'a> {
@@ -52,6 +55,7 @@ impl<'a> HostReader<'a> {
             scratch: ScratchDir::create(path, ByteSize::from_bytes(0))?,
             newest: None,
             backup_error: None,
+            other_history: None,
         })
     }
 
@@ -63,9 +67,10 @@ impl<'a> HostReader<'a> {
         let status = self.member.status();
         if let Some(status) = status.as_ref().filter(|status| status.leader_id.is_some()) {
             let position = Position::committed(0, status.applied_index, status.revision.cast_unsigned());
-            return survey
-                .sources
-                .push(Source::member(self.origin(status.cluster_id), position));
+            return survey.sources.push(Source {
+                size: Some(status.size.bytes()),
+                ..Source::member(self.origin(status.cluster_id), position)
+            });
         }
 
         if !self.member.data_dir().join("member").exists() {
@@ -92,9 +97,38 @@ impl<'a> HostReader<'a> {
                     .unread
                     .push(Unread::member(UnreadKind::DamagedMember, error.finding()));
             }
+            Err(error @ BackupError::InsufficientSpace { .. }) => {
+                survey
+                    .unread
+                    .push(Unread::member(UnreadKind::Member, error.to_string()));
+            }
             Err(error) => survey
                 .unread
                 .push(Unread::member(UnreadKind::Member, error.with_advice())),
+        }
+    }
+
+    /// Adds the database of a member whose log is missing or damaged. It has only committed entries, but may lack the
+    /// last ones, so the member stays listed as unread.
+    pub(crate) fn add_database_without_log(&mut self, survey: &mut Survey) {
+        // The server marks a database that has wrong values, which no check of the file would find.
+        let dirs = self.member.dirs();
+        let may_be_intact = dirs.database().is_file() && !dirs.data.join("member/damaged").exists();
+        if !has_damaged_member(survey) || !may_be_intact {
+            return;
+        }
+
+        let attempt = ScratchDir::create(self.attempt_dir(), ByteSize::from_bytes(0));
+        match attempt.and_then(|attempt| self.export(&attempt, ExportWith::NoLog(None))) {
+            Ok((source, summary)) => {
+                survey.sources.push(source);
+                survey.voters = summary.other_voters;
+            }
+            Err(BackupError::Tool(error)) if error.is_corruption() => {}
+            Err(error) => survey.unread.push(Unread {
+                description: DATABASE.to_owned(),
+                ..Unread::member(UnreadKind::Member, error.to_string())
+            }),
         }
     }
 
@@ -187,6 +221,7 @@ impl<'a> HostReader<'a> {
             Some(base) => format!("{} with {ARCHIVE}", base.name),
             None if source.kind == SourceKind::BackupAndMemberLog => source.description.clone(),
             None if source.kind == SourceKind::Member => "the member's data".to_owned(),
+            None if source.description.starts_with(DATABASE) => source.description.replacen("its", "the member's", 1),
             None => format!("the member's data with {ARCHIVE}"),
         };
         Ok(SelectedSnapshot {
@@ -208,6 +243,19 @@ impl<'a> HostReader<'a> {
         }
     }
 
+    /// The cluster of a member without a log, which alone has the ID. Backups and records have it beside the incarnation.
+    /// If none does, the default stands for a cluster that no other source belongs to.
+    fn recorded_cluster(&self) -> ClusterId {
+        let Recovery { repository, host, .. } = self.recovery;
+        let stored = repository
+            .ids()
+            .unwrap_or_default()
+            .into_iter()
+            .find(|id| host.is_member_of(*id));
+        let cluster = stored.map(|id| id.cluster).or_else(|| self.member.recorded_cluster());
+        cluster.unwrap_or_default()
+    }
+
     fn is_wanted(&self, source: &Source) -> bool {
         self.selection
             .cluster
@@ -225,11 +273,7 @@ impl<'a> HostReader<'a> {
 
     /// Adds the best backup with the log of the damaged member. That log is often intact, and has the last writes.
     pub(crate) fn add_log_of_damaged_member(&mut self, survey: &mut Survey) {
-        let is_damaged = survey
-            .unread
-            .iter()
-            .any(|unread| unread.kind == UnreadKind::DamagedMember);
-        let (Some((stored, _)), true) = (self.newest.clone(), is_damaged) else {
+        let (Some((stored, _)), true) = (self.newest.clone(), has_damaged_member(survey)) else {
             return;
         };
         if !self.recovery.host.is_member_of(stored.origin) {
@@ -252,11 +296,8 @@ impl<'a> HostReader<'a> {
     }
 
     fn export(&mut self, attempt: &ScratchDir, with: ExportWith<'_>) -> Result<(Source, ExportSummary), BackupError> {
-        // The tool makes a copy of the data, and a snapshot of that copy.
         let dirs = self.member.dirs();
-        let database = dirs.database().metadata().map_or(0, |file| file.len());
-        let space = tree_bytes(&dirs.data.join("member"))? + database;
-        check_free_space(attempt.path(), ByteSize::from_bytes(space))?;
+        require_space_to_read(dirs, self.recovery.repository.directory)?;
 
         let bar = self.recovery.output.bar(PHASE);
         bar.message("reading a copy of the member's data");
@@ -275,9 +316,20 @@ impl<'a> HostReader<'a> {
             committed_index: summary.committed_index,
             committed_revision: summary.committed_revision,
         };
-        let mut source = Source::member(self.origin(summary.cluster_id), position);
+        let cluster = summary.cluster_id.unwrap_or_else(|| self.recorded_cluster());
+        let mut source = Source {
+            size: Some(file_size(&snapshot)?),
+            ..Source::member(self.origin(cluster), position)
+        };
         match with {
             ExportWith::Nothing => {}
+            ExportWith::NoLog(None) => {
+                (source.kind, source.description) = (SourceKind::MemberAndArchive, DATABASE.to_owned());
+            }
+            ExportWith::NoLog(Some(_)) => {
+                (source.kind, source.description) =
+                    (SourceKind::MemberAndArchive, format!("{DATABASE}, and {ARCHIVE}"));
+            }
             ExportWith::Archive(_) => {
                 (source.kind, source.description) = (SourceKind::MemberAndArchive, format!("its member and {ARCHIVE}"));
             }
@@ -292,6 +344,28 @@ impl<'a> HostReader<'a> {
             self.keep_if_newest(&snapshot, &source, None)?;
         }
         Ok((source, summary))
+    }
+
+    /// Whether a backup that is ahead of the member has other keys at the member's revision. Unlike the times of the
+    /// writes, this depends on no clock. It is unknown once a compaction has made the hashes incomparable.
+    fn contradicts_member(&self, meta: &BackupMeta, backup: &Path) -> bool {
+        let Some((member, None)) = &self.newest else {
+            return false;
+        };
+        let revision = member.position.committed_revision;
+        if member.origin != meta.storage_prefix() || revision >= meta.revision {
+            return false;
+        }
+
+        let hash = |file: &Path| {
+            self.recovery
+                .tool
+                .key_hash(file, Some(revision), self.deadline.remaining())
+        };
+        match (hash(&self.scratch.path().join(NEWEST)), hash(backup)) {
+            (Ok(own), Ok(stored)) => own.compact_revision == stored.compact_revision && own.hash != stored.hash,
+            _ => false,
+        }
     }
 
     /// Keeps only one snapshot, because each has the size of the database.
@@ -321,9 +395,12 @@ impl SourceReader for HostReader<'_> {
         self.recovery
             .fetch_log(member.origin, segments, &[], &log)
             .map_err(archive_error)?;
-        let (source, _) = self
-            .export(&attempt, ExportWith::Archive(&log))
-            .map_err(archive_error)?;
+        let with = if member.kind == SourceKind::Member {
+            ExportWith::Archive(&log)
+        } else {
+            ExportWith::NoLog(Some(&log))
+        };
+        let (source, _) = self.export(&attempt, with).map_err(archive_error)?;
         Ok(source)
     }
 
@@ -340,6 +417,10 @@ impl SourceReader for HostReader<'_> {
                 why,
             }
         })?;
+        if self.contradicts_member(meta, &backup) {
+            self.other_history = Some(meta.clone());
+        }
+
         let log = attempt.path().join("log");
         self.recovery
             .fetch_log(plan.id, &plan.segments, &plan.duplicates, &log)
@@ -364,12 +445,36 @@ impl SourceReader for HostReader<'_> {
         let source = Source {
             position: Position::committed(replayed.term, replayed.index, replayed.revision),
             is_verified: true,
+            size: Some(file_size(&snapshot).map_err(archive_error)?),
             ..search::listed_source(plan)
         };
         self.keep_if_newest(&snapshot, &source, Some(meta))
             .map_err(archive_error)?;
         Ok(source)
     }
+}
+
+/// An export makes a copy of the data in `backup_dir`, and a snapshot of that copy.
+pub(crate) fn require_space_to_read(dirs: MemberDirs<'_>, backup_dir: &Path) -> Result<(), BackupError> {
+    let length = |file: PathBuf| file.metadata().map_or(0, |file| file.len());
+    let separate_log = dirs.wal.into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let segments = separate_log
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
+
+    let copy = tree_bytes(&dirs.data.join("member"))? + segments.map(length).sum::<u64>();
+    check_free_space(backup_dir, ByteSize::from_bytes(copy + length(dirs.database())))
+}
+
+fn file_size(path: &Path) -> Result<u64, BackupError> {
+    Ok(path.metadata().map_err(file_error("examine", path.display()))?.len())
+}
+
+fn has_damaged_member(survey: &Survey) -> bool {
+    survey
+        .unread
+        .iter()
+        .any(|unread| unread.kind == UnreadKind::DamagedMember)
 }
 
 fn archive_error(error: impl Into<DownloadError>) -> ReadError {

@@ -156,6 +156,8 @@ pub(crate) fn listed_source(plan: &RestorePlan<'_>) -> Source {
         position: Position::committed(0, start.max(end), meta.revision),
         is_verified: false,
         ca_fingerprint: meta.ca_fingerprint.clone(),
+        size: None,
+        available: None,
     }
 }
 

@@ -55,6 +55,12 @@ pub(crate) struct Source {
     /// The cluster's CA at the time of a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca_fingerprint: Option<String>,
+    /// The bytes of its snapshot. Unknown for a listing, and from releases before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) size: Option<u64>,
+    /// The bytes that its host has for a restore, while it keeps the snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) available: Option<u64>,
 }
 
 /// Of two sources with the same data, the first kind is preferred.
@@ -62,6 +68,8 @@ pub(crate) struct Source {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum SourceKind {
     Member,
+    /// Also the database of a member that has lost its log, with as much of the archive as continues it. Neither can
+    /// start as it is, and earlier releases know no other kind for that.
     MemberAndArchive,
     Backup,
     BackupAndArchive,
@@ -168,6 +176,8 @@ impl Source {
             position,
             is_verified: true,
             ca_fingerprint: None,
+            size: None,
+            available: None,
         }
     }
 
@@ -243,6 +253,13 @@ impl Unread {
             }
         }
     }
+}
+
+/// Whether `text` gives a lack of space as the reason for a failure. Hosts of all releases report that only as text.
+pub(crate) fn is_lack_of_space(text: &str) -> bool {
+    ["not enough space", "No space left on device"]
+        .iter()
+        .any(|part| text.contains(part))
 }
 
 pub(crate) fn writes(count: u64) -> String {

@@ -17,7 +17,7 @@ use crate::config::{CheckId, Day, Profile, Spec};
 pub(in crate::checks) use disk::LOW_LATENCY_SCHEDULERS;
 pub(crate) use machine::QUOTA_ADVISED_MAX;
 pub(in crate::checks) use machine::SLOW_GOVERNORS;
-pub(crate) use quota::fitting_quota;
+pub(crate) use quota::{fitting_quota, is_quota_too_low, sufficient_quota};
 pub(crate) use sizing::class_for_requests;
 
 /// The findings in the order of the report.

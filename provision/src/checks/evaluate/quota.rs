@@ -1,4 +1,4 @@
-//! The checks `mem.total`, `disk.free` and `quota` in reverse: a quota that fits a machine.
+//! The checks `mem.total`, `disk.free` and `quota` in reverse: a quota that fits a machine, or a database.
 
 use super::machine::MEMORY_SPARE;
 use crate::checks::measure::Measurements;
@@ -10,6 +10,24 @@ const STEP: u64 = ByteSize::from_mib(128).bytes();
 const SMALLEST: u64 = 2 * STEP;
 /// The reported memory varies with the firmware and the kernel's version.
 const MEMORY_MARGIN: ByteSize = ByteSize::from_mib(64);
+/// The server disarms NOSPACE only below this share of the quota.
+const USED_PERCENT_MAX: u64 = 90;
+
+/// Whether a database of `size` would refuse writes with `quota`, at once or soon.
+pub(crate) fn is_quota_too_low(quota: ByteSize, size: ByteSize) -> bool {
+    size.bytes() > quota.bytes() / 100 * USED_PERCENT_MAX
+}
+
+/// A round quota of which a file of this size fills at most two thirds. Neither the alarm nor the guard acts there.
+pub(crate) fn sufficient_quota(size: ByteSize) -> ByteSize {
+    let bytes = size.bytes().saturating_add(size.bytes() / 2);
+    let step = if size >= ByteSize::from_gib(1) {
+        ByteSize::from_gib(1)
+    } else {
+        ByteSize::from_mib(16)
+    };
+    step.times(bytes.div_ceil(step.bytes()))
+}
 
 /// The largest quota up to that of `spec` with which the machine passes the checks. An existing database overrides both: it
 /// can always grow by a quarter.

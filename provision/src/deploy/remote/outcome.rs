@@ -24,7 +24,8 @@ use crate::setup::plan::{ConflictFacts, UnitStepFacts};
 /// Version 3 adds `check --settings-only`.
 /// Version 4 adds `recovery-step`, and `restore --allow`.
 /// Version 5 adds the steps for signs of life and for two histories.
-pub(crate) const PROTOCOL: u32 = 5;
+/// Version 6 adds `recovery-step --no-wait`.
+pub(crate) const PROTOCOL: u32 = 6;
 
 /// A warning in a host's plan, which `deploy` passes on.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,8 @@
 //!
 //! | release | what it lacks | consequence |
 //! |---|---|---|
-//! | 0.3.0 | the steps for signs of life and for two histories | It refuses if a member has a leader or an unknown state. It does not watch the archive, and saves no keys. |
+//! | 0.4.0 | `recovery-step --no-wait`, and sizes in its survey | It watches the archive by its own clock, reads no database without its log, and it is unknown whether its data fits. |
+//! | 0.3.0 | the steps for signs of life and for two histories | Also, it refuses if a member has a leader or an unknown state. It does not watch the archive, and saves no keys. |
 //! | 0.1.0, 0.2.0 | `recovery-step`, and `restore --allow` | Also, it cannot combine its member with the archive, and does not record the units that stop with the member. |
 
 use super::Cluster;
@@ -19,6 +20,7 @@ use crate::recovery::protocol::SurvivorState;
 pub(super) enum Release {
     UpTo0_2_0,
     V0_3_0,
+    V0_4_0,
     Current,
 }
 
@@ -27,6 +29,7 @@ impl Release {
         match host.state.protocol {
             ..4 => Release::UpTo0_2_0,
             4 => Release::V0_3_0,
+            5 => Release::V0_4_0,
             _ => Release::Current,
         }
     }
@@ -40,7 +43,7 @@ impl Release {
         match self {
             Release::UpTo0_2_0 => false,
             Release::V0_3_0 => matches!(step, ReadMember | ReadAll | Check | Stop | Rebuild),
-            Release::Current => true,
+            Release::V0_4_0 | Release::Current => true,
         }
     }
 }

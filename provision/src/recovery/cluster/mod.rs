@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use self::earlier_releases::Release;
 use self::stored::Wanted;
 use super::decision::{Data, Decision, Stored, Way};
-use super::liveness::{ArchiveActivity, Contact};
+use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::{self, Target};
 use super::plan::{Action, Plan, Step};
 use super::protocol::RecoveryStep;
@@ -19,7 +19,7 @@ use crate::backup::newest::{Comparison, Reading, Source, Survey, UnreadKind};
 use crate::client::parallel_map;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, rerun};
-use crate::config::StoragePrefix;
+use crate::config::{ByteSize, StoragePrefix};
 use crate::deploy::context::Context;
 use crate::deploy::converge::{self, Run, with_next_step};
 use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
@@ -297,12 +297,22 @@ impl Target for Cluster<'_> {
         Ok(self.send(host, &words).map_err(keeping_refusal)?.result()?)
     }
 
-    fn watch_archive(&self, host: &str, origin: StoragePrefix) -> Result<ArchiveActivity, CommandError> {
+    fn watch_archive(&self, host: &str, origin: StoragePrefix, watch: Watch) -> Result<ArchiveActivity, CommandError> {
         let (host, step) = (self.host(host), RecoveryStep::WatchArchive);
         if !Release::of(host).has(step) {
             return Ok(ArchiveActivity::default());
         }
-        Ok(self.send(host, &step.words(Some(origin)))?.result()?)
+
+        let mut words = step.words(Some(origin));
+        if watch == Watch::ReadEnd && Release::of(host) == Release::Current {
+            words.push("--no-wait".to_owned());
+        }
+        Ok(self.send(host, &words)?.result()?)
+    }
+
+    fn quotas(&self) -> Vec<(String, ByteSize)> {
+        let quota = |host: &Host| (host.name().to_owned(), host.spec().quota);
+        self.hosts.iter().map(quota).collect()
     }
 
     fn complete_plan(&mut self, plan: &mut Plan, decision: &Decision) -> Result<(), CommandError> {

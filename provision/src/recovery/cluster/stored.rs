@@ -99,7 +99,8 @@ impl Cluster<'_> {
 
         let table = self.context.output.progress_table("restore");
         let present = members.sources().next().map(|(_, member)| member.origin);
-        let (mut stored, mut undone, mut failure) = (Comparison::default(), Vec::new(), None);
+        let (mut stored, mut undone) = (Comparison::default(), Vec::new());
+        let mut failure: Option<DeployError> = None;
         for host in asked {
             let row = table.row(host.name());
             row.show("fetching and verifying the data");
@@ -122,7 +123,10 @@ impl Cluster<'_> {
                 }
                 // A host that has backups and cannot decide may have the newest ones.
                 Err(error) if *wanted == Wanted::Latest && host.has_backups() => return Err(as_own_error(error)),
-                Err(error) => failure = failure.or(Some(error)),
+                Err(error) => match &mut failure {
+                    None => failure = Some(error),
+                    Some(first) => first.problems.extend(error.problems),
+                },
             }
         }
 

@@ -45,8 +45,8 @@ pub(crate) fn run(
     arguments: &RestoreArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    let mut rebuild = Rebuild::new(&spec, &arguments.locations, output)?;
+    let configuration = configuration(global, WhenMissing::Refuse)?;
+    let mut rebuild = Rebuild::new(&configuration.spec, &arguments.locations, output)?;
     rebuild.bump = arguments.bump_revision;
     if let Some(members) = &arguments.initial_cluster {
         rebuild.initial_cluster.clone_from(members);
@@ -66,11 +66,12 @@ pub(crate) fn run(
         confirmation: arguments.confirm.clone(),
         consents: arguments.allow.clone(),
     };
-    pipeline::run(
-        &mut ThisHost::new(global, &request, &rebuild, Some(&arguments.source)),
-        &request,
-        output,
-    )
+    let mut host = ThisHost::new(global, &request, &rebuild, Some(&arguments.source));
+    match pipeline::run(&mut host, &request, output)? {
+        // `deploy --restore` would take this for a failed restore. It lets the other hosts join, and judges the result.
+        Exit::Unhealthy if configuration.is_from_deploy() => Ok(Exit::Done),
+        exit => Ok(exit),
+    }
 }
 
 /// `what` is the value of `--restore`.

@@ -13,7 +13,7 @@ use crate::host::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::units::{self, Locks};
-use crate::recovery::liveness::Response;
+use crate::recovery::liveness::{Response, Watch};
 use crate::recovery::protocol::RecoveryStep;
 
 #[derive(Debug, Args)]
@@ -22,6 +22,9 @@ pub(crate) struct StepArguments {
     /// Mount no disk, and create no directory
     #[arg(long)]
     read_only: bool,
+    /// Print only where the log archive ends
+    #[arg(long)]
+    no_wait: bool,
     /// A member that may have a leader, because the run stops it
     #[arg(long, value_name = "NAME")]
     stopping: Vec<String>,
@@ -73,7 +76,10 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &StepArguments, output: &
                 }
             }
         }
-        RecoveryStep::WatchArchive => output.result(json!(cluster.map(|origin| rebuild.watch_archive(origin)))),
+        RecoveryStep::WatchArchive => {
+            let watch = if arguments.no_wait { Watch::ReadEnd } else { Watch::Wait };
+            output.result(json!(cluster.map(|origin| rebuild.watch_archive(origin, watch))));
+        }
         RecoveryStep::Stop => rebuild.member.stop()?,
         RecoveryStep::SaveMember => rebuild.save_member(),
         RecoveryStep::SaveAhead => rebuild.save_ahead(cluster),

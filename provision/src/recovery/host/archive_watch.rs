@@ -1,4 +1,5 @@
-//! Finds out whether a cluster still writes to its log archive.
+//! Finds out whether a cluster still writes to its log archive. The archive has the times of that cluster's clock, so
+//! they are compared only with each other.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use crate::backup::{BackupError, UnixTime};
 use crate::clock::Deadline;
 use crate::config::{Backup, StoragePrefix};
 use crate::output::Output;
-use crate::recovery::liveness::ArchiveActivity;
+use crate::recovery::liveness::{ArchiveActivity, Watch};
 
 /// How much an election, and the start of the new leader's archiver, may add to the time between two segments.
 const FAILOVER_DELAY: Duration = Duration::from_secs(20);
@@ -16,50 +17,96 @@ const FAILOVER_DELAY: Duration = Duration::from_secs(20);
 const WAIT_MAX: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the next segment is overdue. After an outage of more than a minute or two, it already is.
 pub(super) fn watch(
     settings: &Backup,
     dir: &Path,
     origin: StoragePrefix,
+    watch: Watch,
     output: &Output,
 ) -> Result<ArchiveActivity, BackupError> {
     // Without a bucket, no other host writes to this archive.
     if settings.remote.is_none() {
         return Ok(ArchiveActivity::default());
     }
-    let started = UnixTime::now();
     let storage = archive::open(settings, dir, origin)?;
     let Some(head) = storage.list()?.into_iter().max_by_key(Segment::end) else {
         return Ok(ArchiveActivity::default());
     };
+
+    if watch == Watch::ReadEnd {
+        return Ok(ArchiveActivity {
+            end: Some(head.end()),
+            has_grown: false,
+        });
+    }
 
     let mut interval = settings.archive.interval.as_duration();
     let becomes_idle = head.end() + interval >= head.to + IDLE_INTERVAL;
     if becomes_idle {
         interval = interval.max(IDLE_INTERVAL);
     }
-    let overdue = head.end().min(started) + interval + FAILOVER_DELAY;
-    let wait = overdue.since(started).min(WAIT_MAX);
-    if !wait.is_zero() {
-        output.progress(&format!(
-            "Waiting {} s to see whether the log archive still grows",
-            wait.as_secs()
-        ));
-    }
+    let overdue = interval + FAILOVER_DELAY;
+    let wait = overdue.min(WAIT_MAX);
+    output.progress(&format!(
+        "Waiting {} s to see whether the log archive still grows",
+        wait.as_secs()
+    ));
 
-    // A survivor may store its last entries late, but those are dated before this run.
-    let has_grown = |end: UnixTime| end > started.max(head.end());
-    let (deadline, mut end) = (Deadline::within(wait), head.end());
-    while !has_grown(end) && !deadline.remaining().is_zero() {
-        std::thread::sleep(POLL_INTERVAL);
-        end = storage
-            .list_after(head)?
-            .iter()
-            .map(Segment::end)
-            .fold(end, UnixTime::max);
-    }
+    let next_end = |end: UnixTime| {
+        let deadline = Deadline::within(wait);
+        while !deadline.remaining().is_zero() {
+            std::thread::sleep(POLL_INTERVAL);
+            let listed = storage.list_after(head)?.iter().map(Segment::end).max();
+            if listed > Some(end) {
+                return Ok(listed);
+            }
+        }
+        Ok(None)
+    };
+    follow(head.end(), overdue, next_end)
+}
+
+/// `next_end` waits for the archive to pass a time, and returns its new end. A serving cluster stores a segment within
+/// `overdue`.
+fn follow(
+    end: UnixTime,
+    overdue: Duration,
+    mut next_end: impl FnMut(UnixTime) -> Result<Option<UnixTime>, BackupError>,
+) -> Result<ArchiveActivity, BackupError> {
+    let Some(end) = next_end(end)? else {
+        return Ok(ArchiveActivity {
+            end: Some(end),
+            has_grown: false,
+        });
+    };
+
+    // A survivor may store its last entries late, but only once. If the next segment takes too long, one must suffice.
+    let later = if overdue > WAIT_MAX { Some(end) } else { next_end(end)? };
     Ok(ArchiveActivity {
-        end: Some(end),
-        has_grown: has_grown(end),
+        end: later.or(Some(end)),
+        has_grown: later.is_some(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verdict_depends_on_the_new_segments_and_on_no_clock() {
+        let now = UnixTime::now().0;
+        for head in [1, now - 40, now, now + 40, now * 2] {
+            let check = |new_segments: u64, overdue: u64, has_grown: bool| {
+                let mut ends = (1..=new_segments).map(|count| UnixTime(head + count));
+                let found = follow(UnixTime(head), Duration::from_secs(overdue), |_| Ok(ends.next())).expect("listed");
+                let expected = (Some(UnixTime(head + new_segments)), has_grown);
+                assert_eq!((found.end, found.has_grown), expected, "{new_segments} after {head}");
+            };
+            check(0, 30, false);
+            check(1, 30, false);
+            check(2, 30, true);
+            check(0, 300, false);
+            check(1, 300, true);
+        }
+    }
 }

@@ -19,15 +19,15 @@ use self::stored::RestorePreview;
 use self::survey::HostData;
 use self::units::Locks;
 use super::decision::{Data, Decision, Stored, Way};
-use super::liveness::{ArchiveActivity, Contact};
+use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::Target;
 use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
 use crate::applications::single_host;
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::{Comparison, Reading, Source};
-use crate::command::{CommandError, Hint, shell_command};
-use crate::config::StoragePrefix;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::config::{ByteSize, StoragePrefix};
 use crate::deploy::converge::RESTART_CLIENTS;
 use crate::diagnosis::{Condition, Diagnosis, Member, Observer, Scope, Situation, State};
 use crate::exit_code::Exit;
@@ -232,8 +232,12 @@ impl Target for ThisHost<'_> {
         self.rebuild.probe_members(stopping, selected)
     }
 
-    fn watch_archive(&self, _host: &str, origin: StoragePrefix) -> Result<ArchiveActivity, CommandError> {
-        Ok(self.rebuild.watch_archive(origin))
+    fn watch_archive(&self, _host: &str, origin: StoragePrefix, watch: Watch) -> Result<ArchiveActivity, CommandError> {
+        Ok(self.rebuild.watch_archive(origin, watch))
+    }
+
+    fn quotas(&self) -> Vec<(String, ByteSize)> {
+        vec![(self.rebuild.own.name.clone(), self.rebuild.spec.quota)]
     }
 
     fn complete_plan(&mut self, plan: &mut Plan, decision: &Decision) -> Result<(), CommandError> {
@@ -378,6 +382,9 @@ impl Target for ThisHost<'_> {
             output.line(&diagnosis.headline());
             result["diagnosis"] = diagnosis.json();
             exit = exit_of_recovery(&diagnosis);
+        } else if !is_stopped && let Some(refused) = self.situation().diagnose().find(State::WritesRefused) {
+            output.line(&refused.error(ErrorKind::Unhealthy).to_string());
+            exit = Exit::Unhealthy;
         }
         output.result(result);
         Ok(exit)

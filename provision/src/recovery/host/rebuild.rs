@@ -27,7 +27,7 @@ use crate::host::arguments::TestPaths;
 use crate::host::maintenance::runs::write_state_file;
 use crate::host::state_file;
 use crate::output::{Output, StepStatus};
-use crate::recovery::liveness::{ArchiveActivity, Contact};
+use crate::recovery::liveness::{ArchiveActivity, Contact, Watch};
 
 const PHASE: &str = "restore";
 /// Long enough to fetch, restore and check a database of the largest recommended size on a slow disk.
@@ -168,8 +168,8 @@ impl<'a> Rebuild<'a> {
     }
 
     /// A bucket that fails gives no sign of life. The survey has reported it.
-    pub(crate) fn watch_archive(&self, origin: StoragePrefix) -> ArchiveActivity {
-        archive_watch::watch(&self.spec.backup, self.backup_dir(), origin, self.output).unwrap_or_default()
+    pub(in crate::recovery) fn watch_archive(&self, origin: StoragePrefix, watch: Watch) -> ArchiveActivity {
+        archive_watch::watch(&self.spec.backup, self.backup_dir(), origin, watch, self.output).unwrap_or_default()
     }
 
     /// Replaces the data of the stopped member, and starts it. The new cluster has a new ID, which keeps the old members

@@ -27,6 +27,11 @@ pub(crate) struct RestorePreview {
     origin: Option<StoragePrefix>,
     #[serde(default)]
     pub(crate) undone: Vec<String>,
+    /// As in a [`Source`]. Absent before 0.5.0.
+    #[serde(default)]
+    size: Option<u64>,
+    #[serde(default)]
+    available: Option<u64>,
 }
 
 impl RestorePreview {
@@ -43,6 +48,8 @@ impl RestorePreview {
             position: Position::committed(0, 0, self.revision),
             is_verified: true,
             ca_fingerprint: self.ca_fingerprint.clone(),
+            size: self.size,
+            available: self.available,
         }
     }
 }
@@ -59,7 +66,9 @@ pub(super) fn fetch(
         rebuild.without_failing_bucket()
     };
     let recovery = rebuild.open(&reachable)?;
-    let selected = wanted.select(rebuild, &recovery, &mut survey)?;
+    let selected = wanted
+        .select(rebuild, &recovery, &mut survey)
+        .map_err(|error| Comparison::of_host(&rebuild.own.name, survey.clone()).naming_unread(error))?;
 
     // The listings are enough to say how much an earlier state undoes.
     if let Some(present) = present.or(selected.origin)
@@ -81,6 +90,8 @@ pub(super) fn fetch(
         ca_fingerprint: selected.base.as_ref().and_then(|base| base.ca_fingerprint.clone()),
         origin: selected.origin,
         undone: Vec::new(),
+        size: selected.snapshot.metadata().ok().map(|file| file.len()),
+        available: rebuild.space_for_restore(),
     };
     let source = Source {
         position: selected.position,

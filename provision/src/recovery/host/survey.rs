@@ -1,13 +1,15 @@
 //! Reads the data of this host: its member, its backups, the log archive and the bucket.
 
 use super::rebuild::Rebuild;
-use crate::backup::RemoteBackups;
 use crate::backup::ahead::{self, Ahead, Records};
-use crate::backup::newest::reader::HostReader;
-use crate::backup::newest::{Reading, SelectedSnapshot, Source, Survey, UnreadKind, search, terms};
+use crate::backup::newest::reader::{HostReader, require_space_to_read};
+use crate::backup::newest::{Reading, SelectedSnapshot, Source, Survey, UnreadKind, is_lack_of_space, search, terms};
 use crate::backup::point_in_time::{BackupSelection, Recovery};
+use crate::backup::{BackupMeta, RemoteBackups, space_for_restore};
+use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
+use crate::host::is_data_disk_unmounted;
 
 /// A survey of this host, with a snapshot of its newest source. Only one may exist at a time, because all use the same
 /// scratch directory.
@@ -48,20 +50,36 @@ impl Rebuild<'_> {
             ..BackupSelection::default()
         };
 
-        let mut reader = HostReader::new(&recovery, &self.member, selection, self.deadline)?;
+        let mut reader = match HostReader::new(&recovery, &self.member, selection, self.deadline) {
+            Ok(reader) => reader,
+            // Even the scratch directory does not fit. The operator needs to know the whole amount.
+            Err(error) if is_lack_of_space(&error.to_string()) => {
+                let needed = require_space_to_read(self.member.dirs(), self.backup_dir());
+                let needed = needed.err().filter(|needed| is_lack_of_space(&needed.to_string()));
+                return Err(needed.unwrap_or(error).into());
+            }
+            Err(error) => return Err(error.into()),
+        };
         reader.add_member(&self.own.name, &mut survey);
         if reading == Reading::Everything {
+            reader.add_database_without_log(&mut survey);
             if let Err(error) = reader.add_stored(&mut survey) {
                 survey.add_failure("the list of backups", &error);
             }
             reader.add_log_of_damaged_member(&mut survey);
         }
         if reading != Reading::Member {
-            survey.ahead = self.find_ahead(&recovery, survey.sources.last().map(|source| source.origin));
+            let stored = survey.sources.last().map(|source| source.origin);
+            survey.ahead = self.find_ahead(&recovery, stored, reader.other_history.as_ref());
+        }
+
+        let snapshot = reader.into_snapshot();
+        let available = self.space_for_restore();
+        for source in &mut survey.sources {
+            source.available = available;
         }
 
         // A member that has started empty leaves an empty backup, which is not the data that an operator wants back.
-        let snapshot = reader.into_snapshot();
         if let Ok(snapshot) = &snapshot
             && snapshot.base.is_some()
             && cluster.is_none()
@@ -76,6 +94,14 @@ impl Rebuild<'_> {
         })
     }
 
+    /// `None` if the data disk cannot be measured.
+    pub(super) fn space_for_restore(&self) -> Option<u64> {
+        if self.member.has_service() && is_data_disk_unmounted(self.spec) {
+            return None;
+        }
+        space_for_restore(self.member.data_dir()).ok()
+    }
+
     /// A member is read from a copy in the backup directory, which a plan does not create.
     pub(super) fn survey_without_backup_dir(&self) -> Survey {
         if !self.member.data_dir().join("member").exists() {
@@ -86,7 +112,12 @@ impl Rebuild<'_> {
     }
 
     /// The undecided finding of the member's incarnation. A host without a member uses that of `stored`.
-    fn find_ahead(&self, recovery: &Recovery<'_>, stored: Option<StoragePrefix>) -> Option<Ahead> {
+    fn find_ahead(
+        &self,
+        recovery: &Recovery<'_>,
+        stored: Option<StoragePrefix>,
+        other_history: Option<&BackupMeta>,
+    ) -> Option<Ahead> {
         let incarnation = recovery
             .host
             .incarnation
@@ -104,6 +135,12 @@ impl Rebuild<'_> {
             let terms = terms::read(self.member.data_dir());
             let _ = ahead::check_write_times(&recovery.repository, origin, &terms, &mut records);
         }
+        if let Some(meta) = other_history
+            && !records.is_decided(meta.unix_seconds())
+            && records.undecided().is_none()
+        {
+            let _ = records.add(Ahead::of_backup(meta, meta.storage_prefix(), clock::unix_seconds()));
+        }
         records.undecided().cloned()
     }
 
@@ -111,7 +148,7 @@ impl Rebuild<'_> {
     pub(crate) fn read_ahead(&self, serving: Option<StoragePrefix>) -> Result<(Source, HostData), CommandError> {
         let recovery = self.open(self.spec)?;
         let ahead = self
-            .find_ahead(&recovery, serving)
+            .find_ahead(&recovery, serving, None)
             .ok_or_else(|| CommandError::refused("no backup and no log archive is ahead of this member"))?;
 
         let mut survey = Survey::default();
@@ -137,6 +174,7 @@ impl Rebuild<'_> {
             snapshot: reader.into_snapshot(),
             reachable: self.spec.clone(),
         };
-        Ok((source, found))
+        let available = self.space_for_restore();
+        Ok((Source { available, ..source }, found))
     }
 }

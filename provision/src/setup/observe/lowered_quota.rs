@@ -1,15 +1,12 @@
 //! Refuses to lower the quota to the size of the database, or to take away a reserve that it uses. The whole cluster
 //! would soon reject writes.
 
-use crate::checks::database_size;
+use crate::checks::{database_size, is_quota_too_low};
 use crate::config::{ByteSize, Spec};
 use crate::host::Entry;
 use crate::host::facts::Facts;
 use crate::paths;
 use crate::setup::plan::{Conflict, ConflictKind};
-
-/// The server disarms NOSPACE only below this share of the quota.
-const USED_PERCENT_MAX: u64 = 90;
 
 /// Reads files only, so that it also works while the member is stopped.
 pub(crate) fn conflict(spec: &Spec, facts: &Facts) -> Option<Conflict> {
@@ -24,7 +21,7 @@ pub(crate) fn conflict(spec: &Spec, facts: &Facts) -> Option<Conflict> {
     let path = format!("{}/member/snap/db", spec.data_dir);
     let size = database_size(&facts.target.path(&path)).ok()?;
     let quota = spec.quota;
-    let is_too_low = quota.bytes() < present && size > quota.bytes() / 100 * USED_PERCENT_MAX;
+    let is_too_low = quota.bytes() < present && is_quota_too_low(quota, ByteSize::from_bytes(size));
     let had_guard = environment.lines().any(|line| line == "ETCD_QUOTA_GUARD=\"true\"");
     let loses_used_reserve = had_guard && !spec.space.quota_guard && size >= quota.bytes();
 

@@ -10,14 +10,14 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use consensus::Entry;
+use consensus::{Entry, Index};
 use holdfast_server::config::ETCD_VERSION;
 use member::{DataDirError, DataDirPaths, require_undamaged};
 use serde_json::json;
-use state_machine::LogPosition;
-use storage::StorageError;
+use state_machine::{LogPosition, StateMachine};
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
+use storage::{StorageError, Store, wal};
 
 use super::archive::LogArchive;
 use super::file::{SnapshotFile, SnapshotWriter, with_suffix};
@@ -42,6 +42,9 @@ pub(super) struct Arguments {
     /// Use this backup of the same incarnation in place of the member's damaged database.
     #[arg(long, value_name = "FILE")]
     database: Option<PathBuf>,
+    /// Save the database alone, which may lack the last writes. Fails unless the write-ahead log is missing or damaged.
+    #[arg(long, conflicts_with = "database")]
+    without_wal: bool,
     /// The new backup.
     #[arg(long, value_name = "FILE")]
     output: PathBuf,
@@ -64,22 +67,30 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
         }
         None => require_undamaged(&*disk, &original.data).map_err(unusable)?,
     }
-    let opened = member::reopen(&disk, &copy.0, SETTINGS, ETCD_VERSION, |_| ()).map_err(unusable)?;
-    storage::check(opened.store.committed())?;
-    let log = opened.initial();
-    let owner = &opened.log.recovered().metadata;
-    let (own_id, cluster_id) = (owner.node_id.0, owner.cluster_id.0);
-    let mut replay = Replay::resume(opened.store, opened.machine);
+    let (mut replay, entries, commit, owner) = if arguments.without_wal {
+        (open_database_alone(&disk, &copy.0)?, Vec::new(), Index(0), None)
+    } else {
+        let opened = member::reopen(&disk, &copy.0, SETTINGS, ETCD_VERSION, |_| ()).map_err(unusable)?;
+        storage::check(opened.store.committed())?;
+        let log = opened.initial();
+        let metadata = &opened.log.recovered().metadata;
+        let owner = (metadata.node_id.0, metadata.cluster_id.0);
+        let replay = Replay::resume(opened.store, opened.machine);
+        (replay, log.entries, log.hard_state.commit, Some(owner))
+    };
+
+    // Only the log has the IDs.
+    let (own_id, cluster_id) = owner.unzip();
 
     // 2. Apply the committed entries. They determine with which members this one could have a quorum.
     let applied = replay.apply_loop.applied().index;
-    let is_due = |entry: &&Entry| entry.index.0 > applied && entry.index <= log.hard_state.commit;
-    replay.apply_all(log.entries.iter().filter(is_due))?;
+    let is_due = |entry: &&Entry| entry.index.0 > applied && entry.index <= commit;
+    replay.apply_all(entries.iter().filter(is_due))?;
     let members = replay.apply_loop.machine().members();
     let (own, others): (Vec<_>, Vec<_>) = members
         .iter()
         .filter(|member| !member.learner)
-        .partition(|member| member.id.0 == own_id);
+        .partition(|member| Some(member.id.0) == own_id);
     let is_voter = !own.is_empty();
     let other_voters: Vec<String> = others.iter().map(|member| member.name.clone()).collect();
 
@@ -91,12 +102,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let (committed, committed_revision) = (replay.apply_loop.applied(), replay.revision());
 
     // 4. Apply the rest of the log.
-    replay.apply_all(continuation(&log.entries, committed))?;
+    replay.apply_all(continuation(&entries, committed))?;
     let (last, revision) = (replay.apply_loop.applied(), replay.revision());
     save::write(replay.store.committed(), new)?;
 
     let summary = json!({
-        "cluster_id": format!("{cluster_id:x}"),
+        "cluster_id": cluster_id.map(|id| format!("{id:x}")),
         "term": last.term,
         "index": last.index,
         "revision": revision,
@@ -106,6 +117,23 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
         "other_voters": other_voters,
     });
     Ok(format!("{summary}\n"))
+}
+
+/// If the log is intact, the fault is in the database, which may even be that of another cluster.
+fn open_database_alone(disk: &Arc<dyn Disk>, paths: &DataDirPaths) -> Result<Replay, CommandError> {
+    match wal::valid_snapshots_from(&**disk, &paths.wal, wal::Index(0)) {
+        Err(error) if error.is_damage() => {}
+        Err(error) => return Err(error.into()),
+        Ok(_) => return Err(CommandError::data("--without-wal: the write-ahead log can be read")),
+    }
+    if !Store::exists(&**disk, &paths.db)? {
+        return Err(CommandError::data("the database is missing or empty"));
+    }
+
+    let store = Store::open(disk.clone(), &paths.db)?;
+    storage::check(store.committed())?;
+    let machine = StateMachine::open(store.committed().clone(), SETTINGS)?;
+    Ok(Replay::resume(store, machine))
 }
 
 /// The entries after `position`. There are none if the log has another entry there: a later leader has replaced them.

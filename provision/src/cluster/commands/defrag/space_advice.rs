@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::space_state::SpaceState;
-use crate::checks::QUOTA_ADVISED_MAX;
+use crate::checks::{QUOTA_ADVISED_MAX, sufficient_quota};
 use crate::client::{MemberError, WriteRefusal};
 use crate::command::shell_command;
 use crate::config::ByteSize;
@@ -70,17 +70,6 @@ fn largest_prefixes(state: &SpaceState, below: &[u8]) -> Result<String, MemberEr
     };
     let prefixes: Vec<String> = state.usage(below)?.largest.iter().map(describe).collect();
     Ok(prefixes.join(", "))
-}
-
-/// A round quota of which a file of this size fills at most two thirds. Neither the alarm nor the guard acts there.
-fn sufficient_quota(size: ByteSize) -> ByteSize {
-    let bytes = size.bytes().saturating_add(size.bytes() / 2);
-    let step = if size >= ByteSize::from_gib(1) {
-        ByteSize::from_gib(1)
-    } else {
-        ByteSize::from_mib(16)
-    };
-    step.times(bytes.div_ceil(step.bytes()))
 }
 
 fn quota_setting(quota: ByteSize) -> String {
