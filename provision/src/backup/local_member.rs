@@ -10,7 +10,7 @@ use clap::Args;
 
 use crate::backup::{MemberDirs, NewMember};
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
-use crate::command::{CommandError, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{AdvertisedUrl, Cluster, ClusterId, ClusterRecord, NodeName, RecordedMember, Spec, Stage};
 use crate::host::arguments::GlobalArguments;
 use crate::host::facts::{recorded_state, write_state};
@@ -96,20 +96,14 @@ impl<'a> LocalMember<'a> {
         }
     }
 
-    /// Mounts the data disk, and creates the directories that were lost. Restored files get the owner of their directory.
+    /// Formats and mounts the data disk, and creates the directories that were lost. Restored files get the owner of their directory.
     pub(crate) fn prepare_dirs(&self) -> Result<(), CommandError> {
         if !self.has_service() {
             return Ok(());
         }
-        let is_absent = !host::is_data_disk_unmounted(self.spec) && !host::disk_steps(self.spec).is_empty();
-        if is_absent {
-            // The restored data would lie below the mount point.
-            let apply = shell_command!["provision", "apply"];
-            return Err(CommandError::refused("no disk has the label in node.data_disk")
-                .hint(Hint::run("attach that disk or a blank one, and run", apply)));
-        }
-
-        if host::is_data_disk_unmounted(self.spec) {
+        // Without the disk, the restored data would lie below the mount point.
+        if host::is_data_disk_unmounted(self.spec) || !host::disk_steps(self.spec).is_empty() {
+            host::check_data_disk(self.spec).map_err(|error| error.with_kind(ErrorKind::RefusedForSafety))?;
             host::attach_data_disk(self.spec)?;
         }
 

@@ -174,7 +174,7 @@ fn filesystem(magic: i64) -> Filesystem {
 }
 
 /// The directory in sysfs of the device `node`, which need not exist: the sandbox of the scheduled check hides it.
-fn block_device(node: &Path, sys: &Path) -> Option<PathBuf> {
+pub(crate) fn block_device(node: &Path, sys: &Path) -> Option<PathBuf> {
     let devices = sys.join("class/block");
     let dir = if let Ok(name) = node.strip_prefix("/dev/mapper") {
         let has_name = |dir: &PathBuf| {

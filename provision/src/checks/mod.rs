@@ -25,7 +25,7 @@ mod updates;
 
 pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
-pub(crate) use device::instance_disks;
+pub(crate) use device::{block_device, instance_disks};
 pub(crate) use evaluate::{
     QUOTA_ADVISED_MAX, class_for_requests, evaluate, fitting_quota, is_quota_too_low, sufficient_quota,
 };

@@ -16,6 +16,7 @@ use crate::client::net::NoResponse;
 use crate::client::{MemberHealth, MemberStatus, PeerMember, ReclaimRecord, WriteRefusal};
 use crate::command::Hint;
 use crate::config::{ByteSize, ClusterId, MemberId};
+use crate::host::data_origin::MissingFileSystem;
 use crate::host::maintenance::LastDefrag;
 use crate::host::systemd::UnitReport;
 use crate::membership::repair::LastRepair;
@@ -235,6 +236,10 @@ pub(crate) struct Obstacles {
     /// Whether a signal has suspended the server's process.
     pub(crate) is_suspended: bool,
     pub(crate) is_disk_unmounted: bool,
+    /// Releases before 0.5.0 record no file systems.
+    pub(crate) missing_file_systems: Vec<MissingFileSystem>,
+    /// Why these are unknown, although a directory is empty.
+    pub(crate) file_system_error: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use crate::client::{MemberStatus, PeerMember, WriteRefusal};
 use crate::command::shell_command;
 use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::exit_code::Exit;
+use crate::host::data_origin::{Attachment, Location, MissingFileSystem};
 use crate::host::systemd::UnitReport;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -674,4 +675,55 @@ fn added_voter_that_costs_the_quorum_is_named() {
         "member 9 at http://d:2380 was added, but has never started, so the cluster has no quorum",
         "Next, after you run provision join on that host: provision status",
     );
+}
+
+fn lose_disk(host: &mut Observation, attachment: Attachment) {
+    stop(host);
+    host.condition = Condition::Empty;
+    let location = Location {
+        dir: "/data".into(),
+        mount_point: "/data".into(),
+        uuid: Some("1234".to_owned()),
+        ..Location::default()
+    };
+    host.obstacles.missing_file_systems = vec![MissingFileSystem { location, attachment }];
+}
+
+#[test]
+fn empty_directory_is_a_loss_only_if_its_disk_was_replaced() {
+    let diagnose = |attachment: &Attachment, count: usize| {
+        let members = NAMES[..count].iter().map(|name| {
+            let mut host = healthy_host();
+            lose_disk(&mut host, attachment.clone());
+            Member::observed(name, host)
+        });
+        Situation::new((count > 1).then(|| "cluster.toml".to_owned()), members.collect()).diagnose()
+    };
+
+    for count in [1, 3] {
+        for (attachment, words) in [
+            (Attachment::Attached("/dev/sdb".into()), "still attached as /dev/sdb"),
+            (Attachment::Detached, "not attached"),
+            (
+                Attachment::Unknown("of a test".to_owned()),
+                "unknown whether that is attached",
+            ),
+        ] {
+            let diagnosis = diagnose(&attachment, count);
+            let [finding] = &diagnosis.findings[..] else {
+                panic!("{:?}", diagnosis.findings);
+            };
+            assert!(finding.summary().contains(words), "{}", finding.summary());
+            assert!(
+                finding
+                    .remedy
+                    .next_line()
+                    .contains("mount it at /data: systemctl start")
+            );
+        }
+
+        let replaced = &diagnose(&Attachment::Replaced, count).findings[0];
+        assert!(replaced.summary().contains("erased or replaced"));
+        assert!(replaced.remedy.next_line().starts_with("Next: provision recover"));
+    }
 }

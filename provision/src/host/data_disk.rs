@@ -11,7 +11,7 @@ use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use super::partition::grow_partition;
-use super::{HostError, Ownership, data_move, file_error, replace_file, systemd};
+use super::{HostError, Ownership, data_move, file_error, instance_disk, replace_file, systemd};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AbsolutePath, DataDisk, Spec};
 use crate::host::render::data_mount;
@@ -46,7 +46,7 @@ impl DiskStep {
     /// Returns the place of the old data, if the step has moved any.
     pub(crate) fn execute(&self, spec: &Spec) -> Result<Option<PathBuf>, CommandError> {
         match self {
-            DiskStep::Format { device, disk } => format(device.as_path(), disk).map(|()| None),
+            DiskStep::Format { device, disk } => format(spec, device, disk).map(|()| None),
             DiskStep::Mount { disk, .. } => mount(spec, disk).map(|()| None),
             DiskStep::MoveData { disk, .. } => data_move::run(spec, disk),
         }
@@ -97,16 +97,19 @@ pub(crate) fn disk_steps(spec: &Spec) -> Vec<DiskStep> {
         }
     };
 
-    match disk.format_blank.clone() {
-        Some(device) if !by_label(disk).exists() => vec![
-            DiskStep::Format {
-                device,
-                disk: disk.clone(),
-            },
-            last,
-        ],
-        _ => vec![last],
-    }
+    // A named device stays in the plan although it is not blank, and `check_data_disk` says so.
+    let device = if by_label(disk).exists() {
+        None
+    } else if instance_disk::is_allowed(spec) {
+        blank_device(spec, disk).ok()
+    } else {
+        disk.format_blank.clone()
+    };
+    let format = device.map(|device| DiskStep::Format {
+        device,
+        disk: disk.clone(),
+    });
+    format.into_iter().chain([last]).collect()
 }
 
 /// The device that [`disk_steps`] would put the data on, if there are any steps.
@@ -141,15 +144,43 @@ pub(crate) fn check_data_disk(spec: &Spec) -> Result<(), CommandError> {
         return Ok(());
     }
 
-    match &disk.format_blank {
-        _ if by_label(disk).exists() => Ok(()),
-        Some(device) => require_blank(device.as_path(), disk),
-        None => Err(
-            CommandError::failed(format!("no disk has the label {label}")).hint(Hint::text(
-                "attach it, or set node.format_blank to a blank disk to have it formatted",
-            )),
-        ),
+    if by_label(disk).exists() {
+        return Ok(());
     }
+    blank_device(spec, disk).map(drop)
+}
+
+/// Whether no disk has the label, and the settings allow to format one that is there.
+pub(crate) fn can_format_data_disk(spec: &Spec) -> bool {
+    spec.data_disk.as_ref().is_some_and(|disk| {
+        !by_label(disk).exists() && !is_mount_point(spec.data_dir.as_path()) && blank_device(spec, disk).is_ok()
+    })
+}
+
+/// The device that may be formatted if no disk has the label.
+fn blank_device(spec: &Spec, disk: &DataDisk) -> Result<AbsolutePath, CommandError> {
+    let missing = format!("no disk has the label {}", disk.label);
+    if instance_disk::is_allowed(spec) {
+        let search = instance_disk::search()?;
+        let Some(device) = search.blank else {
+            let lines = [
+                vec![format!("{missing}, and the instance has no blank local disk")],
+                search.skipped,
+            ];
+            return Err(CommandError::failed(lines.concat().join("\n")).hint(Hint::text(
+                "use an instance with a local disk, or set node.format_blank to another blank disk",
+            )));
+        };
+        return AbsolutePath::try_from(device.display().to_string()).map_err(CommandError::failed);
+    }
+
+    let Some(device) = &disk.format_blank else {
+        return Err(CommandError::failed(missing).hint(Hint::text(
+            "attach it, or set node.format_blank to a blank disk to have it formatted",
+        )));
+    };
+    require_blank(device.as_path(), disk)?;
+    Ok(device.clone())
 }
 
 /// Formats and mounts the data disk, for a command that may not stop the server to move its data.
@@ -191,6 +222,10 @@ pub(crate) fn is_data_disk_unmounted(spec: &Spec) -> bool {
     disk.is_some_and(|disk| device(spec.data_dir.as_path()).is_none_or(|dir| dir.dev() != disk.rdev()))
 }
 
+pub(super) fn is_data_disk_mounted(spec: &Spec) -> bool {
+    spec.data_disk.as_ref().is_some_and(|disk| by_label(disk).exists()) && !is_data_disk_unmounted(spec)
+}
+
 /// Grows the data partition, if there is one, and the file system to the size of the disk; both may be in use. Returns
 /// a description of the changes.
 ///
@@ -216,9 +251,11 @@ fn require_blank(device: &Path, disk: &DataDisk) -> Result<(), CommandError> {
     let path = device.display();
     let missing = |why: &str| CommandError::failed(format!("no disk has the label {}: {path} {why}", disk.label));
     if !device.exists() {
-        return Err(missing("does not exist either"));
+        return Err(missing("does not exist either").hint(Hint::text(
+            "attach the disk, or set node.format_blank to the blank disk that replaces it",
+        )));
     }
-    if !is_blank(device)? {
+    if content_of(device)? != Content::Zeros {
         return Err(missing("is not blank and was not formatted")
             .hint(Hint::run(
                 "if you do not need its data",
@@ -232,9 +269,13 @@ fn require_blank(device: &Path, disk: &DataDisk) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn format(device: &Path, disk: &DataDisk) -> Result<(), CommandError> {
-    // The disk may have changed since the plan was made.
-    require_blank(device, disk)?;
+fn format(spec: &Spec, device: &AbsolutePath, disk: &DataDisk) -> Result<(), CommandError> {
+    if blank_device(spec, disk)? != *device {
+        let cause = format!("the disks have changed since the plan was made, so {device} was not formatted");
+        return Err(CommandError::failed(cause).hint(Hint::text("run the command again")));
+    }
+
+    let device = device.as_path();
     Subprocess::new("mkfs.ext4")
         .args(["-q", "-m", "0", "-L", disk.label.as_str()])
         .arg(device)
@@ -246,8 +287,16 @@ fn format(device: &Path, disk: &DataDisk) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Whether the device has no signature that `blkid` knows, and starts with zeros.
-pub(crate) fn is_blank(device: &Path) -> Result<bool, HostError> {
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Content {
+    /// What `blkid` prints. Empty if it has found several signatures, or has failed.
+    Signature(String),
+    /// It has no signature that `blkid` knows, but does not start with zeros.
+    Unrecognized,
+    Zeros,
+}
+
+pub(super) fn content_of(device: &Path) -> Result<Content, HostError> {
     // A partition's entry in the partition table says nothing about the partition's contents, so `blkid` is told to
     // ignore the entry.
     let probe = Subprocess::new("blkid")
@@ -255,13 +304,18 @@ pub(crate) fn is_blank(device: &Path) -> Result<bool, HostError> {
         .arg(device)
         .run_unchecked()?;
     if probe.status.code() != Some(BLKID_FOUND_NOTHING) {
-        return Ok(false);
+        return Ok(Content::Signature(probe.text()));
     }
     let mut start = Vec::new();
     File::open(device)
         .and_then(|disk| disk.take(BLANK_CHECK_BYTES).read_to_end(&mut start))
         .map_err(file_error("read", device.display()))?;
-    Ok(!start.is_empty() && start.iter().all(|byte| *byte == 0))
+    let has_zeros = !start.is_empty() && start.iter().all(|byte| *byte == 0);
+    Ok(if has_zeros {
+        Content::Zeros
+    } else {
+        Content::Unrecognized
+    })
 }
 
 #[cfg(test)]
@@ -270,17 +324,16 @@ mod tests {
 
     #[test]
     #[ignore = "needs blkid and mkfs.ext4"]
-    fn only_a_zeroed_disk_is_blank() {
+    fn zeros_unknown_bytes_and_signatures_are_told_apart() {
         prerequisites::require!("blkid", "mkfs.ext4");
         let dir = tempfile::tempdir().expect("temporary directory");
         let disk = dir.path().join("disk");
         let size = 16 << 20;
         let file = File::create(&disk).expect("create");
         file.set_len(size).expect("resize");
-        assert!(is_blank(&disk).expect("read"));
-        // A disk with an unrecognised header is not blank.
+        assert_eq!(content_of(&disk).expect("read"), Content::Zeros);
         std::fs::write(&disk, "secret").expect("write");
-        assert!(!is_blank(&disk).expect("read"));
+        assert_eq!(content_of(&disk).expect("read"), Content::Unrecognized);
         let file = File::create(&disk).expect("truncate");
         file.set_len(size).expect("resize");
         Subprocess::new("mkfs.ext4")
@@ -288,6 +341,6 @@ mod tests {
             .arg(&disk)
             .run()
             .expect("a file system");
-        assert!(!is_blank(&disk).expect("read"));
+        assert!(matches!(content_of(&disk), Ok(Content::Signature(tags)) if tags.contains("ext4")));
     }
 }

@@ -11,11 +11,13 @@ mod binaries;
 mod credentials;
 mod data_disk;
 mod data_move;
+pub(crate) mod data_origin;
 pub(crate) mod dependents;
 mod drop_ins;
 pub(crate) mod facts;
 #[cfg(test)]
 pub(crate) mod fake;
+pub(crate) mod instance_disk;
 pub(crate) mod journal;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
@@ -46,8 +48,8 @@ pub(crate) use account::{service_can_access, service_can_read};
 pub(crate) use binaries::{PreviousServer, ServerBinary, remove_binaries_except};
 pub(crate) use credentials::Credentials;
 pub(crate) use data_disk::{
-    DiskStep, attach_data_disk, check_data_disk, disk_steps, grow_data_disk, is_blank, is_data_disk_unmounted,
-    pending_data_device,
+    DiskStep, attach_data_disk, can_format_data_disk, check_data_disk, disk_steps, grow_data_disk,
+    is_data_disk_unmounted, pending_data_device,
 };
 pub(crate) use drop_ins::{Directive, DropInSetting, parse_directives, server_drop_ins, split_words, unit_drop_ins};
 pub(crate) use real::RealHost;

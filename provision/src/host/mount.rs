@@ -5,7 +5,6 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// A line of `/proc/self/mountinfo`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Mount {
     pub(crate) dir: PathBuf,
@@ -14,12 +13,35 @@ pub(crate) struct Mount {
     pub(crate) is_root_filesystem: bool,
 }
 
-/// The kernel is asked for the mount's ID. A device number would not do, because btrfs gives each subvolume one that no
-/// mount has. A path would not do, because a mount can be hidden by a later one.
+/// A line of `/proc/self/mountinfo`.
+#[derive(Clone, Debug)]
+pub(crate) struct MountEntry {
+    id: String,
+    /// Such as `8:1`.
+    pub(crate) device: String,
+    /// The directory of the file system that is mounted.
+    pub(crate) root: PathBuf,
+    pub(crate) dir: PathBuf,
+    pub(crate) kind: String,
+    pub(crate) source: String,
+}
+
+impl MountEntry {
+    pub(crate) fn all() -> Vec<MountEntry> {
+        let mountinfo = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+        parse(&String::from_utf8_lossy(&mountinfo))
+    }
+
+    /// The kernel is asked for the mount's ID. A device number would not do, because btrfs gives each subvolume one that
+    /// no mount has. A path would not do, because a mount can be hidden by a later one.
+    pub(crate) fn of(path: &Path) -> Option<MountEntry> {
+        let id = mount_id(path)?;
+        MountEntry::all().into_iter().find(|entry| entry.id == id)
+    }
+}
+
 pub(crate) fn mount_of(path: &Path) -> Option<Mount> {
-    let mountinfo = std::fs::read("/proc/self/mountinfo").ok()?;
-    let root_id = mount_id(Path::new("/"))?;
-    find_mount(&String::from_utf8_lossy(&mountinfo), &mount_id(path)?, &root_id)
+    find_mount(&MountEntry::all(), &mount_id(path)?, &mount_id(Path::new("/"))?)
 }
 
 fn mount_id(path: &Path) -> Option<String> {
@@ -32,14 +54,28 @@ fn mount_id(path: &Path) -> Option<String> {
 }
 
 /// A line reads `36 35 98:0 /root /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`.
-fn find_mount(mountinfo: &str, id: &str, root_id: &str) -> Option<Mount> {
-    let line_of = |id| mountinfo.lines().find(|line| field(line, 0) == Some(id));
-    let line = line_of(id)?;
-    let (_, filesystem) = line.split_once(" - ")?;
+fn parse(mountinfo: &str) -> Vec<MountEntry> {
+    let entry = |line: &str| {
+        let (_, filesystem) = line.split_once(" - ")?;
+        Some(MountEntry {
+            id: field(line, 0)?.to_owned(),
+            device: field(line, 2)?.to_owned(),
+            root: unescape(field(line, 3)?).into(),
+            dir: unescape(field(line, 4)?).into(),
+            kind: field(filesystem, 0)?.to_owned(),
+            source: unescape(field(filesystem, 1)?),
+        })
+    };
+    mountinfo.lines().filter_map(entry).collect()
+}
+
+fn find_mount(entries: &[MountEntry], id: &str, root_id: &str) -> Option<Mount> {
+    let entry_of = |id: &str| entries.iter().find(|entry| entry.id == id);
+    let entry = entry_of(id)?;
     Some(Mount {
-        dir: unescape(field(line, 4)?).into(),
-        source: unescape(field(filesystem, 1)?),
-        is_root_filesystem: line_of(root_id).is_some_and(|root| field(root, 2) == field(line, 2)),
+        dir: entry.dir.clone(),
+        source: entry.source.clone(),
+        is_root_filesystem: entry_of(root_id).is_some_and(|root| root.device == entry.device),
     })
 }
 
@@ -68,7 +104,7 @@ mod tests {
             source: source.to_owned(),
             is_root_filesystem,
         };
-        let find = |id| find_mount(mountinfo, id, "22");
+        let find = |id| find_mount(&parse(mountinfo), id, "22");
         assert_eq!(find("22"), Some(mount("/", "/dev/mapper/root", true)));
         assert_eq!(find("220"), Some(mount("/var", "/dev/mapper/root", true)));
         assert_eq!(find("31"), Some(mount("/srv/x y", "/dev/sdb", false)));

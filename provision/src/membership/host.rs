@@ -20,7 +20,7 @@ use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, Rec
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
-use crate::host::{Host, UnitAction, attach_data_disk, disk_steps, set_aside};
+use crate::host::{Host, UnitAction, attach_data_disk, data_origin, disk_steps, set_aside};
 use crate::membership::{DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, join_cluster, plan_steps};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
@@ -116,6 +116,11 @@ fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Resul
     first_boot_state::mark_done("an operator")?;
     backup::fix_ownership(&environment.prepared.configuration.spec)?;
     let output = environment.output;
+    data_origin::record(
+        &environment.prepared.configuration.spec,
+        Path::new(paths::MAINTENANCE_DIR),
+        output,
+    );
     let id = state.serving.unwrap_or_default();
     output.result(json!({
         "changed": taken,

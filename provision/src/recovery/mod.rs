@@ -18,6 +18,7 @@ mod fit;
 mod fork;
 mod host;
 mod liveness;
+mod missing_disks;
 #[cfg(test)]
 mod model_tests;
 mod pipeline;

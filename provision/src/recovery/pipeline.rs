@@ -6,6 +6,7 @@ use super::decision::{self, Decision, Stored, Way};
 use super::fit::Fit;
 use super::fork::{Continuation, Fork};
 use super::liveness::{ArchiveActivity, Contact, Liveness, Watch};
+use super::missing_disks;
 use super::plan::{Plan, Step};
 use super::request::{Goal, Request};
 use crate::backup::ahead::Ahead;
@@ -72,6 +73,7 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
 
     // 1. Survey.
     let (mut situation, mut reading) = observe(target, &request)?;
+    missing_disks::check(&situation, &request, output)?;
     let setup = target.plan_setup(reading)?;
     if !setup.steps.is_empty() {
         if request.is_plan {

@@ -23,6 +23,7 @@ use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, HttpUrl, Remote, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
+use crate::host::data_origin;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
 use crate::host::maintenance::report::{deferred, record_run};
 use crate::host::prepare::{Configuration, WhenMissing, configuration};
@@ -77,6 +78,7 @@ pub(super) fn run(
     let result = create(configuration, arguments, output);
     let state = &arguments.test_paths.state_dir;
     record_run(state, paths::BACKUP_RUNS, &result, output);
+    data_origin::record(&configuration.spec, state, output);
     result
 }
 

@@ -11,6 +11,7 @@ mod invariants;
 mod membership;
 #[cfg(test)]
 mod model_tests;
+mod mounts;
 mod protection;
 pub(crate) mod rotation;
 mod settings;
@@ -128,6 +129,7 @@ pub(crate) struct Plan<'a> {
 pub(crate) fn deployment<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
     let intent = &intent.continuing_recovery(hosts);
     let mut plan = checked(hosts, intent);
+    mounts::guard(&mut plan, hosts, intent);
     membership::converge(&mut plan, hosts, intent);
 
     let plan = plan.finish()?;

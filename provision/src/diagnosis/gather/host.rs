@@ -23,7 +23,7 @@ use crate::host::render::PKI_UNIT;
 use crate::host::render::desired::{PENDING_PATH, desired_units};
 use crate::host::space::{DiskUsage, FileSystem, existing_ancestor};
 use crate::host::systemd::UnitReport;
-use crate::host::{is_data_disk_unmounted, maintenance, systemd};
+use crate::host::{can_format_data_disk, data_origin, is_data_disk_unmounted, maintenance, systemd};
 use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{CertDir, CertificateStatus, ProblemKind};
@@ -187,7 +187,13 @@ pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut 
 
     let obstacles = &mut observation.obstacles;
     obstacles.is_suspended = process_status.is_some_and(|status| status.contains("\nState:\tT"));
-    obstacles.is_disk_unmounted = is_data_disk_unmounted(spec) || has_inactive_mount(dirs);
+    // Nobody can mount a disk that was erased.
+    obstacles.is_disk_unmounted =
+        is_data_disk_unmounted(spec) || (has_inactive_mount(dirs) && !can_format_data_disk(spec));
+    match data_origin::find_missing(spec, dirs, Path::new(paths::MAINTENANCE_DIR)) {
+        Ok(missing) => obstacles.missing_file_systems = missing,
+        Err(error) => obstacles.file_system_error = Some(error.to_string()),
+    }
 
     match file_access::denied_paths(observer, process) {
         Ok(denied) => {

@@ -99,7 +99,7 @@ impl Situation {
             }
 
             let mut findings = self.silence(State::Unknown, &[]);
-            if findings.is_empty() {
+            if findings.is_empty() && !self.members.iter().any(Member::awaits_disk) {
                 return vec![self.loss(&with_data)];
             }
             findings.extend(self.observed().filter_map(|(member, _)| self.unusable_data(member)));
@@ -134,7 +134,8 @@ impl Situation {
         let has_data = self
             .observations()
             .any(|observation| observation.condition != Condition::Empty);
-        if has_served || (has_data && self.deployed.unfinished.is_none()) {
+        let awaits_disk = self.members.iter().any(Member::awaits_disk);
+        if has_served || awaits_disk || (has_data && self.deployed.unfinished.is_none()) {
             return None;
         }
 
@@ -271,15 +272,17 @@ impl Situation {
         };
         let damage = lost.iter().find_map(|member| match &member.condition {
             Condition::Damaged(damage) => Some(format!("that of {} is damaged: {damage}", member.name)),
-            _ => None,
+            _ => member.disk_note(),
         });
         Finding::about(hosts, state, &cause, &effect, Remedy::run(self.recover())).detail(damage.unwrap_or_default())
     }
 
     fn unusable_data(&self, member: &Member) -> Option<Finding> {
+        let disk_note = member.disk_note().unwrap_or_default();
         let (state, problem, detail) = match &member.condition {
+            _ if member.awaits_disk() => return None,
             Condition::Empty if self.deployed.new_hosts.contains(&member.name) => return None,
-            Condition::Empty => (State::MemberDown, "has no data", ""),
+            Condition::Empty => (State::MemberDown, "has no data", disk_note.as_str()),
             Condition::Damaged(damage) => (State::MemberUnusable, "has damaged data", damage.as_str()),
             _ if self.is_of_other_cluster(member) => (State::MemberUnusable, "has the data of another cluster", ""),
             _ if self.is_excluded(member) => (State::MemberDown, "is not a voting member", ""),

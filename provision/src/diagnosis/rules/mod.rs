@@ -10,6 +10,7 @@ mod disk;
 mod first_boot;
 mod maintenance;
 mod membership;
+mod mounts;
 mod network;
 mod server;
 mod store;
@@ -70,10 +71,10 @@ impl Situation {
         }
 
         // A host without data is set up again, whatever else it lacks.
-        let mut findings = Vec::new();
+        let mut findings = self.unmounted_disks();
         for (member, observation) in self
             .observed()
-            .filter(|(member, _)| member.condition != Condition::Empty)
+            .filter(|(member, _)| member.condition != Condition::Empty && !member.awaits_disk())
         {
             findings.extend(self.certificate_findings(member, observation));
             findings.extend(self.server_findings(member, observation));

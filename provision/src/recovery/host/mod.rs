@@ -273,6 +273,9 @@ impl Target for ThisHost<'_> {
         if self.previews_restore() {
             units::preview_setup(rebuild, plan);
         }
+        let on_disk = units::pending_disk_steps(rebuild).into_iter();
+        plan.notes
+            .extend(on_disk.map(|step| format!("before its question, the run would {step}")));
         Ok(())
     }
 

@@ -11,17 +11,18 @@ use crate::config::{Cluster, ClusterId, TimeSpan};
 use crate::diagnosis::{Condition, Member};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
-use crate::host::is_data_disk_unmounted;
 use crate::host::lock::FileLock;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::host::systemd;
+use crate::host::{DiskStep, disk_steps, is_data_disk_unmounted};
 use crate::membership::JoinMode;
 use crate::membership::host::{self, MembershipArguments};
 use crate::output::{Output, StepStatus};
 use crate::pki::{self, CertDir};
 use crate::recovery::plan::{Action, Plan, Step};
 use crate::recovery::request::Goal;
+use crate::setup::execute::DISK_PHASE;
 use crate::setup::{self, Checks, Request, converge};
 use crate::{clock, paths};
 
@@ -42,7 +43,14 @@ impl Locks {
             self.host = rebuild.member.lock(global)?;
         }
         if self.maintenance.is_none() && !is_new_host(rebuild) {
+            let steps = pending_disk_steps(rebuild);
             rebuild.member.prepare_dirs()?;
+            for step in steps {
+                rebuild
+                    .output
+                    .log(StepStatus::Changed, DISK_PHASE, &step.to_string(), step.to_json());
+            }
+
             self.maintenance = Some(wait_for_maintenance_lock(
                 rebuild.state_dir(),
                 WAIT.as_duration(),
@@ -60,6 +68,14 @@ impl Locks {
             rebuild.output,
         )?);
         Ok(())
+    }
+}
+
+pub(super) fn pending_disk_steps(rebuild: &Rebuild<'_>) -> Vec<DiskStep> {
+    if rebuild.member.has_service() {
+        disk_steps(rebuild.spec)
+    } else {
+        Vec::new()
     }
 }
 

@@ -26,9 +26,9 @@ use crate::config::{Spec, TlsMode};
 use crate::host::prepare::{Configuration, PreparedTarget};
 use crate::host::render::desired::RELOAD_UNIT;
 use crate::host::render::{Access, PENDING_UNIT};
-use crate::host::{DiskStep, Host, HostError, UnitAction, check_data_disk, remove_if_present};
+use crate::host::{DiskStep, Host, HostError, UnitAction, check_data_disk, data_origin, remove_if_present};
 use crate::output::{Output, StepLine, StepStatus};
-use crate::paths::{RELOAD_MARKER, SERVER_UNIT};
+use crate::paths::{MAINTENANCE_DIR, RELOAD_MARKER, SERVER_UNIT};
 use crate::pki::{self, CertDir};
 
 /// The phase of the steps on the data disk.
@@ -71,6 +71,10 @@ pub(super) fn all(
             .then(|| status_with_leader(&prepared.configuration.spec))
             .flatten()
     };
+    if prepared.facts.is_live() {
+        data_origin::record(&prepared.configuration.spec, Path::new(MAINTENANCE_DIR), output);
+    }
+
     let is_complete = status.is_some() || plan.final_steps.is_empty();
     if let Some(status) = &status {
         final_steps::execute(&mut prepared, &plan, status, request, output)?;

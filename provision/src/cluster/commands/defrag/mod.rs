@@ -15,6 +15,7 @@ use crate::client::{MemberAddress, inspect_cluster};
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
+use crate::host::data_origin;
 use crate::host::maintenance::lock::{LockAttempt, MAINTENANCE_BUSY, try_lock_maintenance};
 use crate::host::maintenance::report::record_run;
 use crate::host::prepare::{WhenMissing, configuration};
@@ -57,6 +58,10 @@ fn decide_and_run(
             return Ok(Exit::Deferred);
         }
     };
+    if !arguments.plan {
+        data_origin::record(&spec, &arguments.state_dir, output);
+    }
+
     let view = inspect_cluster(&spec, &url)?;
     if view.members.len() > 1 || arguments.recover_space {
         let job = ClusterDefrag::new(&spec, &url, &view, arguments, output)?;

@@ -1,0 +1,40 @@
+//! The findings about a file system that had a member's data, and is no longer mounted there.
+
+use crate::command::Hint;
+use crate::diagnosis::{Finding, Member, Remedy, Situation, State};
+use crate::host::data_origin::MissingFileSystem;
+
+impl Member {
+    fn awaited_disk(&self) -> Option<&MissingFileSystem> {
+        let missing = &self.observation.as_ref()?.obstacles.missing_file_systems;
+        missing.iter().find(|missing| missing.is_expected_back())
+    }
+
+    /// Whether its data may be intact, although it cannot be seen.
+    pub(super) fn awaits_disk(&self) -> bool {
+        self.awaited_disk().is_some()
+    }
+
+    /// What is known about the disk of a member without data.
+    pub(super) fn disk_note(&self) -> Option<String> {
+        let obstacles = &self.observation.as_ref()?.obstacles;
+        let unknown = |error| format!("it is unknown whether a disk that is not mounted has it: {error}");
+        let missing = obstacles.missing_file_systems.first().map(ToString::to_string);
+        missing.or(obstacles.file_system_error.as_ref().map(unknown))
+    }
+}
+
+impl Situation {
+    pub(super) fn unmounted_disks(&self) -> Vec<Finding> {
+        let finding = |member: &Member| {
+            let missing = member.awaited_disk()?;
+            let remedy = Remedy::run(self.start_command("start"))
+                .on(&[member])
+                .after(missing.action())
+                .or(Hint::run("only if its data is gone for good", self.recover()));
+            let (cause, effect) = ("the data disk is not mounted", self.effect_of_absence());
+            Some(Finding::on(&member.name, State::ServerFailed, cause, &effect, remedy).detail(missing))
+        };
+        self.members.iter().filter_map(finding).collect()
+    }
+}
