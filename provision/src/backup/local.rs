@@ -49,7 +49,7 @@ impl<'a> LocalBackups<'a> {
     }
 
     pub(super) fn divide(&self) -> Result<Division, BackupError> {
-        Ok(self.host().divide(snapshot::list(self.dir)?))
+        Ok(self.host().divide(&snapshot::list(self.dir)?))
     }
 
     /// This host's backups, the newest last.

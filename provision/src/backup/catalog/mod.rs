@@ -75,7 +75,7 @@ impl<'a> BackupRepository<'a> {
 
     /// The incarnations of the local backups that `host` has made or continues.
     pub(crate) fn own_ids(&self, host: &HostIdentity) -> BTreeSet<StoragePrefix> {
-        let own = host.divide(self.local.clone()).own;
+        let own = host.divide(&self.local).own;
         let metas = own.iter().filter_map(BackupInfo::verified_meta);
         metas.map(super::BackupMeta::storage_prefix).collect()
     }

@@ -21,7 +21,7 @@ pub(crate) struct Division {
 }
 
 impl HostIdentity {
-    pub(crate) fn divide(&self, backups: Vec<BackupInfo>) -> Division {
+    pub(crate) fn divide(&self, backups: &[BackupInfo]) -> Division {
         let metas = Vec::from_iter(backups.iter().filter_map(|backup| backup.meta.as_ref()));
         let lineage = self.lineage_in(&metas);
 
@@ -144,7 +144,7 @@ mod tests {
 
     #[track_caller]
     fn check(host: &HostIdentity, backups: &[BackupInfo], own_days: &[u64]) {
-        let own = host.divide(backups.to_vec()).own;
+        let own = host.divide(backups).own;
         assert_eq!(Vec::from_iter(own.iter().map(|backup| backup.revision)), own_days);
     }
 

@@ -12,6 +12,7 @@ use crate::backup::ahead::{self, Records};
 use crate::backup::catalog::BackupRepository;
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::pruning::{prune_bucket, prune_dir};
+use crate::backup::snapshot::NameSlot;
 use crate::backup::store::StoreError;
 use crate::backup::{
     self, Author, BackupError, BackupInfo, BackupMeta, BackupOptions, CreatedBackup, LocalBackups, RemoteBackups,
@@ -260,10 +261,16 @@ fn save(
             error.with_advice()
         ));
     }
+    let author = space.author();
+    let slot = match remote.map(|_| client.members()) {
+        Some(Ok(members)) => NameSlot::of_member(&author.name, &members),
+        // A learner does not list the members. At worst, the upload then finds the name taken.
+        Some(Err(_)) | None => NameSlot::ANY,
+    };
     let backup_job = BackupOptions {
         dir,
-        author: space.author(),
-        taken: &Vec::from_iter(earlier.iter().map(|meta| meta.name.clone())),
+        author,
+        slot,
         kept_at,
         tool: &arguments.test_paths.tool(),
         config: &configuration.text,

@@ -16,7 +16,7 @@ use super::verify::summarize_snapshot;
 use super::{CONFIG, META, SNAPSHOT, SUMS, new_file, part_path, sums_text, write_private};
 use crate::backup::LogIndex;
 use crate::backup::confirmation::Reference;
-use crate::client::{KeyHash, MemberClient};
+use crate::client::{KeyHash, MemberClient, PeerMember};
 use crate::clock::{self, Deadline};
 use crate::config::{IncarnationId, StoragePrefix};
 use crate::host::space::FileSystem;
@@ -40,14 +40,42 @@ pub(crate) struct BackupOptions<'a> {
     pub(crate) cluster_name: &'a str,
     pub(crate) ca_fingerprint: Option<String>,
     pub(crate) author: Author,
-    /// The names of the cluster's backups in the bucket, which other hosts may have made in this second.
-    pub(crate) taken: &'a [String],
+    pub(crate) slot: NameSlot,
     /// The incarnations that the host has been part of.
     pub(crate) incarnations: &'a [StoragePrefix],
     /// See [`BackupMeta::kept_at`].
     pub(crate) kept_at: Option<u64>,
     pub(crate) deadline: Deadline,
     pub(crate) bar: &'a ProgressLine,
+}
+
+/// The seconds that a host may use in the names of its backups. The members of a cluster take turns, because they upload
+/// to one directory of the bucket, where nothing can reserve a name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NameSlot {
+    rank: u64,
+    count: u64,
+}
+
+impl NameSlot {
+    pub(crate) const ANY: NameSlot = NameSlot { rank: 0, count: 1 };
+
+    pub(crate) fn of_member(name: &str, members: &[PeerMember]) -> NameSlot {
+        NameSlot {
+            rank: members.iter().filter(|member| *member.name < *name).count() as u64 % members.len().max(1) as u64,
+            count: members.len().max(1) as u64,
+        }
+    }
+
+    /// Waits for the next such second, and returns it.
+    fn wait(self) -> u64 {
+        let now = clock::unix_seconds();
+        let second = now + (self.rank + self.count - now % self.count) % self.count;
+        clock::wait_for(Duration::from_secs(self.count), || {
+            (clock::unix_seconds() >= second).then_some(())
+        });
+        second
+    }
 }
 
 /// A new backup.
@@ -68,6 +96,7 @@ pub(crate) fn create(
     options: &BackupOptions<'_>,
     reference: Reference<'_>,
 ) -> Result<CreatedBackup, BackupError> {
+    let unix_seconds = options.slot.wait();
     let started = clock::now();
     let dir = options.dir;
     // After this read the member has every acknowledged write, even if it was behind.
@@ -79,7 +108,7 @@ pub(crate) fn create(
     let reserved_bytes = FileSystem::of(dir)?.reserved;
     let name = free_name(
         BackupName {
-            unix_seconds: clock::unix_seconds(),
+            unix_seconds,
             revision: u64::try_from(status.revision).unwrap_or(0),
         },
         options,
@@ -160,10 +189,10 @@ pub(crate) fn create(
     })
 }
 
-/// Two backups of the same revision within a second would have the same name, so the later one gets the next second.
+/// Two backups of the same revision within a second would have the same name, so the later one gets a later second.
 fn free_name(mut name: BackupName, options: &BackupOptions<'_>) -> BackupName {
-    while options.dir.join(name.to_string()).exists() || options.taken.contains(&name.to_string()) {
-        name.unix_seconds += 1;
+    while options.dir.join(name.to_string()).exists() {
+        name.unix_seconds += options.slot.count;
     }
     name
 }

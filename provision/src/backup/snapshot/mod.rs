@@ -28,7 +28,7 @@ use super::{Author, BackupError};
 use crate::clock;
 use crate::host::state::Sha256Hex;
 use crate::host::{Ownership, file_error, replace_file};
-pub(crate) use create::{BackupOptions, CreatedBackup, create};
+pub(crate) use create::{BackupOptions, CreatedBackup, NameSlot, create};
 pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
 pub(crate) use prune::{expired, remove};
 pub(super) use verify::verify_snapshot;

@@ -141,7 +141,7 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
         cluster_name: "test",
         ca_fingerprint: None,
         author: Author::default(),
-        taken: &[],
+        slot: NameSlot::ANY,
         incarnations: &[],
         dir,
         tool: &tool,
