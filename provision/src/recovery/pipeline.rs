@@ -95,7 +95,7 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     let comparison = target.read(reading)?;
 
     // 2. Choose.
-    let decision = choose(target, &situation, comparison, &request, output)?;
+    let decision = choose(target, &situation, &comparison, &request, output)?;
     decision.show(output);
 
     // 3. Plan.
@@ -170,7 +170,7 @@ pub(super) fn look(target: &mut dyn Target, request: &Request, output: &Output) 
     }
 
     let comparison = target.read(reading)?;
-    let decision = choose(target, &situation, comparison, request, output)?;
+    let decision = choose(target, &situation, &comparison, request, output)?;
     decision.show(output);
     output.result(json!({ "best": decision.newest.host }));
     Ok(Exit::Done)
@@ -187,7 +187,7 @@ fn observe(target: &mut dyn Target, request: &Request) -> Result<(Situation, Rea
 fn choose(
     target: &mut dyn Target,
     situation: &Situation,
-    comparison: Comparison,
+    comparison: &Comparison,
     request: &Request,
     output: &Output,
 ) -> Result<Decision, CommandError> {
