@@ -59,10 +59,11 @@ impl<'a> LocalBackups<'a> {
 
     /// Like [`LocalBackups::own`], for reading only. A reinstalled host gets those with its cluster's name.
     pub(crate) fn own_or_named(&self) -> Result<Vec<BackupInfo>, BackupError> {
-        let Division { own, mut others, .. } = self.divide()?;
+        let Division { own, others, .. } = self.divide()?;
         if !own.is_empty() || !self.host().is_new() {
             return Ok(own);
         }
+        let mut others = self.host().possibly_own(&others);
         others.retain(|backup| {
             let name = backup.meta.as_ref().and_then(|meta| meta.cluster_name.as_ref());
             name.is_none_or(|name| name == self.spec.token.as_str())

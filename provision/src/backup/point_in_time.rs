@@ -161,7 +161,12 @@ impl<'a> Recovery<'a> {
                 [only] => lineage = repository.lineage_of(only.id)?,
                 several => {
                     return Err(CommandError::usage(format!(
-                        "the remote has backups of several clusters:{}",
+                        "{} has backups of several clusters:{}",
+                        if repository.remote.is_some() {
+                            "the remote"
+                        } else {
+                            "backup.dir"
+                        },
                         catalog::describe(several.iter().copied())
                     ))
                     .hint(Hint::text("name the backup, or the cluster with --from-cluster")));
@@ -277,6 +282,14 @@ impl<'a> Recovery<'a> {
                 "both {} and {} may have the data of {}",
                 chosen.id, rival.id, self.name
             )));
+        }
+        let is_local = chosen.bases.iter().all(|base| base.remote.is_none());
+        if let Some(author) = base.host.as_ref().filter(|author| author.name != self.host.author.name)
+            && is_local
+            && self.host.is_new()
+        {
+            let text = format!("{} was made by {}, not by this host", base.name, author.name);
+            self.output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
         match chosen.better_than(base) {
             Some(other) if !has_log => {

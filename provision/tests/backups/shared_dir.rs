@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::disaster::run;
 use crate::file_systems::Disk;
 use crate::host::{CommandOutput, Host, wait_for};
 use crate::member::{Member, cluster, single_member};
@@ -39,6 +40,24 @@ fn each_store_prunes_and_tests_only_its_own_backups() {
     let drilled = hosts[0].backup("drill", &[]).expect(0);
     assert_eq!(drilled.result()["drill"]["backup"], *second);
     assert_eq!(drilled.result()["drill"]["keys"], 3);
+}
+
+#[test]
+fn reinstalled_host_never_gets_the_keys_of_another_store() {
+    let share = tempfile::tempdir().expect("temporary directory");
+    let stores = [single_member(3, 10), single_member(30, 10)];
+    let hosts = [0, 1].map(|index| host_in(share.path(), &stores[index].1, &format!("n{}", index + 1), ""));
+    let names = [0, 1, 0, 1].map(|index| name_of(hosts[index].backup("create", &[])));
+    let url = stores[0].1.url.clone();
+    drop(stores);
+
+    let [known, unknown] = ["n1", "n3"].map(|name| {
+        let host = Host::at(&url, name, "").with_backup_dir(share.path(), "");
+        run(&host, "restore", &host.path("data"), &["--plan"])
+    });
+    let chosen = known.expect(4).result()["backup"].clone();
+    assert!(chosen == *names[0] || chosen == *names[2], "{chosen}");
+    unknown.expect(3).expect_text("made by n2");
 }
 
 #[test]

@@ -46,6 +46,16 @@ impl Incarnation {
         self.predecessors().any(|id| id == earlier.id)
     }
 
+    pub(super) fn ran_beside(&self, other: &Incarnation) -> bool {
+        if self.follows(other) {
+            !other.has_ended_by(self.start())
+        } else if other.follows(self) {
+            !self.has_ended_by(other.start())
+        } else {
+            other.id != self.id && self.start() <= other.last_seen() && other.start() < self.last_seen()
+        }
+    }
+
     /// Whether the operator has ended this incarnation in favour of an earlier one that still ran. Only its ID then
     /// restores it.
     pub(crate) fn is_overruled(&self, all: &[Incarnation]) -> bool {
@@ -106,18 +116,9 @@ pub(crate) fn rivals<'a>(
     lineage: &Lineage,
     chosen: &Incarnation,
 ) -> Vec<&'a Incarnation> {
-    let ran_beside = |other: &Incarnation, own: &Incarnation| {
-        if other.follows(own) {
-            !own.has_ended_by(other.start())
-        } else if own.follows(other) {
-            !other.has_ended_by(own.start())
-        } else {
-            own.id != other.id && other.start() <= own.last_seen() && own.start() < other.last_seen()
-        }
-    };
     let mut rivals = candidates(all, name);
     rivals.retain(|other| {
-        let is_other_cluster = lineage.incarnations.iter().any(|own| ran_beside(other, own));
+        let is_other_cluster = lineage.incarnations.iter().any(|own| other.ran_beside(own));
         other.id != chosen.id && (other.replaces(chosen) || !is_other_cluster)
     });
     rivals
@@ -139,6 +140,9 @@ pub(crate) fn describe<'a>(incarnations: impl IntoIterator<Item = &'a Incarnatio
         let start = incarnation.start();
         text += &format!("\n  --from-cluster {}: {name}, {origin} at {start}", incarnation.id);
         text += &format!("\n      newest backup: {}", backup.meta.describe());
+        if let Some(host) = &backup.meta.host {
+            text += &format!(", made by {}", host.name);
+        }
         if let Some(span) = incarnation.spans().last() {
             text += &format!("\n      log archive up to {}", span.end());
         }

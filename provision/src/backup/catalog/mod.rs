@@ -80,13 +80,27 @@ impl<'a> BackupRepository<'a> {
         metas.map(super::BackupMeta::storage_prefix).collect()
     }
 
-    /// A host that remembers no store may have had any.
-    fn local_ids_of(&self, host: &HostIdentity) -> BTreeSet<StoragePrefix> {
+    /// A host that remembers no store gets those that it may have had, unless they cannot all be from one host.
+    fn local_ids_of(&self, host: &HostIdentity) -> Result<BTreeSet<StoragePrefix>, BackupError> {
         let own = self.own_ids(host);
-        if own.is_empty() && host.is_new() {
-            return self.local_ids().collect();
+        if !own.is_empty() || !host.is_new() {
+            return Ok(own);
         }
-        own
+
+        let backups = host.possibly_own(&self.local);
+        let metas = Vec::from_iter(backups.iter().filter_map(BackupInfo::verified_meta));
+        let ids = BTreeSet::from_iter(metas.iter().map(|meta| meta.storage_prefix()));
+        let names = BTreeSet::from_iter(metas.iter().flat_map(|meta| &meta.cluster_name));
+        let mut stores = self.with_predecessors(Vec::from_iter(ids))?;
+        if names.len() > 1 {
+            stores.retain(|store| store.may_be_named(&host.cluster_name));
+        }
+
+        let open = candidates(&stores, &host.cluster_name);
+        if open.iter().any(|one| open.iter().any(|other| one.ran_beside(other))) {
+            return Ok(BTreeSet::new());
+        }
+        Ok(stores.iter().map(|store| store.id).collect())
     }
 
     /// The storage prefixes of the incarnations that have backups in this repository.
@@ -171,7 +185,10 @@ impl<'a> BackupRepository<'a> {
                 .find(|id| host.is_member_of(*id)),
             (None, None) => None,
         };
-        let ids = self.local_ids_of(host).into_iter().chain(host.recorded.iter().copied());
+        let ids = self
+            .local_ids_of(host)?
+            .into_iter()
+            .chain(host.recorded.iter().copied());
         let incarnations = self.with_predecessors(ids.chain(current).collect())?;
         let started_at = host.incarnation.map(incarnation::start_of);
         Ok(Lineage::new(incarnations, current, started_at))

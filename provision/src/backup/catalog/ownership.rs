@@ -53,6 +53,19 @@ impl HostIdentity {
         Division { own, others, is_shared }
     }
 
+    /// The backups that may be from this host before a reinstallation: those with its member's name, or else all.
+    pub(crate) fn possibly_own(&self, backups: &[BackupInfo]) -> Vec<BackupInfo> {
+        let has_own_names = |meta: &BackupMeta| {
+            meta.host.as_ref().is_some_and(|host| host.name == self.author.name)
+                && meta.cluster_name.as_ref() == Some(&self.cluster_name)
+        };
+        let is_named = |backup: &&BackupInfo| backup.verified_meta().is_some_and(has_own_names);
+        match Vec::from_iter(backups.iter().filter(is_named).cloned()) {
+            named if named.is_empty() => backups.to_vec(),
+            named => named,
+        }
+    }
+
     fn has_id_of(&self, meta: &BackupMeta) -> bool {
         meta.host.as_ref().is_some_and(|host| host.id == self.author.id)
     }

@@ -1,5 +1,7 @@
 //! `provision backup list`: lists the backups, and the time spans that can be restored from them and the log archive.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::{Value, json};
@@ -7,7 +9,7 @@ use serde_json::{Value, json};
 use crate::backup::catalog::{Incarnation, Lineage};
 use crate::backup::locations::{BackupDirArguments, remote_of};
 use crate::backup::point_in_time::{BackupSelection, Recovery};
-use crate::backup::{self, RemoteBackupInfo, RemoteBackups};
+use crate::backup::{self, BackupInfo, RemoteBackupInfo, RemoteBackups};
 use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
@@ -72,9 +74,13 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         (backups.len(), "remote", remote.display_url())
     } else {
         let backups = backup::list(directory)?;
+        let authors = BTreeSet::from_iter(backups.iter().filter_map(author_of));
         for backup in &backups {
             output.event(json!({ "backup": backup }));
-            let rest = format!("revision {:<14} {}", backup.revision, backup.name);
+            let mut rest = format!("revision {:<14} {}", backup.revision, backup.name);
+            if let Some(author) = author_of(backup).filter(|_| authors.len() > 1) {
+                rest += &format!("  made by {author}");
+            }
             // Without its metadata, which this user may lack the permission to read, a backup can still be intact.
             let fault = if backup.meta.is_some() { "damaged" } else { "unreadable" };
             let fault = (!backup.verified).then_some(fault);
@@ -105,6 +111,10 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
     }
     output.result(result);
     Ok(Exit::Done)
+}
+
+fn author_of(backup: &BackupInfo) -> Option<&str> {
+    Some(&backup.meta.as_ref()?.host.as_ref()?.name)
 }
 
 /// Why a backup in the bucket is not verified.

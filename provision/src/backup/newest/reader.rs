@@ -93,9 +93,10 @@ impl<'a> HostReader<'a> {
                 survey.voters.extend(summary.is_voter.then(|| name.to_owned()));
             }
             Err(BackupError::Tool(error)) if error.is_corruption() => {
-                survey
-                    .unread
-                    .push(Unread::member(UnreadKind::DamagedMember, error.finding()));
+                // The tool has read a copy, whose path means nothing to the operator.
+                let copy = self.attempt_dir().join("snapshot.db.exporting/");
+                let finding = error.finding().replace(&*copy.to_string_lossy(), "");
+                survey.unread.push(Unread::member(UnreadKind::DamagedMember, finding));
             }
             Err(error @ BackupError::InsufficientSpace { .. }) => {
                 survey

@@ -259,7 +259,12 @@ impl Situation {
     /// Every host has reported, and too few have data for a quorum.
     fn loss(&self, with_data: &[&Member]) -> Finding {
         let lost = self.select(|member| !member.condition.has_usable_data());
+        let is_damaged = |member: &&Member| matches!(member.condition, Condition::Damaged(_));
         let (state, effect) = match with_data {
+            [] if lost.iter().any(is_damaged) => (
+                State::DataLost,
+                "the store must be rebuilt from what is left, or from a backup".to_owned(),
+            ),
             [] => (State::DataLost, "only a backup can bring the store back".to_owned()),
             _ => (
                 State::QuorumLost,
