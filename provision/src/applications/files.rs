@@ -37,6 +37,7 @@ impl ApplicationFiles<'_> {
         };
         let now = clock::unix_seconds();
         dir.is_due(&leaf, now)
+            || leaf.clamp_to_validity(now) != now
             || !leaf.has_validity(client.validity(self.tls))
             || leaf
                 .verify(LeafRole::Client, &trust.only(&self.ca), leaf.clamp_to_validity(now))

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
-use super::clock_sync::ClockSync;
 use super::evaluate::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::finding::{Finding, Verdict};
 use super::measure::Measurements;
 use crate::config::{CheckId, Spec};
+use crate::host::clock_sync::ClockSync;
 use crate::host::state_file;
 use crate::host::{HostError, Ownership, file_error, remove_if_present, replace_file};
 use crate::paths;

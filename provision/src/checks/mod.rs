@@ -4,7 +4,6 @@
 mod addresses;
 mod baseline;
 mod certificates;
-pub(crate) mod clock_sync;
 pub(crate) mod command;
 mod data;
 mod device;
@@ -23,7 +22,7 @@ pub(crate) mod preflight;
 mod report;
 mod updates;
 
-pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
+pub(crate) use crate::host::clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
 pub(crate) use device::{block_device, instance_disks};
 pub(crate) use evaluate::{

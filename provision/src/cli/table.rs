@@ -77,7 +77,7 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("pki renew", Hosts).reads(Applied).cluster(Forward(Scope::Each)).locks(&[Host]),
     row("pki status", Nothing).reads(Edited).cluster(Forward(Scope::Each)),
     row("pki rotate-ca", Hosts).reads(Applied).cluster(Own).locks(&[Deploy, Cluster, Host]),
-    row("pki finish-renewal", Hosts).reads(Applied),
+    row("pki finish-renewal", Hosts).reads(Applied).locks(&[Host]),
     row("pki renew-client", Hosts),
     row("token create", Hosts).reads(Edited),
     row("token list", Nothing).reads(Edited),

@@ -18,6 +18,8 @@ pub(crate) enum State {
     /// The archive or a backup has writes that the serving cluster lacks, and the operator has not decided yet.
     RolledBack,
     DiskFull,
+    /// The clock has jumped so far that certificates are rejected.
+    ClockWrong,
     CertificateExpired,
     /// The server has failed, cannot start, or is frozen.
     ServerFailed,

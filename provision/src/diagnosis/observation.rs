@@ -51,6 +51,10 @@ pub(crate) struct Observation {
 
     /// The time on the host's clock.
     pub(crate) unix_seconds: u64,
+    /// By how many seconds that is ahead of the time that the last renewal suggests, if it is in doubt.
+    pub(crate) clock_jump: Option<i64>,
+    /// The host's own copies of the certificates of its applications.
+    pub(crate) application_certificates: Vec<Validity>,
     pub(crate) settings: Settings,
     /// The requests to its own member.
     pub(crate) probe: Option<Probe>,

@@ -727,3 +727,23 @@ fn empty_directory_is_a_loss_only_if_its_disk_was_replaced() {
         assert!(replaced.remedy.next_line().starts_with("Next: provision recover"));
     }
 }
+
+#[test]
+fn clock_is_blamed_only_if_it_has_jumped_and_rejects_a_certificate() {
+    const DAY: i64 = 86_400;
+    let state = |jump: Option<i64>, days_left: i64| {
+        let mut host = healthy_host();
+        host.clock_jump = jump.map(|days| days * DAY);
+        let not_after = NOW.cast_signed() + days_left * DAY;
+        host.application_certificates = vec![super::observation::Validity {
+            not_before: not_after - 90 * DAY,
+            not_after,
+        }];
+        let diagnosis = Situation::new(None, vec![Member::observed("a", host)]).diagnose();
+        diagnosis.findings.first().map(|finding| finding.state)
+    };
+    assert_eq!(state(Some(100), -20), Some(State::ClockWrong));
+    assert_eq!(state(Some(-100), 150), Some(State::ClockWrong));
+    assert_eq!(state(Some(10), 50), None);
+    assert_eq!(state(Some(10), -200), None);
+}

@@ -8,6 +8,7 @@ mod account;
 pub(crate) mod addresses;
 pub(crate) mod arguments;
 mod binaries;
+pub(crate) mod clock_sync;
 mod credentials;
 mod data_disk;
 mod data_move;

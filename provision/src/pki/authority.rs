@@ -12,14 +12,16 @@ use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
 use super::CertificateError;
+use super::ClockReading;
+use super::clock_doubt::TIME_ZONE_ERROR;
 use super::{LeafCertificate, PkiError};
 use crate::config::{LeafRole, TimeSpan};
 
 const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 /// Validity of a CA certificate.
 const AUTHORITY_DAYS: i64 = 3650;
-/// How far the clocks of other hosts may be behind.
-pub(super) const CLOCK_SKEW_ALLOWANCE: Duration = Duration::minutes(5);
+/// By how many seconds every certificate begins before it is issued. Releases before 0.5.0 never begin earlier.
+pub(super) const BACKDATING_MIN: i64 = 5 * 60;
 
 /// The content of a certificate to issue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +83,9 @@ impl CertificateAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial()?);
-        (params.not_before, params.not_after) = validity_period(now, Duration::days(AUTHORITY_DAYS));
+        // A CA that a wrong clock has dated in the future could only be replaced.
+        let length = Duration::days(AUTHORITY_DAYS);
+        (params.not_before, params.not_after) = validity_period(now.into(), length, length);
         let certificate = params.self_signed(&key).map_err(creation_error)?;
         Ok(CertificateAuthority {
             pem: certificate.pem(),
@@ -139,13 +143,23 @@ impl CertificateAuthority {
 
     /// When the CA was created, in seconds since 1970.
     pub(crate) fn created(&self) -> u64 {
-        self.not_before().unwrap_or(0) + CLOCK_SKEW_ALLOWANCE.whole_seconds().cast_unsigned()
+        let Ok(LeafCertificate {
+            not_before, not_after, ..
+        }) = self.certificate()
+        else {
+            return 0;
+        };
+        let length = Duration::days(AUTHORITY_DAYS).whole_seconds();
+        let backdating = if not_after - not_before == 2 * length {
+            length
+        } else {
+            BACKDATING_MIN
+        };
+        u64::try_from(not_before + backdating).unwrap_or(0)
     }
 
-    /// Start of the validity, in seconds since 1970.
-    fn not_before(&self) -> Result<u64, PkiError> {
-        let leaf = LeafCertificate::from_der(&self.der.as_slice().into()).map_err(PkiError::refused)?;
-        Ok(u64::try_from(leaf.not_before).unwrap_or(0))
+    fn certificate(&self) -> Result<LeafCertificate, PkiError> {
+        LeafCertificate::from_der(&self.der.as_slice().into()).map_err(PkiError::refused)
     }
 
     /// Issues a certificate for a new key; returns both in PEM.
@@ -160,20 +174,20 @@ impl CertificateAuthority {
     /// Issues a certificate for another host's key.
     ///
     /// # Errors
-    /// When a name is not allowed in a certificate, or this host's clock is behind. With a clock that is behind, the
-    /// certificate would expire too early.
+    /// When a name is not allowed in a certificate, or the CA is not valid yet by this host's clock.
     pub(crate) fn sign(
         &self,
         request: &CertificateSpec,
         key: &impl PublicKeyData,
-        now: u64,
+        time: impl Into<ClockReading>,
     ) -> Result<String, PkiError> {
         let creation_error = |cause| creation_error(request, cause);
-        let not_before = self.not_before()?;
-        if not_before > now {
+        let time = time.into();
+        let not_before = u64::try_from(self.certificate()?.not_before).unwrap_or(0);
+        if not_before > time.now {
             return Err(PkiError::ClockBehind(timespec::format_utc(not_before)));
         }
-        let mut params = params(request, now)?;
+        let mut params = params(request, time)?;
         params.serial_number = Some(serial()?);
         params.use_authority_key_identifier_extension = true;
         let issuer = Issuer::from_ca_cert_der(&self.der.as_slice().into(), &self.key).map_err(creation_error)?;
@@ -192,7 +206,7 @@ impl std::fmt::Debug for CertificateAuthority {
 }
 
 /// The content of the certificate, except for the key and the issuer.
-fn params(request: &CertificateSpec, now: u64) -> Result<CertificateParams, PkiError> {
+fn params(request: &CertificateSpec, time: ClockReading) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::new(request.names.clone()).map_err(|cause| creation_error(request, cause))?;
     params.distinguished_name = DistinguishedName::new();
     params
@@ -208,7 +222,9 @@ fn params(request: &CertificateSpec, now: u64) -> Result<CertificateParams, PkiE
         LeafRole::Client | LeafRole::Metrics => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     let validity = i64::try_from(request.validity.as_millis()).unwrap_or(i64::MAX);
-    (params.not_before, params.not_after) = validity_period(now, Duration::milliseconds(validity));
+    let validity = Duration::milliseconds(validity);
+    let backdating = Duration::seconds(backdating(validity.whole_seconds()));
+    (params.not_before, params.not_after) = validity_period(time, backdating, validity);
     Ok(params)
 }
 
@@ -219,13 +235,24 @@ fn creation_error(request: &CertificateSpec, cause: rcgen::Error) -> PkiError {
     }
 }
 
-fn validity_period(now: u64, length: Duration) -> (OffsetDateTime, OffsetDateTime) {
-    let now = i64::try_from(now)
-        .ok()
-        .and_then(|now| OffsetDateTime::from_unix_timestamp(now).ok())
-        .unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let end = now.checked_add(length).unwrap_or(now);
-    (now.checked_sub(CLOCK_SKEW_ALLOWANCE).unwrap_or(now), end)
+/// By how many seconds a certificate with this validity begins before it is issued. Monitoring judges a certificate by
+/// the part of its whole lifetime that is left, so a short one gets less than the error of a time zone.
+pub(super) fn backdating(validity: i64) -> i64 {
+    (validity / 2).clamp(BACKDATING_MIN, TIME_ZONE_ERROR.cast_signed())
+}
+
+fn validity_period(time: ClockReading, backdating: Duration, length: Duration) -> (OffsetDateTime, OffsetDateTime) {
+    let [earliest, latest] = [time.earliest(), time.latest()].map(|seconds| {
+        let time = i64::try_from(seconds)
+            .ok()
+            .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
+        time.unwrap_or(OffsetDateTime::UNIX_EPOCH)
+    });
+    let begin = earliest.checked_sub(backdating).unwrap_or(earliest);
+    (
+        begin.max(OffsetDateTime::UNIX_EPOCH),
+        latest.checked_add(length).unwrap_or(latest),
+    )
 }
 
 fn serial() -> Result<SerialNumber, PkiError> {

@@ -214,6 +214,15 @@ impl CertDir {
         Ok(())
     }
 
+    /// Writes a file that has no secret.
+    pub(super) fn write_record(&self, name: &str, content: &[u8]) -> Result<(), PkiError> {
+        Ok(replace_file(
+            &self.path.join(name),
+            content,
+            self.owner.ownership(0o644),
+        )?)
+    }
+
     /// Whether this host has the CA.
     pub(crate) fn has_authority(&self) -> bool {
         self.authority_path("ca.key").exists()

@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
 use super::CertificateError;
-use super::authority::{CLOCK_SKEW_ALLOWANCE, fingerprint};
+use super::authority::{BACKDATING_MIN, backdating, fingerprint};
 use crate::config::{LeafRole, TimeSpan};
 
 /// A parsed certificate.
@@ -128,14 +128,20 @@ impl LeafCertificate {
 
     /// The time at which `fraction` of the certificate's validity period has elapsed, in Unix seconds.
     pub(crate) fn time_at_fraction(&self, fraction: f64) -> i64 {
+        self.not_after
+            .saturating_sub((self.validity() as f64 * (1.0 - fraction)).round() as i64)
+    }
+
+    /// The lifetime in seconds, without the part before the certificate was issued.
+    pub(super) fn validity(&self) -> i64 {
         let lifetime = self.not_after.saturating_sub(self.not_before);
-        self.not_before.saturating_add((lifetime as f64 * fraction) as i64)
+        (lifetime - backdating(lifetime / 3 * 2)).max(lifetime.min(1))
     }
 
     /// Whether the cluster's CA has issued the certificate for this time.
     pub(crate) fn has_validity(&self, validity: TimeSpan) -> bool {
-        self.not_after - self.not_before - CLOCK_SKEW_ALLOWANCE.whole_seconds()
-            == validity.as_duration().as_secs().cast_signed()
+        let validity = validity.as_duration().as_secs().cast_signed();
+        [BACKDATING_MIN, backdating(validity)].contains(&(self.not_after - self.not_before - validity))
     }
 
     /// The number of whole days until the certificate expires; negative once it has expired.

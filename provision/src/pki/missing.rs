@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::{CertDir, PkiError, TrustedCas, certificate_spec, issue_missing, renewal_reason};
+use super::{CertDir, PkiError, issue_missing, renewal_reason};
 use crate::clock;
 use crate::config::{Cluster, LeafRole, Spec, TlsMode};
 
@@ -37,7 +37,9 @@ pub(crate) fn missing_certificates(spec: &Spec, dir: &CertDir, host: &str, now: 
     }
     // An error is ignored while planning, because a damaged bundle is reported when the step is executed.
     let trust = dir.trust().ok().flatten();
-    let is_due = |role: &&LeafRole| needs_issuing(dir, spec, **role, host, trust.as_ref(), now);
+    let is_due = |role: &&LeafRole| {
+        trust.is_none() || renewal_reason(dir, spec, **role, host, None, now.into()).is_some_and(|why| why.is_broken())
+    };
     let roles: Vec<LeafRole> = spec.tls.roles().iter().filter(is_due).copied().collect();
     let inaccessible = dir.inaccessible();
     if roles.is_empty() && inaccessible.is_empty() {
@@ -50,10 +52,4 @@ pub(crate) fn missing_certificates(spec: &Spec, dir: &CertDir, host: &str, now: 
         roles,
         inaccessible,
     })
-}
-
-fn needs_issuing(dir: &CertDir, spec: &Spec, role: LeafRole, host: &str, trust: Option<&TrustedCas>, now: u64) -> bool {
-    let Some(trust) = trust else { return true };
-    let request = certificate_spec(spec, role, host);
-    renewal_reason(dir, spec, &request, trust, None, now).is_some_and(|why| why.is_broken())
 }

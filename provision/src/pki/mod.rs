@@ -14,6 +14,7 @@ mod authority;
 mod cert_dir;
 mod certificate_error;
 mod client;
+mod clock_doubt;
 #[cfg(test)]
 mod cluster_tests;
 pub(crate) mod commands;
@@ -43,14 +44,15 @@ pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use certificate_error::CertificateError;
 pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_address};
+pub(crate) use clock_doubt::{ClockReading, confirm_clock};
 pub(crate) use inventory::{PkiInventory, newest_ca, trusted_cas};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
 pub(crate) use protocol::SIGNER_PORT;
 pub(crate) use renewal::{
-    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate, issue_missing,
-    renew, renew_all, renewal_reason,
+    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, due_at, ensure_ca, install_certificate,
+    issue_missing, renew, renew_all, renewal_reason,
 };
 pub(crate) use rotation::{Rotation, RotationPhase, RotationProgress, advance_rotation, start_key_rotation};
 pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};

@@ -6,32 +6,30 @@ use std::net::IpAddr;
 use super::CertificateError;
 use super::authority::PrivateKey;
 use super::client::{SignerRecord, fetch_bundle, request_certificates, retire_old_keys};
+use super::clock_doubt::{self, ClockReading, TIME_ZONE_ERROR};
 use super::protocol::GrantedCertificates;
+use super::status::{ProblemKind, judge};
 use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
 };
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{AdvertisedUrl, Cluster, HttpUrl, LeafRole, Spec, is_certificate_name};
-use crate::host::addresses::{network_addresses, primary_address};
+use crate::config::{Cluster, HttpUrl, LeafRole, Spec, Tls, is_certificate_name};
+use crate::host::addresses::network_addresses;
 
 /// Why a certificate is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RenewalReason {
     Missing,
-    /// The certificate or its key cannot be used.
-    Damaged(String),
-    /// The configuration requires names that the certificate does not contain.
-    MissingNames(Vec<String>),
-    /// The certificate was not issued by a CA that is currently trusted.
-    NotTrusted(String),
+    /// The certificate has this problem.
+    Unusable(String),
     /// The configured fraction of the certificate's lifetime has elapsed.
     Age {
         days_left: i64,
     },
     /// Another CA issues certificates now.
     CaChanged,
-    /// The host has an address that the certificate lacks.
-    NewAddress(IpAddr),
+    /// It is valid for longer than `tls.validity`, as after a renewal under a clock that was ahead.
+    EndsTooLate,
     /// Requested by the operator.
     Requested,
 }
@@ -65,13 +63,7 @@ impl RenewalReason {
 
     /// Whether the certificate is unusable. A certificate that is merely due for renewal is still usable.
     pub(crate) fn is_broken(&self) -> bool {
-        !matches!(
-            self,
-            RenewalReason::Age { .. }
-                | RenewalReason::CaChanged
-                | RenewalReason::NewAddress(_)
-                | RenewalReason::Requested
-        )
+        matches!(self, RenewalReason::Missing | RenewalReason::Unusable(_))
     }
 }
 
@@ -79,16 +71,12 @@ impl fmt::Display for RenewalReason {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RenewalReason::Missing => formatter.write_str("it was missing"),
-            RenewalReason::Damaged(what) => write!(formatter, "the old one cannot be used: {what}"),
-            RenewalReason::MissingNames(names) => {
-                write!(formatter, "it did not contain {}", names.join(", "))
-            }
-            RenewalReason::NotTrusted(what) => formatter.write_str(what),
+            RenewalReason::Unusable(why) => write!(formatter, "the old one cannot be used: {why}"),
             RenewalReason::Age { days_left } => {
                 write!(formatter, "it would have expired in {days_left} days")
             }
             RenewalReason::CaChanged => formatter.write_str("issued by another CA"),
-            RenewalReason::NewAddress(address) => write!(formatter, "it did not contain {address}"),
+            RenewalReason::EndsTooLate => formatter.write_str("it was valid for longer than tls.validity"),
             RenewalReason::Requested => formatter.write_str("requested"),
         }
     }
@@ -105,44 +93,43 @@ pub(crate) fn certificate_spec(spec: &Spec, role: LeafRole, host: &str) -> Certi
     }
 }
 
-/// Why the certificate that `certificate_spec` describes must be replaced; `None` if it can be kept. `issuer` is the CA
-/// that would issue the replacement, if known.
+/// Why the certificate of `role` must be replaced; `None` if it can be kept. `issuer` is the CA that would issue the
+/// replacement, if known.
 pub(crate) fn renewal_reason(
     dir: &CertDir,
     spec: &Spec,
-    request: &CertificateSpec,
-    trust: &TrustedCas,
+    role: LeafRole,
+    host: &str,
     issuer: Option<&TrustedCas>,
-    now: u64,
+    clock: ClockReading,
 ) -> Option<RenewalReason> {
-    let role = request.role;
-    let leaf = match dir.leaf(role) {
-        Ok(Some(leaf)) => leaf,
-        Ok(None) => return Some(RenewalReason::Missing),
-        Err(error) => return Some(RenewalReason::Damaged(error.to_string())),
-    };
-    if !dir.pair_matches(role) {
-        let what = format!("{} does not match it", dir.key_path(role).display());
-        return Some(RenewalReason::Damaged(what));
+    let (leaf, problems) = judge(dir, spec, role, host, clock.now);
+    if let Some(problem) = problems.into_iter().find(|problem| problem.kind.is_fixed_by_renewal()) {
+        return Some(match problem.kind {
+            ProblemKind::Missing => RenewalReason::Missing,
+            _ => RenewalReason::Unusable(problem.why),
+        });
     }
-    // A certificate that is not valid yet means that the clock is behind, and a replacement would expire too early. The
-    // certificate is therefore checked as of the start of its validity.
-    let now = now.max(u64::try_from(leaf.not_before).unwrap_or(0));
-    if leaf.days_left(now) < 0 {
-        return Some(RenewalReason::NotTrusted("the old one had expired".to_owned()));
-    }
-    if let Err(what) = leaf.verify(role, trust, now) {
-        return Some(RenewalReason::NotTrusted(what.to_string()));
-    }
-    let missing = |name: &&String| !leaf.has_names(std::slice::from_ref(*name));
-    let missing: Vec<String> = request.names.iter().filter(missing).cloned().collect();
-    if !missing.is_empty() {
-        return Some(RenewalReason::MissingNames(missing));
-    }
-    if issuer.is_some_and(|issuer| leaf.verify(role, issuer, now).is_err()) {
+
+    let leaf = leaf?;
+    if issuer.is_some_and(|issuer| leaf.verify(role, issuer, clock.now).is_err()) {
         return Some(RenewalReason::CaChanged);
     }
-    RenewalReason::for_age(&leaf, spec.tls.renew_at, now)
+    let latest = clock.latest().cast_signed();
+    if due_at(&leaf, &spec.tls) <= latest {
+        let days_left = leaf.days_left(clock.latest());
+        return Some(RenewalReason::Age { days_left });
+    }
+
+    // Another host's CA follows that host's settings.
+    let end_max = latest + (spec.tls.validity.as_duration().as_secs() + TIME_ZONE_ERROR).cast_signed();
+    (dir.has_authority() && leaf.not_after > end_max).then_some(RenewalReason::EndsTooLate)
+}
+
+/// A certificate that was issued in doubt about the clock has a longer lifetime, but is due as early before its end.
+pub(crate) fn due_at(leaf: &LeafCertificate, tls: &Tls) -> i64 {
+    let validity = leaf.validity().min(tls.validity.as_duration().as_secs().cast_signed());
+    leaf.not_after - (validity as f64 * (1.0 - tls.renew_at)).round() as i64
 }
 
 /// Creates the cluster's CA, unless this host already knows one.
@@ -251,20 +238,6 @@ fn add_own_addresses(request: &mut CertificateSpec, spec: &Spec, host: &str) {
     }
 }
 
-/// Only the primary address counts, because containers and IPv6 add others all the time.
-fn new_address(dir: &CertDir, spec: &Spec, role: LeafRole) -> Option<RenewalReason> {
-    let follows_host = spec
-        .listen
-        .advertise_client
-        .iter()
-        .any(|url| matches!(url, AdvertisedUrl::HostName { .. }));
-    if role != LeafRole::Server || !follows_host || !dir.has_authority() {
-        return None;
-    }
-    let (address, leaf) = (primary_address()?, dir.leaf(role).ok()??);
-    (!leaf.has_names(&[address.to_string()])).then_some(RenewalReason::NewAddress(address))
-}
-
 fn issue_certificates(
     dir: &CertDir,
     spec: &Spec,
@@ -277,7 +250,8 @@ fn issue_certificates(
         dir.recover_pair(*role)?;
     }
     dir.fix_access()?;
-    let wanted = |trust: &TrustedCas, issuer: Option<&TrustedCas>| -> Vec<(CertificateSpec, RenewalReason)> {
+    let clock = clock_doubt::read_and_record(dir, &spec.tls, now);
+    let wanted = |issuer: Option<&TrustedCas>| -> Vec<(CertificateSpec, RenewalReason)> {
         // The server and peer certificates are renewed last, because other hosts use those two to track this host's
         // progress.
         let request = spec
@@ -288,8 +262,7 @@ fn issue_certificates(
             .map(|role| certificate_spec(spec, *role, host));
         request
             .filter_map(|request| {
-                let why = renewal_reason(dir, spec, &request, trust, issuer, now);
-                let why = select(why.or_else(|| new_address(dir, spec, request.role)))?;
+                let why = select(renewal_reason(dir, spec, request.role, host, issuer, clock))?;
                 Some((request, why))
             })
             .collect()
@@ -300,17 +273,17 @@ fn issue_certificates(
     if dir.has_authority() {
         let authority = dir.authority()?;
         let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::refused)?;
-        for (mut request, why) in wanted(&trust, Some(&issuer)) {
+        for (mut request, why) in wanted(Some(&issuer)) {
             add_own_addresses(&mut request, spec, host);
             let key = key(dir, &request, keys)?;
-            let pem = authority.sign(&request, &key.pair, now)?;
+            let pem = authority.sign(&request, &key.pair, clock)?;
             let installed = install_certificate(dir, &request, why, &pem, &key.pem, &trust, now)?;
             issued.push(installed);
         }
         return Ok(issued);
     }
     let Some(signer) = SignerRecord::read(dir)? else {
-        return if wanted(&trust, None).is_empty() {
+        return if wanted(None).is_empty() {
             Ok(issued)
         } else {
             Err(no_ca_error())
@@ -319,12 +292,12 @@ fn issue_certificates(
     let (trust, issuer) = match fetch_bundle(dir, &signer) {
         Ok(received) => adopt_bundle(dir, spec, &received, now)?,
         // If no certificate is due, the run can wait until the signing host is reachable again.
-        Err(PkiError::SignerUnreachable { .. }) if wanted(&trust, None).is_empty() => {
+        Err(PkiError::SignerUnreachable { .. }) if wanted(None).is_empty() => {
             return Ok(issued);
         }
         Err(error) => return Err(error),
     };
-    let wanted = wanted(&trust, Some(&issuer));
+    let wanted = wanted(Some(&issuer));
     if wanted.is_empty() {
         return Ok(issued);
     }
@@ -426,7 +399,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
-    use super::super::{FileOwner, verify_key_pair};
+    use super::super::{FileOwner, certificate_statuses, verify_key_pair};
     use super::*;
     use crate::command::Failure;
     use crate::config;
@@ -527,9 +500,8 @@ mod tests {
         .expect("good");
         let issued = fixture.issue_missing(NOW);
         let reasons: Vec<&RenewalReason> = issued.iter().map(|issued| &issued.why).collect();
-        assert!(matches!(reasons[0], RenewalReason::Damaged(_)), "{reasons:?}");
-        assert_eq!(*reasons[1], RenewalReason::MissingNames(vec!["10.0.0.9".to_owned()]));
-        assert!(matches!(reasons[2], RenewalReason::Damaged(_)), "{reasons:?}");
+        assert!(reasons.iter().all(|why| why.is_broken()), "{reasons:?}");
+        assert!(reasons[1].to_string().contains("10.0.0.9"), "{reasons:?}");
         assert_eq!(reasons.len(), 3);
         assert_eq!(fixture.issue_missing(NOW), []);
     }
@@ -539,23 +511,54 @@ mod tests {
         let fixture = with_certificates();
         let issued = fixture.issue_missing(NOW + 91 * DAY);
         assert_eq!(issued.len(), 4);
-        assert!(matches!(issued[0].why, RenewalReason::NotTrusted(_)), "{issued:?}");
+        assert!(matches!(issued[0].why, RenewalReason::Unusable(_)), "{issued:?}");
     }
 
     #[test]
-    fn lagging_clock_prevents_renewal_and_signing() {
-        let fixture = with_certificates();
-        let before = LeafRole::ALL.map(|role| fixture.content(&format!("{role}.crt")));
-        for behind in [DAY, 400 * DAY, NOW] {
-            assert_eq!(fixture.renew(NOW - behind), []);
-            assert_eq!(fixture.issue_missing(NOW - behind), []);
-            let Fixture { dir, spec, .. } = &fixture;
-            let result = renew_all(dir, spec, "n1", NOW - behind, KeyPolicy::Reuse);
-            let error = result.expect_err("it would end too early").to_string();
-            assert!(error.contains("clock is behind 2027-01-15"), "{error}");
+    fn renewal_under_a_wrong_clock_locks_nobody_out_and_is_undone() {
+        let has_problems = |fixture: &Fixture, now| {
+            let statuses = certificate_statuses(&fixture.dir, &fixture.spec, "n1", now);
+            statuses.iter().any(|status| !status.problems.is_empty())
+        };
+        for has_record in [true, false] {
+            for wrong in [1, 70, 400]
+                .into_iter()
+                .flat_map(|days| [NOW + days * DAY, NOW - days * DAY])
+            {
+                let fixture = with_certificates();
+                if !has_record {
+                    fixture.write("clock.json", "");
+                }
+                fixture.renew(wrong);
+                assert!(!has_problems(&fixture, wrong), "{wrong}");
+
+                // Without a record, only the age of the old certificate says how early the true time may be.
+                let right = if has_record || wrong < NOW { NOW } else { NOW + 61 * DAY };
+                assert!(!has_problems(&fixture, right), "{wrong}");
+
+                fixture.renew(NOW);
+                assert!(!has_problems(&fixture, NOW), "{wrong}");
+                let leaf = fixture
+                    .dir
+                    .leaf(LeafRole::Server)
+                    .expect("readable")
+                    .expect("a certificate");
+                assert!(!has_record || leaf.days_left(NOW) == 90, "{wrong}");
+            }
         }
-        let after = LeafRole::ALL.map(|role| fixture.content(&format!("{role}.crt")));
-        assert_eq!(before, after);
+    }
+
+    #[test]
+    fn first_certificates_from_a_wrong_clock_need_no_new_ca() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW + 10 * 3600);
+        assert_eq!(fixture.renew(NOW), []);
+
+        let fixture = self::fixture();
+        fixture.issue_missing(NOW + 400 * DAY);
+        let ca = fixture.content("ca.crt");
+        assert_eq!(fixture.renew(NOW).len(), 4);
+        assert_eq!((fixture.renew(NOW), fixture.content("ca.crt")), (vec![], ca));
     }
 
     #[test]

@@ -222,12 +222,16 @@ impl<'a> Signing<'a> {
         let leaves = self
             .csrs
             .iter()
-            .map(|csr| authority.sign(&certificate, &csr.public_key, self.now))
+            .map(|csr| authority.sign(&certificate, &csr.public_key, self.clock()))
             .collect::<Result<_, _>>()?;
         Ok(GrantedCertificates {
             endpoints,
             ..self.grant(&authority, leaves)?
         })
+    }
+
+    fn clock(&self) -> super::ClockReading {
+        super::ClockReading::of_host(self.dir, &self.spec.tls, self.now)
     }
 
     /// Also returns the new peer certificate, if there is one.
@@ -242,7 +246,7 @@ impl<'a> Signing<'a> {
                 names: leaf.names.clone(),
                 validity: self.spec.tls.validity,
             };
-            let pem = authority.sign(&certificate, &csr.public_key, self.now)?;
+            let pem = authority.sign(&certificate, &csr.public_key, self.clock())?;
             if leaf.role == LeafRole::Peer {
                 peer = Some(LeafCertificate::read(&pem).map_err(PkiError::refused)?);
             }

@@ -1,13 +1,18 @@
 //! The state of all certificates of a host.
 
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::names::advertised_names;
-use super::{CertDir, LeafCertificate, PkiError, PkiInventory, certificate_spec, check_signer, host_name, kubeadm};
+use super::{
+    CertDir, CertificateError, LeafCertificate, PkiError, PkiInventory, certificate_spec, check_signer, host_name,
+    kubeadm,
+};
 use crate::clock;
 use crate::command::{CommandError, Failure, Hint};
-use crate::config::{LeafRole, Spec, TlsMode};
+use crate::config::{AdvertisedUrl, HttpUrl, LeafRole, Spec, TlsMode};
+use crate::host::addresses::primary_address;
 
 /// A certificate needs attention if it expires in fewer than this many days.
 const DAYS_LEFT_MIN: i64 = 7;
@@ -47,14 +52,14 @@ pub(crate) enum ProblemKind {
     Expired,
     /// The certificate is not valid yet.
     NotYetValid,
-    /// The certificate lacks a name that clients or members use to connect.
+    /// The certificate lacks a name or an address that clients or members use to connect.
     Name,
 }
 
 impl ProblemKind {
     /// Whether a new certificate from the cluster's CA solves the problem.
     pub(crate) fn is_fixed_by_renewal(self) -> bool {
-        !matches!(self, ProblemKind::KeyExposed | ProblemKind::NotYetValid)
+        self != ProblemKind::KeyExposed
     }
 
     fn with_reason(self, why: impl Into<String>) -> CertificateProblem {
@@ -126,8 +131,20 @@ fn bundle(dir: &CertDir, now: u64) -> CertificateStatus {
     }
 }
 
+/// Whether the certificate of `role` is right for this host now: its key, its CA, its validity and its names. The renewal,
+/// the plan, the checks and `status` all ask this.
+pub(super) fn judge(
+    dir: &CertDir,
+    spec: &Spec,
+    role: LeafRole,
+    host: &str,
+    now: u64,
+) -> (Option<LeafCertificate>, Vec<CertificateProblem>) {
+    examine(dir.leaf(role), |leaf| find_problems(dir, spec, role, host, leaf, now))
+}
+
 fn row(dir: &CertDir, spec: &Spec, role: LeafRole, host: &str, now: u64) -> CertificateStatus {
-    let (leaf, problems) = examine(dir.leaf(role), |leaf| find_problems(dir, spec, role, host, leaf, now));
+    let (leaf, problems) = judge(dir, spec, role, host, now);
     CertificateStatus {
         path: dir.certificate_path(role),
         role: role.name(),
@@ -142,7 +159,7 @@ fn renewal(spec: &Spec, leaf: Option<&LeafCertificate>) -> String {
     match leaf {
         _ if !spec.tls.is_renewed() => "you".to_owned(),
         Some(leaf) => {
-            let at = u64::try_from(leaf.time_at_fraction(spec.tls.renew_at)).unwrap_or(0);
+            let at = u64::try_from(super::due_at(leaf, &spec.tls)).unwrap_or(0);
             format!("holdfast-cert-renew.timer from {}", timespec::format_utc(at))
         }
         None => "provision pki renew".to_owned(),
@@ -191,15 +208,35 @@ fn find_problems(
     }
     problems.extend(validity_problem(leaf, now));
     let names = match spec.tls.mode {
-        TlsMode::ClusterCa => certificate_spec(spec, role, host).names,
+        TlsMode::ClusterCa => {
+            let mut names = certificate_spec(spec, role, host).names;
+            names.extend(followed_address(dir, spec, role).map(|address| address.to_string()));
+            names
+        }
         // Certificates from other CAs usually do not contain loopback addresses, so only the advertised names are
         // required.
         TlsMode::Files | TlsMode::Off => advertised_names(spec, role, host),
     };
-    if let Err(why) = leaf.verify_names(&names) {
+
+    // The cluster's own certificates have each name literally, also one with a wildcard.
+    let is_absent = |name: &&String| spec.tls.mode == TlsMode::ClusterCa && !leaf.has_names(std::slice::from_ref(name));
+    let verified = match names.iter().find(is_absent) {
+        Some(name) => Err(CertificateError::WrongName { name: name.clone() }),
+        None => leaf.verify_names(&names),
+    };
+    if let Err(why) = verified {
         problems.push(ProblemKind::Name.with_reason(why.to_string()));
     }
     problems
+}
+
+/// The address at which clients find a server that advertises no fixed one. Only the primary address counts, because
+/// containers and IPv6 add others all the time, and only a host with the CA can have it signed.
+fn followed_address(dir: &CertDir, spec: &Spec, role: LeafRole) -> Option<IpAddr> {
+    let is_of_host = |url: &AdvertisedUrl| matches!(url, AdvertisedUrl::HostName { .. });
+    let follows_host =
+        spec.listen.advertise_client.iter().any(is_of_host) && spec.listen.client.iter().any(HttpUrl::is_wildcard);
+    (role == LeafRole::Server && follows_host && dir.has_authority()).then(primary_address)?
 }
 
 fn validity_problem(leaf: &LeafCertificate, now: u64) -> Option<CertificateProblem> {
@@ -253,7 +290,7 @@ mod tests {
         assert!(fresh.iter().all(|row| !row.is_urgent()), "{fresh:?}");
         let server = &fresh[1];
         assert_eq!((server.role, server.days_left), ("server", Some(90)));
-        assert_eq!(server.renewal, "holdfast-cert-renew.timer from 2027-03-15T17:34:18Z");
+        assert_eq!(server.renewal, "holdfast-cert-renew.timer from 2027-03-15T17:36:00Z");
         assert!(statuses_after(83).iter().all(|row| !row.is_urgent()));
         assert!(statuses_after(84)[1].is_urgent());
         let expired = statuses_after(91);

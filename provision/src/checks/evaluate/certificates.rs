@@ -108,7 +108,7 @@ fn expires_soon(spec: &Spec, row: &CertificateStatus, now: i64) -> Option<(Verdi
     if is_auto_renewed(spec, row) {
         // Once a renewal is due, the timer attempts it every day. Warn only when half of the time between the due date
         // and the expiry has passed.
-        let renewed = leaf.time_at_fraction(spec.tls.renew_at);
+        let renewed = crate::pki::due_at(leaf, &spec.tls);
         enough = enough.min(leaf.not_after.saturating_sub(renewed) / 2);
     }
     if left >= enough {
@@ -243,7 +243,7 @@ mod tests {
             (2, Name, NameSan, Fail, Warn),
             (2, Expired, TlsExpiry, Fail, Warn),
             (0, Expired, TlsExpiry, Fail, Fail),
-            (2, NotYetValid, TlsExpiry, Fail, Fail),
+            (2, NotYetValid, TlsExpiry, Fail, Warn),
         ] {
             check_with(FILES, id, files, with(row, kind));
             check_with(OWN, id, own, with(row, kind));

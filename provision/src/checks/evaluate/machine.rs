@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use super::unknown;
-use crate::checks::clock_sync::ClockSync;
 use crate::checks::data::DataState;
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::machine::Virtualization;
 use crate::checks::measure::Measurements;
 use crate::checks::ports::{Port, PortUse};
 use crate::config::{ByteSize, CheckId, Spec};
+use crate::host::clock_sync::ClockSync;
 
 /// Memory that a member and its host need in addition to the database.
 pub(super) const MEMORY_SPARE: ByteSize = ByteSize::from_gib(1);

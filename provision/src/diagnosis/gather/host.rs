@@ -12,7 +12,7 @@ use super::{Observer, ReadErrors, file_access};
 use crate::backup::{BackupError, LocalBackups, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
-use crate::config::{ByteSize, Spec, TlsMode, shared_ca_note};
+use crate::config::{ByteSize, ClientEntry, Spec, TlsMode, shared_ca_note};
 use crate::diagnosis::observation::{
     Backup, Backups, Certificate, Disk, FirstBoot, Observed, Obstacles, Renewal, Settings, Unit, Validity,
 };
@@ -26,7 +26,7 @@ use crate::host::systemd::UnitReport;
 use crate::host::{can_format_data_disk, data_origin, is_data_disk_unmounted, maintenance, systemd};
 use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
-use crate::pki::{CertDir, CertificateStatus, ProblemKind};
+use crate::pki::{ApplicationDir, CertDir, CertificateStatus, ClockReading, ProblemKind};
 use crate::setup::first_boot_state;
 use crate::{backup, checks, clock, paths, pki};
 
@@ -42,6 +42,12 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
     let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
     let mut observation = Observation {
         unix_seconds: now,
+        clock_jump: spec
+            .tls
+            .is_renewed()
+            .then(|| ClockReading::of_host(&CertDir::for_host(&spec.tls), &spec.tls, now).jump())
+            .flatten(),
+        application_certificates: application_certificates(spec),
         settings: Settings {
             data_dir: dirs.data.display().to_string(),
             quota_bytes: spec.quota.bytes(),
@@ -275,6 +281,21 @@ fn certificates(spec: &Spec, now: u64) -> Vec<Certificate> {
         });
     }
     certificates
+}
+
+/// The plan reports those that cannot be read.
+fn application_certificates(spec: &Spec) -> Vec<Validity> {
+    let read = |client: &ClientEntry| {
+        let leaf = ApplicationDir::open(&Path::new(paths::CLIENTS_DIR).join(&client.name))
+            .ok()?
+            .leaf()
+            .ok()?;
+        Some(Validity {
+            not_before: leaf.not_before,
+            not_after: leaf.not_after,
+        })
+    };
+    spec.clients.iter().filter_map(read).collect()
 }
 
 fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Certificate {

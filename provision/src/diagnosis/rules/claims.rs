@@ -47,7 +47,7 @@ impl Claim {
             Claim::Commits => &[DataLost, QuorumLost, Stopped, NoLeader, WritesRefused, WritesStalled],
             Claim::StaysUp => &[ServerFailed, Stopped, CrashLoop],
             Claim::CanStart => &[ServerFailed, CannotStart],
-            Claim::Applications => &[AccessDiffers, CertificateExpired],
+            Claim::Applications => &[AccessDiffers, CertificateExpired, ClockWrong],
             Claim::Configuration => &[ChangesPending, DeploymentUnfinished],
             Claim::Backups => &[RolledBack, BackupFailed, DrillFailed, NoRecentBackup],
             Claim::Readable => &[],

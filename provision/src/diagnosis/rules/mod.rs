@@ -5,6 +5,7 @@
 
 mod certificates;
 mod claims;
+mod clock;
 mod deployment;
 mod disk;
 mod first_boot;
@@ -76,7 +77,10 @@ impl Situation {
             .observed()
             .filter(|(member, _)| member.condition != Condition::Empty && !member.awaits_disk())
         {
-            findings.extend(self.certificate_findings(member, observation));
+            match self.wrong_clock(member, observation) {
+                Some(wrong_clock) => findings.push(wrong_clock),
+                None => findings.extend(self.certificate_findings(member, observation)),
+            }
             findings.extend(self.server_findings(member, observation));
         }
         findings.extend(self.network_findings(&findings));

@@ -38,7 +38,7 @@ pub(crate) enum PkiCommand {
     Join(join::JoinArguments),
     /// Replace the cluster's CA without downtime; run again to resume
     RotateCa(rotate::RotateArguments),
-    /// Complete an interrupted renewal; the server's unit runs this before each start
+    /// Complete an interrupted renewal, and replace unusable certificates; the server's unit runs this before each start
     #[command(hide = true)]
     FinishRenewal,
 }
@@ -57,7 +57,7 @@ pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Outpu
         PkiCommand::Serve(arguments) => serve::run(spec, arguments, output),
         PkiCommand::Join(arguments) => join::run(global, &spec()?, arguments, output),
         PkiCommand::RotateCa(arguments) => rotate::run(global, &spec()?, arguments, output),
-        PkiCommand::FinishRenewal => renew::finish_renewal(&spec()?, output),
+        PkiCommand::FinishRenewal => renew::finish_renewal(global, &spec()?, output),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::pki::{self, CertDir, KeyPolicy};
 
 #[derive(Debug, Args)]
 pub(crate) struct RenewArguments {
-    /// Renew all of them, even if not due
+    /// Renew all of them, even if not due. This also confirms the time on the clock
     #[arg(long)]
     all: bool,
     /// Renew all of them with new keys, in case the old keys were exposed. A client that is reading its certificate
@@ -43,6 +43,9 @@ pub(super) fn run(
         (false, true) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Reuse)?,
         (false, false) => pki::renew(&cert_dir, spec, &host, now)?,
     };
+    if arguments.all {
+        pki::confirm_clock(&cert_dir, now)?;
+    }
     show_issued(&made, output);
     output.result(json!({ "made": made.len() }));
     if made.is_empty() {
@@ -90,8 +93,8 @@ fn renew_kubeadm(
 }
 
 /// Completes an interrupted renewal. The server cannot start if its certificate and its key come from different
-/// renewals.
-pub(super) fn finish_renewal(spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
+/// renewals. A host with the CA also replaces the certificates that have become unusable, as they may while it is off.
+pub(super) fn finish_renewal(global: &GlobalArguments, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let cert_dir = CertDir::for_host(&spec.tls);
     for role in spec.tls.roles() {
         if cert_dir.recover_pair(*role)? {
@@ -100,5 +103,22 @@ pub(super) fn finish_renewal(spec: &Spec, output: &Output) -> Result<Exit, Comma
             output.log(StepStatus::Changed, PHASE, &text, facts);
         }
     }
+
+    // A command that holds the lock is the one that starts the server, and has seen to the certificates.
+    if can_replace_unusable(spec)
+        && let Ok(_lock) = lock_host(global)
+    {
+        show_issued(
+            &pki::renew(&cert_dir, spec, &pki::host_name(), clock::unix_seconds())?,
+            output,
+        );
+    }
     Ok(Exit::Done)
+}
+
+/// Whether this host has the CA, and a certificate that is not right for it now.
+pub(super) fn can_replace_unusable(spec: &Spec) -> bool {
+    let dir = CertDir::for_host(&spec.tls);
+    let missing = || pki::missing_certificates(spec, &dir, &pki::host_name(), clock::unix_seconds());
+    dir.has_authority() && missing().is_some_and(|missing| !missing.roles.is_empty())
 }

@@ -2,22 +2,27 @@
 
 use std::cell::Cell;
 use std::net::{SocketAddr, TcpListener};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::json;
 
 use super::common::PHASE;
+use super::renew::can_replace_unusable;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::Spec;
 use crate::exit_code::Exit;
-use crate::host::file_error;
+use crate::host::{Target, UnitAction, file_error, systemd};
 use crate::output::{Output, StepStatus};
 use crate::pki::{self, Admission, CertDir, ConnectionOutcome};
 
 /// How often to reread the configuration.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The pause after a renewal that has failed, or that another command has deferred.
+const RENEWAL_RETRY: Duration = Duration::from_secs(30);
+const RENEWAL_UNIT: &str = "holdfast-cert-renew.service";
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArguments {
@@ -53,12 +58,14 @@ pub(super) fn run(
         };
         output.log(status, PHASE, &text, facts);
     };
+    let renewal_requested = Cell::new(None);
     loop {
         let (checked, is_stale) = (Cell::new(clock::now()), Cell::new(false));
         let must_reload = || {
             if checked.get().elapsed() >= CHECK_INTERVAL {
                 checked.set(clock::now());
                 is_stale.set(!read_spec().is_ok_and(|new| new == spec));
+                request_renewal_if_needed(&spec, &renewal_requested, output);
             }
             is_stale.get()
         };
@@ -71,4 +78,16 @@ pub(super) fn run(
     output.line("No token is valid any more.");
     output.result(json!({ "served": true }));
     Ok(Exit::Done)
+}
+
+/// The host may get another address at any time, and its clients cannot wait for the daily timer.
+fn request_renewal_if_needed(spec: &Spec, last_request: &Cell<Option<Instant>>, output: &Output) {
+    let is_too_soon = last_request.get().is_some_and(|time| time.elapsed() < RENEWAL_RETRY);
+    if is_too_soon || !systemd::is_running() || !can_replace_unusable(spec) {
+        return;
+    }
+    last_request.set(Some(clock::now()));
+    if let Err(error) = systemd::run_unit_action(&Target::Live, RENEWAL_UNIT, UnitAction::Start) {
+        output.log(StepStatus::Warning, PHASE, &error.to_string(), json!({}));
+    }
 }
