@@ -16,6 +16,8 @@ use super::{
 };
 use crate::command::Failure;
 use crate::config::{Retention, Spec, StoragePrefix};
+use crate::host::clock_doubt::{CLOCK_RECORD, ClockReading, ClockRecord};
+use crate::host::maintenance::runs::write_state_file;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::progress::ProgressLine;
@@ -25,14 +27,22 @@ const PHASE: &str = "backup";
 /// The backups that the configured retention removes.
 pub(super) fn expired_in_dir(local: LocalBackups<'_>) -> Result<Expired, BackupError> {
     let expired = removable_in_dir(local, local.spec.backup.retention)?;
-    Ok(before_upgrade::except_marked(expired, local.dir, UnixTime::now()))
+    let earliest = UnixTime(read_clock(local).1.earliest());
+    Ok(before_upgrade::except_marked(expired, local.dir, earliest))
+}
+
+/// A clock that has jumped ahead must not end the periods for which some backups are protected.
+fn read_clock(local: LocalBackups<'_>) -> (ClockRecord, ClockReading) {
+    let now = UnixTime::now().0;
+    let record = ClockRecord::current(local.state, now, || now);
+    (record, record.reading(now))
 }
 
 /// The host's own backups that may go under `retention`. For lack of space, that includes those from before an upgrade.
 pub(super) fn removable_in_dir(local: LocalBackups<'_>, retention: Retention) -> Result<Expired, BackupError> {
     let LocalBackups { spec, dir, .. } = local;
     let own = local.own()?;
-    let mut expired = snapshot::expired(&own, retention);
+    let mut expired = snapshot::expired(&own, retention, read_clock(local).1);
 
     // An archive in a bucket has its base backups there.
     if spec.backup.archive.enabled && spec.backup.remote.is_none() {
@@ -47,6 +57,9 @@ pub(super) fn removable_in_dir(local: LocalBackups<'_>, retention: Retention) ->
 
 /// Returns the names of the removed backups.
 pub(super) fn prune_dir(local: LocalBackups<'_>, output: &Output) -> Result<Vec<String>, BackupError> {
+    // On a full disk, the earlier record stays as good as it was.
+    let _ = write_state_file(&local.state.join(CLOCK_RECORD), &read_clock(local).0.to_bytes());
+
     let (expired, author) = (expired_in_dir(local)?, local.author());
     for backup in expired.backups() {
         snapshot::remove(local.dir, &backup, &author)?;

@@ -8,6 +8,7 @@ mod account;
 pub(crate) mod addresses;
 pub(crate) mod arguments;
 mod binaries;
+pub(crate) mod clock_doubt;
 pub(crate) mod clock_sync;
 mod credentials;
 mod data_disk;
@@ -114,7 +115,7 @@ pub(crate) enum Entry {
 }
 
 /// Owner, group and mode of a file or directory, with the target's ids.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct FileAttributes {
     pub(crate) user: u32,
     pub(crate) group: u32,
@@ -304,6 +305,9 @@ impl Failure for HostError {
         let advice = |text: &str| vec![Hint::text(text)];
         match self {
             HostError::File { source, .. } => match source.kind() {
+                std::io::ErrorKind::PermissionDenied if nix::unistd::geteuid().is_root() => {
+                    advice("the file system refuses this even to root; check its mount options and attributes")
+                }
                 std::io::ErrorKind::PermissionDenied => advice("run the command as root"),
                 std::io::ErrorKind::StorageFull => advice("free some disk space"),
                 std::io::ErrorKind::ReadOnlyFilesystem => advice("mount the file system writable"),

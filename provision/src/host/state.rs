@@ -33,6 +33,16 @@ pub(crate) struct State {
     /// Whether this host has had a store, or was asked to create one. Releases before 0.3.0 drop this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) has_had_store: Option<bool>,
+    /// Releases before 0.5.0 drop this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fixed_access: Option<FixedAccess>,
+}
+
+/// A directory whose file system has ignored a change of these attributes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FixedAccess {
+    pub(crate) path: String,
+    pub(crate) attributes: super::FileAttributes,
 }
 
 /// A run in progress, or one interrupted by a crash.
@@ -86,6 +96,7 @@ impl Default for State {
             unfinished: None,
             cluster: None,
             has_had_store: None,
+            fixed_access: None,
         }
     }
 }

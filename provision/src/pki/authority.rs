@@ -12,10 +12,9 @@ use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
 use super::CertificateError;
-use super::ClockReading;
-use super::clock_doubt::TIME_ZONE_ERROR;
 use super::{LeafCertificate, PkiError};
 use crate::config::{LeafRole, TimeSpan};
+use crate::host::clock_doubt::{ClockReading, TIME_ZONE_ERROR};
 
 const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 /// Validity of a CA certificate.

@@ -14,7 +14,7 @@ mod authority;
 mod cert_dir;
 mod certificate_error;
 mod client;
-mod clock_doubt;
+mod clock_record;
 #[cfg(test)]
 mod cluster_tests;
 pub(crate) mod commands;
@@ -38,13 +38,14 @@ mod signing;
 mod status;
 mod token;
 
+pub(crate) use crate::host::clock_doubt::ClockReading;
 pub(crate) use application_dir::{ApplicationDir, ApplicationSettings, client_env};
 pub(crate) use applications::Applications;
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use certificate_error::CertificateError;
 pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_address};
-pub(crate) use clock_doubt::{ClockReading, confirm_clock};
+pub(crate) use clock_record::{confirm_clock, read_clock};
 pub(crate) use inventory::{PkiInventory, newest_ca, trusted_cas};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use missing::{MissingCertificates, missing_certificates};

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::CertificateError;
 use super::authority::PrivateKey;
 use super::client::{SignerRecord, fetch_bundle, request_certificates, retire_old_keys};
-use super::clock_doubt::{self, ClockReading, TIME_ZONE_ERROR};
+use super::clock_record;
 use super::protocol::GrantedCertificates;
 use super::status::{ProblemKind, judge};
 use super::{
@@ -15,6 +15,7 @@ use super::{
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Cluster, HttpUrl, LeafRole, Spec, Tls, is_certificate_name};
 use crate::host::addresses::network_addresses;
+use crate::host::clock_doubt::{ClockReading, TIME_ZONE_ERROR};
 
 /// Why a certificate is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,7 +251,7 @@ fn issue_certificates(
         dir.recover_pair(*role)?;
     }
     dir.fix_access()?;
-    let clock = clock_doubt::read_and_record(dir, &spec.tls, now);
+    let clock = clock_record::read_and_record(dir, &spec.tls, now);
     let wanted = |issuer: Option<&TrustedCas>| -> Vec<(CertificateSpec, RenewalReason)> {
         // The server and peer certificates are renewed last, because other hosts use those two to track this host's
         // progress.

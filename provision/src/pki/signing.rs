@@ -231,7 +231,7 @@ impl<'a> Signing<'a> {
     }
 
     fn clock(&self) -> super::ClockReading {
-        super::ClockReading::of_host(self.dir, &self.spec.tls, self.now)
+        super::read_clock(self.dir, &self.spec.tls, self.now)
     }
 
     /// Also returns the new peer certificate, if there is one.

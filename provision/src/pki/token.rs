@@ -242,12 +242,14 @@ impl TokenStore {
         Ok(state_file::read(&path)?.unwrap_or_default())
     }
 
-    /// Creates a token, and removes the expired ones.
+    /// Creates a token. Expired ones are removed only to make room, because a wrong clock may have ended them.
     ///
     /// # Errors
     /// When there are too many tokens, or an allowed name is invalid.
     pub(crate) fn create(&mut self, pin: String, policy: TokenPolicy, now: u64) -> Result<Token, PkiError> {
-        self.tokens.retain(|token| token.is_valid(now));
+        if self.tokens.len() >= TOKENS_MAX {
+            self.tokens.retain(|token| token.is_valid(now));
+        }
         if self.tokens.len() >= TOKENS_MAX {
             return Err(PkiError::Refused(
                 CommandError::failed(format!("there are already {TOKENS_MAX} valid tokens"))

@@ -23,7 +23,7 @@ pub(crate) struct Converged {
     pub(crate) plan: Plan,
     /// `None` unless the member has a leader.
     pub(crate) status: Option<MemberStatus>,
-    /// Whether no step was left out for lack of a leader.
+    /// Whether no step was left out for lack of a leader, or has failed without harm to the member.
     pub(crate) is_complete: bool,
 }
 
@@ -48,13 +48,14 @@ pub(crate) fn converge(global: &GlobalArguments, request: &Request, output: &Out
     loop {
         // 1. Observe, and 2. plan.
         confirm::losses::refuse_lost_file(&prepared)?;
-        let mut plan = plan_all(&prepared, &observe::member(&prepared)?, request);
+        let member = observe::member(&prepared)?;
+        let mut plan = plan_all(&prepared, &member, request);
 
         // 3. Confirm.
         if !is_cleared_to_start && plan.conflicts.is_empty() {
             confirm::refuse_empty_start(&prepared, request, output)?;
         }
-        confirm::refuse_change(&prepared, &plan, request)?;
+        confirm::refuse_change(&prepared, &member, &plan, request)?;
         if plan.conflicts.is_empty() && turn.is_none() && mounted.is_none() {
             confirm::requirements::refuse_unmet(&prepared, &plan)?;
         }

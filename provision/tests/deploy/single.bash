@@ -127,6 +127,12 @@ consent_allows_only_the_named_loss() {
     change_host_file "$NO_ARCHIVE; /batch/s/^write/read/"
     expect 8 "--allow revoke:batch" db-1 provision apply --allow disable:backup.archive
     expect 0 "" db-1 systemctl is-active holdfast-archive
+
+    # A server that does not respond cannot end the access.
+    expect 0 "" db-1 systemctl kill --kill-who=main --signal=STOP holdfast
+    expect 8 "does not respond" db-1 provision apply --allow disable:backup.archive --allow revoke:batch
+    expect 0 "" db-1 systemctl kill --kill-who=main --signal=CONT holdfast
+
     expect 0 "" db-1 provision apply --allow disable:backup.archive --allow revoke:batch
     wait_for_state inactive db-1 holdfast-archive
     with_files /srv/batch 1 "permission denied" "etcdctl put /batch/a 3"

@@ -11,14 +11,15 @@ use super::meta::BackupInfo;
 use super::{SUMS, part_path};
 use crate::backup::{Author, UnixTime};
 use crate::config::Retention;
+use crate::host::clock_doubt::ClockReading;
 use crate::host::{file_error, remove_if_present, sync_parent};
 
 /// How long the last backup of each cluster stays, because this host's present cluster may have been created by mistake.
 const LAST_BACKUP_MIN_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Those of a host's backups that `retention` does not keep.
-pub(crate) fn expired(existing: &[BackupInfo], retention: Retention) -> Expired {
-    let now = UnixTime::now();
+pub(crate) fn expired(existing: &[BackupInfo], retention: Retention, clock: ClockReading) -> Expired {
+    let (now, earliest) = (UnixTime(clock.now), UnixTime(clock.earliest()));
     let qualities = existing
         .iter()
         .filter_map(|backup| Some((BackupName::parse(&backup.name)?, Quality::of(backup.verified_meta()))))
@@ -28,7 +29,7 @@ pub(crate) fn expired(existing: &[BackupInfo], retention: Retention) -> Expired 
     let last_per_cluster: BTreeMap<_, _> = verified.map(|meta| (meta.storage_prefix(), meta)).collect();
     let recent: BTreeSet<String> = last_per_cluster
         .values()
-        .filter(|meta| now.since(meta.started()) < LAST_BACKUP_MIN_RETENTION)
+        .filter(|meta| earliest.since(meta.started()) < LAST_BACKUP_MIN_RETENTION)
         .map(|meta| meta.name.clone())
         .collect();
     retention::expired(&qualities, retention, now).except(&recent)

@@ -23,6 +23,7 @@ use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::Deadline;
 use crate::config::{MemberId, Retention};
+use crate::host::clock_doubt::ClockReading;
 use crate::host::server_tool_built as built;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -159,7 +160,7 @@ fn prune_to_days(dir: &Path, daily: u32, dry_run: bool) -> Vec<String> {
         daily,
         weekly: 0,
     };
-    let expired = expired(&list(dir).expect("listed"), retention);
+    let expired = expired(&list(dir).expect("listed"), retention, clock::unix_seconds().into());
     if !dry_run {
         for backup in expired.backups() {
             remove(dir, &backup, &Author::default()).expect("removed");
@@ -289,6 +290,22 @@ fn pruning_keeps_last_backup_of_previous_cluster() {
     removed.sort();
     assert_eq!(removed, [expired, older, first]);
     assert_eq!(names(dir), [last, newest]);
+
+    let jumped = ClockReading {
+        now: now + 90 * 24 * 3600,
+        expected: now,
+    };
+    let keep_one = Retention {
+        hourly: 0,
+        daily: 0,
+        weekly: 0,
+    };
+    let count = |clock| {
+        super::expired(&list(dir).expect("listed"), keep_one, clock)
+            .names()
+            .len()
+    };
+    assert_eq!((count(jumped), count(jumped.now.into())), (0, 1));
 }
 
 #[test]

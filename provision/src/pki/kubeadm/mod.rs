@@ -11,7 +11,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::CertificateError;
-use super::ClockReading;
 use super::authority::PrivateKey;
 use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, RenewalReason, TrustedCas,
@@ -125,7 +124,7 @@ impl CertificatePair {
     /// Replaces the certificate with a new certificate for the same key, common name and names. The key is kept so that
     /// a reader always gets a matching pair: the API server reads both files for each new connection.
     fn renew(&self, dir: &Path, tls: &Tls, now: u64) -> Result<LeafCertificate, PkiError> {
-        let clock = ClockReading::of_host(&CertDir::for_host(tls), tls, now);
+        let clock = super::read_clock(&CertDir::for_host(tls), tls, now);
         let (bundle, ca_key) = (read(&dir.join(CA_CERTIFICATE))?, dir.join(CA_KEY));
         if !ca_key.exists() {
             return Err(PkiError::Refused(

@@ -11,11 +11,12 @@ use serde_json::json;
 pub(crate) use self::show::{refuse_conflicts, show};
 use super::execute::DISK_PHASE;
 use super::observe::{hidden_files, overridden_edits, schedules, store, unit_overrides};
-use super::plan::Plan;
+use super::plan::{MemberFacts, Plan};
 use super::{Checks, Request, RestartPolicy, first_boot_state};
 use crate::backup::ahead;
 use crate::checks;
-use crate::command::{CommandError, Hint, guard, shell_command};
+use crate::command::guard::{self, Consent};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, ClientEntry, Cluster, protection};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -83,10 +84,16 @@ pub(super) fn refuse_empty_start(
     Ok(())
 }
 
-pub(super) fn refuse_change(prepared: &PreparedTarget, plan: &Plan, request: &Request) -> Result<(), CommandError> {
+pub(super) fn refuse_change(
+    prepared: &PreparedTarget,
+    member: &MemberFacts,
+    plan: &Plan,
+    request: &Request,
+) -> Result<(), CommandError> {
     if request.restart == RestartPolicy::Never {
         losses::refuse_any(&plan.losses)?;
-        return reload::refusal(prepared, plan).map_or(Ok(()), Err);
+        reload::refusal(prepared, plan).map_or(Ok(()), Err)?;
+        return refuse_clients_without_member(prepared, member, plan, request);
     }
 
     refuse_open_start_without_seed(prepared, request)?;
@@ -98,7 +105,7 @@ pub(super) fn refuse_change(prepared: &PreparedTarget, plan: &Plan, request: &Re
     if request.starts_member() {
         require_binary(prepared)?;
     }
-    refuse_clients_without_member(prepared, request)?;
+    refuse_clients_without_member(prepared, member, plan, request)?;
     refuse_taken_port(prepared, plan)
 }
 
@@ -127,22 +134,35 @@ fn refuse_open_start_without_seed(prepared: &PreparedTarget, request: &Request) 
 }
 
 /// The users are in the store, and a later start of the server would not change them.
-fn refuse_clients_without_member(prepared: &PreparedTarget, request: &Request) -> Result<(), CommandError> {
+fn refuse_clients_without_member(
+    prepared: &PreparedTarget,
+    member: &MemberFacts,
+    plan: &Plan,
+    request: &Request,
+) -> Result<(), CommandError> {
     let (wanted, facts) = (&prepared.configuration.spec, &prepared.facts);
-    let differs = prepared
+    let is_edited = prepared
         .applied
         .as_ref()
         .is_some_and(|applied| applied.spec.clients != wanted.clients);
-    let stays_down = facts.is_live() && !facts.unit(SERVER_UNIT).active && !request.starts_member();
-    if differs && stays_down && wanted.cluster == Cluster::Single && store::exists(prepared) {
-        return Err(
-            CommandError::refused("the server is not running, so [[clients]] cannot change").hint(Hint::run(
-                "to start it with these settings",
-                shell_command!["provision", "bootstrap"],
-            )),
-        );
+    // An earlier run may have applied the settings, but not the revocation.
+    let is_revocation = |consent: &Consent| matches!(consent, Consent::Revoke(_));
+    let differs = is_edited || request.consents.iter().any(is_revocation);
+
+    let will_serve = member.status.is_some() || request.starts_member() || plan.restarts_server();
+    if !differs || will_serve || !facts.is_live() || wanted.cluster != Cluster::Single || !store::exists(prepared) {
+        return Ok(());
     }
-    Ok(())
+    Err(if facts.unit(SERVER_UNIT).active {
+        CommandError::refused("the server does not respond, so [[clients]] cannot change")
+            .hint(Hint::text("if it is starting, run this again when it serves"))
+            .hint(Hint::run("otherwise, see", shell_command!["provision", "status"]))
+    } else {
+        CommandError::refused("the server is not running, so [[clients]] cannot change").hint(Hint::run(
+            "to start it with these settings",
+            shell_command!["provision", "bootstrap"],
+        ))
+    })
 }
 
 fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::applications::{Revocations, single_host};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
-use crate::command::{CommandError, ErrorKind};
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{Cluster, Spec};
 use crate::existing_etcd::AdoptionRecord;
 use crate::host::arguments::ConfigVersion;
@@ -15,14 +15,15 @@ use crate::setup::observe::peer_urls;
 use crate::setup::plan::{FinalStep, Plan};
 use crate::setup::{Request, first_boot_state, founding};
 
-/// Executes the final steps of `plan`, and prints each.
+/// Executes the final steps of `plan`, and prints each. Returns whether all were done.
 pub(crate) fn execute(
     prepared: &mut PreparedTarget,
     plan: &Plan,
     status: &MemberStatus,
     request: &Request,
     output: &Output,
-) -> Result<(), CommandError> {
+) -> Result<bool, CommandError> {
+    let mut is_complete = true;
     for step in &plan.final_steps {
         let spec = &prepared.configuration.spec;
         let mut outcome = (StepStatus::Changed, step.to_string());
@@ -52,6 +53,7 @@ pub(crate) fn execute(
             // The member serves without this step, and the next plan has it again.
             FinalStep::UpdatePeerUrls(wanted) => {
                 outcome = update_peer_urls(spec, status, wanted).unwrap_or_else(|error| {
+                    is_complete = false;
                     let text = format!("the peer URLs of this member could not be updated in the cluster: {error}");
                     (StepStatus::Warning, text)
                 });
@@ -62,7 +64,26 @@ pub(crate) fn execute(
     }
 
     warn_if_no_longer_single(&prepared.configuration.spec, output);
-    Ok(())
+    Ok(is_complete)
+}
+
+/// Takes the final steps out of `plan`, for lack of a leader, and returns whether it had none. The next plan has them
+/// again, if they are still needed.
+///
+/// # Errors
+/// When one of them changes the access of applications.
+pub(super) fn skip(plan: &mut Plan, output: &Output) -> Result<bool, CommandError> {
+    let skipped = std::mem::take(&mut plan.final_steps);
+    for step in &skipped {
+        let (phase, action) = step.phase_and_action();
+        let text = format!("not done, because the member reports no leader: {step}");
+        output.log(StepStatus::Warning, phase, &text, json!({ "action": action }));
+    }
+    if skipped.iter().any(|step| matches!(step, FinalStep::SetClients(_))) {
+        let cause = "the settings are applied, but not [[clients]]: the member reports no leader";
+        return Err(CommandError::new(ErrorKind::PartlyDone, cause).hint(Hint::text("run this again when it serves")));
+    }
+    Ok(skipped.is_empty())
 }
 
 /// Returns the step's line.

@@ -1,5 +1,6 @@
 //! The fourth step: executes a plan, and prints each step.
 
+mod access;
 mod final_steps;
 mod phase_summary;
 mod steps;
@@ -75,17 +76,10 @@ pub(super) fn all(
         data_origin::record(&prepared.configuration.spec, Path::new(MAINTENANCE_DIR), output);
     }
 
-    let is_complete = status.is_some() || plan.final_steps.is_empty();
-    if let Some(status) = &status {
-        final_steps::execute(&mut prepared, &plan, status, request, output)?;
-    } else {
-        // They do not count as done. The next plan has them again, if they are still needed.
-        for step in plan.final_steps.drain(..) {
-            let (phase, action) = step.phase_and_action();
-            let text = format!("not done, because the member reports no leader: {step}");
-            output.log(StepStatus::Warning, phase, &text, json!({ "action": action }));
-        }
-    }
+    let is_complete = match &status {
+        Some(status) => final_steps::execute(&mut prepared, &plan, status, request, output)?,
+        None => final_steps::skip(&mut plan, output)?,
+    };
 
     if request.starts_member() {
         compare_with_backups(&prepared.configuration.spec, request, output)?;
@@ -177,6 +171,7 @@ pub(crate) fn files(prepared: &mut PreparedTarget, plan: &Plan, output: &Output)
 
         // Only the text of `systemctl status` depends on this unit, and a rollback may have removed it.
         let _ = prepared.host.act_on_unit(PENDING_UNIT, UnitAction::Restart);
+        return result.and_then(|()| access::verify(prepared, plan, output));
     }
     result
 }

@@ -7,7 +7,7 @@ use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::ClusterRecord;
 use crate::host::facts::{FactsError, recorded_state, write_state};
 use crate::host::render::{Access, DesiredState};
-use crate::host::state::{Sha256Hex, State, UnfinishedRun};
+use crate::host::state::{FixedAccess, Sha256Hex, State, UnfinishedRun};
 use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
 use crate::setup::plan::{Phase, Plan, ServerInputs, Step, WriteReason};
 use crate::{clock, paths};
@@ -36,6 +36,8 @@ pub(crate) enum ApplyError {
     /// Some changes of the run were not rolled back and remain on the host.
     #[error(transparent)]
     PartlyDone(Box<PartlyDone>),
+    #[error("the file system has ignored the change of the owner or mode of {0}; all other steps are done")]
+    AccessIgnored(String),
     /// The state file cannot be read or written.
     #[error(transparent)]
     State(#[from] FactsError),
@@ -44,7 +46,7 @@ pub(crate) enum ApplyError {
 impl Failure for ApplyError {
     fn kind(&self) -> ErrorKind {
         match self {
-            ApplyError::PartlyDone(_) => ErrorKind::PartlyDone,
+            ApplyError::PartlyDone(_) | ApplyError::AccessIgnored(_) => ErrorKind::PartlyDone,
             _ => ErrorKind::Failed,
         }
     }
@@ -53,6 +55,7 @@ impl Failure for ApplyError {
         let (cause, next) = match self {
             ApplyError::RolledBack { cause, .. } => (cause, Hint::text("correct the cause and run the command again")),
             ApplyError::PartlyDone(partly) => (&partly.cause, partly.hint.clone()),
+            ApplyError::AccessIgnored(_) => return vec![Hint::text("use a file system that has owners and modes")],
             ApplyError::State(error) => return error.hints(),
         };
         cause.hints().into_iter().chain([next]).collect()
@@ -200,6 +203,12 @@ pub(crate) fn record_cluster(host: &mut dyn Host, cluster: Option<ClusterRecord>
     make_state_dir(host, &mut Vec::new())?;
     write_state(host, &State { cluster, ..before })?;
     Ok(())
+}
+
+pub(super) fn record_fixed_access(host: &mut dyn Host, fixed: FixedAccess) -> Result<(), FactsError> {
+    let mut state = recorded_state(host)?;
+    state.fixed_access = Some(fixed);
+    Ok(write_state(host, &state)?)
 }
 
 /// Lets the server create a store at its next start. The request comes before the record, so that an interrupted run does

@@ -223,7 +223,9 @@ impl PlanBuilder<'_> {
                     access: dir.access,
                 }),
                 Entry::Dir { attributes } => {
-                    if !access_matches(*attributes, dir.access, self.facts) {
+                    let fixed = self.facts.state.fixed_access.as_ref();
+                    let is_fixed = fixed.is_some_and(|fixed| fixed.path == dir.path && fixed.attributes == *attributes);
+                    if !is_fixed && !access_matches(*attributes, dir.access, self.facts) {
                         self.steps.push(Step::SetAccess {
                             phase: Phase::Dirs,
                             path: dir.path.clone(),

@@ -161,7 +161,7 @@ pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {
 }
 
 /// Whether owner, group and mode are correct.
-pub(super) fn access_matches(attributes: FileAttributes, access: Access, facts: &Facts) -> bool {
+pub(crate) fn access_matches(attributes: FileAttributes, access: Access, facts: &Facts) -> bool {
     if attributes.mode != access.mode {
         return false;
     }

@@ -14,7 +14,7 @@ mod tests;
 mod timer_resets;
 
 pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
-pub(crate) use compare::{Conflict, ConflictFacts, ConflictKind};
+pub(crate) use compare::{Conflict, ConflictFacts, ConflictKind, access_matches};
 pub(crate) use diff::{FileDiff, shown_value};
 pub(crate) use disabled_units::disabled_by_operator;
 pub(crate) use final_steps::{MemberFacts, final_steps};

@@ -1,25 +1,25 @@
-//! Whether this host's clock has jumped since its last renewal, and between which two times the true one may be.
+//! Whether this host's clock has jumped since a job's last run, and between which two times the true one may be.
 //!
 //! A jump does not say which of the two times is right: the host may have been off for months, or a wrong clock may have
-//! been corrected. So nothing depends on the answer. A certificate that is issued in doubt is valid for both times.
+//! been corrected. So nothing depends on the answer: what a job does in doubt must be right for both times.
 
+use std::path::Path;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use super::{CertDir, PkiError};
-use crate::config::{LeafRole, Tls};
-use crate::host::clock_sync::{ClockSync, clock_sync};
-use crate::host::state_file;
+use super::clock_sync::{ClockSync, clock_sync};
+use super::state_file;
 
-const RECORD: &str = "clock.json";
+/// The file with a job's [`ClockRecord`], in a directory of that job.
+pub(crate) const CLOCK_RECORD: &str = "clock.json";
 /// Every certificate tolerates this error, which is that of a hardware clock in local time.
-pub(super) const TIME_ZONE_ERROR: u64 = 15 * 3600;
+pub(crate) const TIME_ZONE_ERROR: u64 = 15 * 3600;
 /// A time server may be wrong too, so a jump stays in doubt for this much uptime even if the clock is synchronised.
 const DOUBT_MIN: u64 = 24 * 3600;
 
-/// The time on the clock, and the time that the last renewal and the uptime since then suggest. They are equal unless the
+/// The time on the clock, and the time that the last run and the uptime since then suggest. They are equal unless the
 /// clock is in doubt. In Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockReading {
@@ -28,7 +28,7 @@ pub(crate) struct ClockReading {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+pub(crate) struct ClockRecord {
     expected: u64,
     /// The seconds since the boot at that time.
     uptime: u64,
@@ -55,74 +55,52 @@ impl ClockReading {
     pub(crate) fn jump(self) -> Option<i64> {
         (self.now != self.expected).then(|| self.now.cast_signed() - self.expected.cast_signed())
     }
-
-    /// Judges the time `now` by the record in `dir`.
-    pub(crate) fn of_host(dir: &CertDir, tls: &Tls, now: u64) -> ClockReading {
-        let expected = current_record(dir, tls, now).expected;
-        ClockReading { now, expected }
-    }
 }
 
-impl Record {
-    fn trusting(now: u64, uptime: u64) -> Record {
-        Record {
+impl ClockRecord {
+    /// The record in `dir`, brought up to the time `now`. Without a readable one, the time `assumed` is trusted.
+    pub(crate) fn current(dir: &Path, now: u64, assumed: impl FnOnce() -> u64) -> ClockRecord {
+        let recorded = state_file::read(&dir.join(CLOCK_RECORD)).ok().flatten();
+        let record = recorded.unwrap_or_else(|| ClockRecord::confirmed(assumed()));
+        record.advanced(now, uptime(), || clock_sync() == ClockSync::Synchronised)
+    }
+
+    pub(crate) fn confirmed(now: u64) -> ClockRecord {
+        ClockRecord::trusting(now, uptime())
+    }
+
+    pub(crate) fn reading(self, now: u64) -> ClockReading {
+        let expected = self.expected;
+        ClockReading { now, expected }
+    }
+
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        serde_json::to_vec(&self).expect("numbers serialize")
+    }
+
+    fn trusting(now: u64, uptime: u64) -> ClockRecord {
+        ClockRecord {
             expected: now,
             uptime,
             in_doubt_for: None,
         }
     }
 
-    fn advanced(self, now: u64, uptime: u64, is_synchronised: impl FnOnce() -> bool) -> Record {
+    fn advanced(self, now: u64, uptime: u64, is_synchronised: impl FnOnce() -> bool) -> ClockRecord {
         // After a reboot, more time than this has passed.
         let elapsed = uptime.checked_sub(self.uptime).unwrap_or(uptime);
         let expected = self.expected + elapsed;
         let in_doubt_for = self.in_doubt_for.map_or(0, |earlier| earlier + elapsed);
 
         if now.abs_diff(expected) <= TIME_ZONE_ERROR || (in_doubt_for >= DOUBT_MIN && is_synchronised()) {
-            return Record::trusting(now, uptime);
+            return ClockRecord::trusting(now, uptime);
         }
-        Record {
+        ClockRecord {
             expected,
             uptime,
             in_doubt_for: Some(in_doubt_for),
         }
     }
-}
-
-fn current_record(dir: &CertDir, tls: &Tls, now: u64) -> Record {
-    // Without a readable record, as after an upgrade, the daily renewal has at least kept the certificate from being due.
-    let from_certificate = || {
-        let leaf = dir.leaf(LeafRole::Server).ok().flatten();
-        let expected = leaf.map_or(now, |leaf| {
-            let [from, until] =
-                [leaf.not_before, leaf.time_at_fraction(tls.renew_at)].map(|time| time.max(0).cast_unsigned());
-            now.min(until + 2 * TIME_ZONE_ERROR).max(from)
-        });
-        Record::trusting(expected, uptime())
-    };
-    let recorded = state_file::read(&dir.path().join(RECORD)).ok().flatten();
-    let record: Record = recorded.unwrap_or_else(from_certificate);
-    record.advanced(now, uptime(), || clock_sync() == ClockSync::Synchronised)
-}
-
-/// Like [`ClockReading::of_host`], and records the result for the next run.
-pub(super) fn read_and_record(dir: &CertDir, tls: &Tls, now: u64) -> ClockReading {
-    let record = current_record(dir, tls, now);
-    // On a full disk, the earlier record stays as good as it was.
-    let _ = write(dir, record);
-    ClockReading {
-        now,
-        expected: record.expected,
-    }
-}
-
-/// Ends the doubt, because the operator says that the time `now` is right.
-pub(crate) fn confirm_clock(dir: &CertDir, now: u64) -> Result<(), PkiError> {
-    write(dir, Record::trusting(now, uptime()))
-}
-
-fn write(dir: &CertDir, record: Record) -> Result<(), PkiError> {
-    dir.write_record(RECORD, &serde_json::to_vec(&record).expect("numbers serialize"))
 }
 
 /// No change of the date affects it.
@@ -139,9 +117,10 @@ mod tests {
 
     /// Each run has the clock and the uptime in days. Returns the jump in days after the last.
     fn jump_after(runs: &[(u64, u64)], is_synchronised: bool) -> i64 {
-        let run =
-            |record: Record, (now, uptime): &(u64, u64)| record.advanced(now * DAY, uptime * DAY, || is_synchronised);
-        let record = runs.iter().fold(Record::trusting(START, 5 * DAY), run);
+        let run = |record: ClockRecord, (now, uptime): &(u64, u64)| {
+            record.advanced(now * DAY, uptime * DAY, || is_synchronised)
+        };
+        let record = runs.iter().fold(ClockRecord::trusting(START, 5 * DAY), run);
         runs.last().expect("a run").0.cast_signed() - (record.expected / DAY).cast_signed()
     }
 
