@@ -376,6 +376,80 @@ fn wildcard_listener_advertises_the_host_address() {
     assert!(listed[0].contains(&expected), "{}", listed[0]);
 }
 
+/// Commands that set up a host's network, and the host's own address. The interface `e0` begins with 10.77.0.1/24.
+const HOST_NETWORKS: [(&str, &str); 9] = [
+    // A floating address is listed before the host's.
+    (
+        "ip -4 addr flush dev e0; ip addr add 10.77.0.9/32 dev e0; ip addr add 10.77.0.1/24 dev e0
+         ip route add default via 10.77.0.254",
+        "10.77.0.1",
+    ),
+    // Without a default route: a floating address, and a secondary one that is lower.
+    (
+        "ip -4 addr flush dev e0; ip addr add 10.77.0.2/32 dev e0 label e0:vip; ip addr add 10.77.0.5/24 dev e0
+         ip addr add 10.77.0.3/24 dev e0",
+        "10.77.0.5",
+    ),
+    // A routed host.
+    (
+        "ip -4 addr flush dev e0; ip addr add 169.254.0.2/30 dev e0; ip addr add 10.77.0.1/32 dev lo
+         ip route add default via 169.254.0.1 src 10.77.0.1",
+        "10.77.0.1",
+    ),
+    ("ipv6_only; docker_bridge", "[fd77::1]"),
+    ("ipv6_only; docker_bridge; ip -6 route del default", "[fd77::1]"),
+    ("ipv6_only; ip addr add 169.254.0.2/16 dev e0; ip route add default dev e0", "[fd77::1]"),
+    ("ipv6_only; ip addr add fd77::9/128 dev e0 nodad", "[fd77::1]"),
+    ("ipv6_only; ip addr add fd77::9/64 dev e0 nodad preferred_lft 0; ip -6 route del default", "[fd77::1]"),
+    // The kernel prefers a temporary address.
+    (
+        "echo 2 >/proc/sys/net/ipv6/conf/e0/use_tempaddr; echo 0 >/proc/sys/net/ipv6/conf/e0/accept_dad
+         ipv6_only mngtmpaddr; timeout 10 sh -c 'until ip addr show temporary -tentative | grep -q fd77; do sleep 0.1; done'",
+        "[fd77::1]",
+    ),
+];
+
+#[test]
+#[ignore = "needs root and etcd"]
+fn advertised_address_is_the_hosts_own() {
+    require!(EtcdVersion::reference(), prerequisites::Need::Ipv6);
+    let functions = "
+        ipv6_only() { ip -4 addr flush dev e0; ip addr add fd77::1/64 dev e0 nodad $1; ip route add default via fd77::fe; }
+        docker_bridge() { ip link add docker0 up type bridge; ip link add c0 up master docker0 type veth peer name c1
+            ip link set c1 up; ip addr add 172.17.0.1/16 dev docker0; }";
+    for (commands, address) in HOST_NETWORKS {
+        let Some(network) = Network::new(1) else {
+            return;
+        };
+        let (namespace, dir) = (
+            network.namespace(0),
+            tempfile::tempdir().expect("a directory can be made"),
+        );
+        let host = Host {
+            dir: dir.path(),
+            namespace: Some(&namespace),
+            prefers_ipv6: false,
+        };
+        let setup = Command::new("ip")
+            .args(["netns", "exec", &namespace, "sh", "-ec"])
+            .arg(format!("{functions}\n{commands}"))
+            .status();
+        assert!(setup.expect("ip can be run").success(), "{commands}");
+
+        let flags = [
+            ("listen-client-urls", "http://0.0.0.0:2379"),
+            ("advertise-client-urls", "http://own:2379"),
+            ("advertise-address-for", "own"),
+        ];
+        let _server = Server::start(Product::Holdfast, "one", host, &flags);
+        let listed = host.etcdctl_with_retry("127.0.0.1:2379", &["member", "list"]);
+        assert!(
+            listed.contains(&format!("http://{address}:2379")),
+            "{commands}: {listed}"
+        );
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn members_bootstrap_through_discovery() {

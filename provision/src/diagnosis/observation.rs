@@ -400,6 +400,13 @@ impl Observation {
         self.probe.as_ref()?.client.as_ref().ok()
     }
 
+    /// The name that the list of members has for the ID of the host's own member.
+    pub(crate) fn listed_name(&self) -> Option<&str> {
+        let listed = self.probe.as_ref()?.listed.as_ref()?;
+        let is_own = listed.id == self.response()?.status.member_id;
+        (is_own && !listed.name.is_empty()).then_some(listed.name.as_str())
+    }
+
     /// The probes of all members, with their names. The host's own member is `own_name`.
     pub(crate) fn probes<'a>(&'a self, own_name: &'a str) -> Vec<(&'a str, &'a Probe)> {
         let own = self.probe.iter().map(|probe| (own_name, probe));

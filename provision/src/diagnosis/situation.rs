@@ -94,7 +94,9 @@ impl Member {
 impl Situation {
     /// The cluster as the host with this configuration sees it.
     pub(crate) fn of_host(spec: &Spec, observation: Observation) -> Situation {
-        let name = spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
+        // The member of a renamed host keeps its name until the server restarts.
+        let name = spec.fixed_name().or(observation.listed_name());
+        let name = name.map_or_else(pki::host_name, str::to_owned);
         Situation::new(None, vec![Member::observed(&name, observation)])
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 
+pub(crate) use dialer::primary_address;
 use nix::sys::socket::{AddressFamily, SockaddrLike};
 
 use crate::config::{Host, HttpUrl};
@@ -34,20 +35,6 @@ pub(crate) fn network_addresses() -> Vec<IpAddr> {
         .into_iter()
         .filter(|address| !is_local(address))
         .collect()
-}
-
-/// The address of the default route, or else the first one.
-pub(crate) fn primary_address() -> Option<IpAddr> {
-    // Connecting a UDP socket only selects a route, and sends nothing. The address is reserved for documentation.
-    let routed = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
-        socket.connect("192.0.2.1:9")?;
-        Ok(socket.local_addr()?.ip())
-    });
-    let all = network_addresses();
-    routed
-        .ok()
-        .filter(|address| all.contains(address))
-        .or(all.first().copied())
 }
 
 /// Binding a socket also works in the sandbox of a unit, which may not list the interfaces.

@@ -60,7 +60,7 @@ pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};
 pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};
 #[cfg(test)]
 pub(crate) use status::CertificateProblem;
-pub(crate) use status::{CertificateStatus, ProblemKind, certificate_statuses, renewal_warnings};
+pub(crate) use status::{CertificateStatus, ProblemKind, certificate_statuses, has_former_host_name, renewal_warnings};
 pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 
 use std::path::PathBuf;

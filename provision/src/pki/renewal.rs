@@ -8,7 +8,7 @@ use super::authority::PrivateKey;
 use super::client::{SignerRecord, fetch_bundle, request_certificates, retire_old_keys};
 use super::clock_record;
 use super::protocol::GrantedCertificates;
-use super::status::{ProblemKind, judge};
+use super::status::{ProblemKind, has_former_host_name, judge};
 use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
 };
@@ -31,6 +31,8 @@ pub(crate) enum RenewalReason {
     CaChanged,
     /// It is valid for longer than `tls.validity`, as after a renewal under a clock that was ahead.
     EndsTooLate,
+    /// The host has another name now.
+    HostRenamed,
     /// Requested by the operator.
     Requested,
 }
@@ -78,6 +80,7 @@ impl fmt::Display for RenewalReason {
             }
             RenewalReason::CaChanged => formatter.write_str("issued by another CA"),
             RenewalReason::EndsTooLate => formatter.write_str("it was valid for longer than tls.validity"),
+            RenewalReason::HostRenamed => formatter.write_str("the host has a new name"),
             RenewalReason::Requested => formatter.write_str("requested"),
         }
     }
@@ -115,6 +118,9 @@ pub(crate) fn renewal_reason(
     let leaf = leaf?;
     if issuer.is_some_and(|issuer| leaf.verify(role, issuer, clock.now).is_err()) {
         return Some(RenewalReason::CaChanged);
+    }
+    if has_former_host_name(dir, spec, role, host) {
+        return Some(RenewalReason::HostRenamed);
     }
     let latest = clock.latest().cast_signed();
     if due_at(&leaf, &spec.tls) <= latest {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::clock;
 use crate::command::{CommandError, Failure, Hint};
-use crate::config::{AdvertisedUrl, HttpUrl, LeafRole, Spec, TlsMode};
+use crate::config::{AdvertisedUrl, Cluster, HttpUrl, LeafRole, Spec, TlsMode};
 use crate::host::addresses::primary_address;
 
 /// A certificate needs attention if it expires in fewer than this many days.
@@ -209,6 +209,8 @@ fn find_problems(
     problems.extend(validity_problem(leaf, now));
     let names = match spec.tls.mode {
         TlsMode::ClusterCa => {
+            // The server of a renamed host advertises the former name until its next start, which renews first.
+            let host = if follows_host_name(dir, spec) { "" } else { host };
             let mut names = certificate_spec(spec, role, host).names;
             names.extend(followed_address(dir, spec, role).map(|address| address.to_string()));
             names
@@ -228,6 +230,18 @@ fn find_problems(
         problems.push(ProblemKind::Name.with_reason(why.to_string()));
     }
     problems
+}
+
+fn follows_host_name(dir: &CertDir, spec: &Spec) -> bool {
+    spec.cluster == Cluster::Single && dir.has_authority()
+}
+
+/// Whether the certificate of `role` is from before the host got the name `host`. That makes it due, but not unusable.
+pub(crate) fn has_former_host_name(dir: &CertDir, spec: &Spec, role: LeafRole, host: &str) -> bool {
+    let lacks_name = |leaf: LeafCertificate| !leaf.has_names(&advertised_names(spec, role, host));
+    spec.tls.mode == TlsMode::ClusterCa
+        && follows_host_name(dir, spec)
+        && dir.leaf(role).is_ok_and(|leaf| leaf.is_some_and(lacks_name))
 }
 
 /// The address at which clients find a server that advertises no fixed one. Only the primary address counts, because
@@ -328,8 +342,16 @@ mod tests {
             server.problems.iter().map(kind).collect()
         };
         assert_eq!(kinds("n1", NOW), []);
-        assert_eq!(kinds("n2", NOW), [ProblemKind::Name]);
-        assert_eq!(kinds("n2", NOW + 91 * DAY), [ProblemKind::Expired, ProblemKind::Name]);
+
+        // A new host name only makes the certificate due. Any other missing name is a problem.
+        let is_due = |host: &str| has_former_host_name(&dir, &spec, LeafRole::Server, host);
+        assert_eq!((kinds("n2", NOW), is_due("n2"), is_due("n1")), (vec![], true, false));
+        let mut wider = spec.clone();
+        wider.tls.names.push("n2".to_owned());
+        let (_, problems) = judge(&dir, &wider, LeafRole::Server, "n1", NOW + 91 * DAY);
+        let found: Vec<ProblemKind> = problems.iter().map(|problem| problem.kind).collect();
+        assert_eq!(found, [ProblemKind::Expired, ProblemKind::Name]);
+
         assert_eq!(kinds("n1", NOW - DAY), [ProblemKind::NotYetValid]);
         let other_ca = CertificateAuthority::generate("other", NOW).expect("authority");
         dir.write_bundle(other_ca.pem()).expect("bundle");

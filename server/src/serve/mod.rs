@@ -33,7 +33,6 @@ use crate::node::Node;
 use crate::startup::data_dir::data_paths;
 use crate::startup::settings_log;
 use crate::startup::start_error::StartError;
-use crate::sys::own_address::own_address;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{
     alarm_disarm, auto_compaction, change_times, cluster_version, corruption, last_reclaim, lease_expiry, publish,
@@ -176,7 +175,9 @@ pub fn run(mut config: Config, source: ConfigSource, signals: &Signals) -> ExitC
     for note in &config.notes {
         note.log();
     }
-    match own_address() {
+
+    // Like etcd, keep the default URLs on a host without a default route.
+    match dialer::has_default_route().then(dialer::primary_address).flatten() {
         Some(host) if config.advertise_host(host) => {
             tracing::info!(%host, "detected default host for advertise");
         }

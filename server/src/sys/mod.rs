@@ -5,7 +5,6 @@ pub mod console;
 pub(crate) mod inbox;
 pub(crate) mod memory;
 pub(crate) mod memory_budget;
-pub(crate) mod own_address;
 mod page_faults;
 pub(crate) mod random;
 pub(crate) mod read_pool;

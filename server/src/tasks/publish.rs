@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use dialer::primary_address;
 use tonic::{Code, Status};
 
 use crate::config::Config;
 use crate::handle::local_member::LocalMember;
-use crate::sys::own_address::reachable_address;
 use crate::tasks::cluster_version;
 use crate::tasks::member_attributes::{ClusterUpdate, publish_update};
 
@@ -22,7 +22,7 @@ pub(crate) async fn publish(config: &Config, member: &LocalMember) -> Result<(),
     let address = if config.advertise_address_for.is_empty() {
         None
     } else {
-        reachable_address()
+        primary_address()
     };
     publish_urls(config, member, config.client_urls_at(address)).await
 }
@@ -36,7 +36,7 @@ pub(crate) async fn follow_address(config: &Config, member: &LocalMember) {
         tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
 
         // A host that has lost its link will probably get the same address back.
-        let Some(address) = reachable_address() else {
+        let Some(address) = primary_address() else {
             continue;
         };
         let urls = config.client_urls_at(Some(address));

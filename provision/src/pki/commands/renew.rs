@@ -8,7 +8,7 @@ use serde_json::json;
 use super::common::{PHASE, show_issued};
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::Spec;
+use crate::config::{LeafRole, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
@@ -116,9 +116,11 @@ pub(super) fn finish_renewal(global: &GlobalArguments, spec: &Spec, output: &Out
     Ok(Exit::Done)
 }
 
-/// Whether this host has the CA, and a certificate that is not right for it now.
+/// Whether this host has the CA, and a certificate that is not right for it now, or that has the host's former name.
 pub(super) fn can_replace_unusable(spec: &Spec) -> bool {
     let dir = CertDir::for_host(&spec.tls);
     let missing = || pki::missing_certificates(spec, &dir, &pki::host_name(), clock::unix_seconds());
-    dir.has_authority() && missing().is_some_and(|missing| !missing.roles.is_empty())
+    let is_renamed = |role: &LeafRole| pki::has_former_host_name(&dir, spec, *role, &pki::host_name());
+    dir.has_authority()
+        && (missing().is_some_and(|missing| !missing.roles.is_empty()) || spec.tls.roles().iter().any(is_renamed))
 }

@@ -1,4 +1,4 @@
-//! Opens the outgoing connections of the server, its tools and the provisioner.
+//! Opens the outgoing connections of the server, its tools and the provisioner, and chooses the host's own address.
 //!
 //! A connection has up to three stages: the DNS lookup, TCP and TLS. An [`Attempt`] runs them under one timeout, and
 //! its error names the stage that has failed.
@@ -6,6 +6,7 @@
 mod addresses;
 mod connector;
 mod error;
+mod primary_address;
 mod resolver;
 
 use std::io::{self, ErrorKind};
@@ -24,6 +25,7 @@ use tokio_rustls::client::TlsStream;
 
 pub use connector::{Connector, Stream};
 pub use error::{ConnectError, Stage};
+pub use primary_address::{has_default_route, primary_address};
 pub use resolver::lookup;
 
 /// How long [`Attempt::after_lookup`] waits. By default, each of up to three nameservers gets five seconds.
