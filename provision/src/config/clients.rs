@@ -73,7 +73,7 @@ impl ClientEntry {
         })
     }
 
-    fn budgets(&self) -> impl Iterator<Item = (&str, ByteSize)> {
+    pub(crate) fn budgets(&self) -> impl Iterator<Item = (&str, ByteSize)> {
         self.write
             .iter()
             .map(String::as_str)

@@ -89,15 +89,8 @@ impl History {
     /// The users of the last deployed file. `None` while a run is unfinished, and if the record cannot be understood.
     pub(crate) fn users(&self) -> Option<Vec<ManagedUser>> {
         let last = self.last().filter(|_| self.unfinished.is_none())?;
-        let mut tables: BTreeMap<&str, String> = BTreeMap::new();
-        for (key, value) in &last.entries {
-            if let Some((name, key)) = key.strip_prefix("clients.").and_then(|rest| rest.rsplit_once('.')) {
-                let table = tables.entry(name).or_insert_with(|| format!("name = {name:?}"));
-                *table += &format!("\n{key} = {value}");
-            }
-        }
         let user = |table: &String| Some(toml::from_str::<ClientEntry>(table).ok()?.user());
-        tables.values().map(user).collect()
+        last.client_tables().values().map(user).collect()
     }
 
     /// By whom and when the run was begun that has not finished.
@@ -182,6 +175,20 @@ impl History {
                 changes,
             })
             .collect()
+    }
+}
+
+impl Deployment {
+    /// The text of each application's table, by name. Up to 0.4.0, a name such as `secret-store` hid the values.
+    pub(crate) fn client_tables(&self) -> BTreeMap<&str, String> {
+        let mut tables: BTreeMap<&str, String> = BTreeMap::new();
+        for (key, value) in &self.entries {
+            if let Some((name, key)) = key.strip_prefix("clients.").and_then(|rest| rest.rsplit_once('.')) {
+                let table = tables.entry(name).or_insert_with(|| format!("name = {name:?}"));
+                *table += &format!("\n{key} = {value}");
+            }
+        }
+        tables
     }
 }
 

@@ -5,13 +5,14 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use toml::Value;
+use toml::{Table, Value};
 
 use super::file::settings::{Key, Settings};
 use super::file::{DERIVED_KEYS, listeners};
+use super::history::Deployment;
 use super::kubernetes_size::KubernetesSize;
 use super::observe::PresentConfig;
-use crate::config::{FAST_ELECTION, FAST_HEARTBEAT, Host, HttpUrl, Profile, Spec};
+use crate::config::{ClientEntry, FAST_ELECTION, FAST_HEARTBEAT, Host, HttpUrl, Profile, Spec};
 
 /// `[NAME=][USER@]ADDRESS[:SSH_PORT]` on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +30,7 @@ pub(crate) struct Starter {
     packages: Vec<PathBuf>,
     hosts: Vec<StarterHost>,
     opens_when_grown: bool,
+    keeps_ca_copy: bool,
     is_imported: bool,
 }
 
@@ -101,6 +103,7 @@ impl Starter {
             shared,
             packages,
             opens_when_grown: false,
+            keeps_ca_copy: true,
             is_imported: false,
             hosts: hosts.iter().enumerate().map(host).collect(),
         }
@@ -154,6 +157,34 @@ impl Starter {
         self.is_imported = true;
     }
 
+    /// Takes what `deploy` writes into no host's settings from the record of a `deployment`.
+    pub(crate) fn import_deployment(&mut self, deployment: &Deployment) {
+        let keep_ca_copy = deployment.entries.get("deploy.keep_ca_copy");
+        self.keeps_ca_copy = keep_ca_copy.is_none_or(|value| value != "false");
+
+        // A single host with its own applications is no longer managed by that deployment.
+        if self.shared.get("clients").is_some() {
+            return;
+        }
+        let mut clients = Vec::new();
+        for text in deployment.client_tables().values() {
+            let (Ok(table), Ok(client)) = (text.parse::<Table>(), toml::from_str::<ClientEntry>(text)) else {
+                continue;
+            };
+            // The hosts have an application's budget as a setting, and a file may set it only once.
+            for (prefix, _) in client.budgets() {
+                let all = self.hosts.iter_mut().map(|host| &mut host.own);
+                for settings in all.chain([&mut self.shared]) {
+                    settings.0.retain(|key, _| key[..] != ["storage", "budgets", prefix]);
+                }
+            }
+            clients.push(table);
+        }
+        if !clients.is_empty() {
+            self.shared.set("clients", clients);
+        }
+    }
+
     /// Names the packages below `dir` by relative paths, so that a file in `dir` also works on other machines.
     pub(crate) fn make_paths_relative(&mut self, dir: &Path) {
         for package in &mut self.packages {
@@ -178,6 +209,9 @@ impl Starter {
             "\n[deploy]\n# The Debian package or tarball for each kind of host; without one, hosts keep the version that they have.\n\
              packages = {packages}"
         );
+        if !self.keeps_ca_copy {
+            text += "keep_ca_copy = false\n";
+        }
         if self.opens_when_grown {
             text +=
                 "# With more than one host, the listeners on loopback move to all addresses.\nopen_when_grown = true\n";
@@ -239,7 +273,8 @@ mod tests {
     use super::*;
     use crate::config::LoadClass;
     use crate::deploy::ClusterFile;
-    use crate::deploy::observe::HostState;
+    use crate::deploy::history::History;
+    use crate::deploy::observe::{ConfigFile, HostState};
 
     fn starter(hosts: &[&str]) -> Starter {
         let hosts: Result<Vec<HostArgument>, _> = hosts.iter().map(|it| it.parse()).collect();
@@ -334,6 +369,37 @@ mod tests {
         for (host, (_, present)) in parse(&starter).hosts.iter().zip(members.iter().flatten()) {
             assert_eq!(Some(&host.spec), present.spec().as_ref());
             assert_eq!(present.changes(&host.settings), []);
+        }
+    }
+
+    #[test]
+    fn import_of_a_deployed_cluster_has_its_applications() {
+        let text = "cluster.token = 'prod'\nstorage.budgets = { '/other/' = '2MiB' }\ndeploy.keep_ca_copy = false\n\
+            hosts = [{ name = 'a', address = '10.0.0.1' }, { name = 'b', address = '10.0.0.2' }]\n\
+            clients = [{ name = 'k8s', kubernetes = true, validity = '30d' },\
+                       { name = 'secret-token', read = ['/password/'] },\
+                       { name = 'web.eu', read = ['/a/'], write = ['/web/'], budget = '1MiB' }]";
+        let deployed = ClusterFile::parse(Path::new("c.toml"), text).expect("a valid file");
+        let members = Vec::from_iter(deployed.hosts.iter().map(|host| {
+            let state = HostState {
+                config_files: vec![ConfigFile {
+                    path: crate::paths::CONFIG_FILE.to_owned(),
+                    text: host.config_text(),
+                }],
+                ..HostState::default()
+            };
+            Some((host.name.to_string(), PresentConfig::of(&state).expect("TOML")))
+        }));
+        let history = History::default().with(&deployed, "me", 1);
+
+        let mut starter = starter(&["10.0.0.1", "10.0.0.2"]);
+        starter.import(&members);
+        starter.import_deployment(history.last().expect("a deployment"));
+        let imported = parse(&starter);
+        assert_eq!(imported.clients, deployed.clients);
+        assert!(!imported.keep_ca_copy);
+        for (imported, deployed) in imported.hosts.iter().zip(&deployed.hosts) {
+            assert_eq!(imported.spec, deployed.spec);
         }
     }
 

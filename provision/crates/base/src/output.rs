@@ -97,6 +97,8 @@ pub struct Output {
     /// Whether the stream for results is connected to the journal.
     journal: bool,
     stderr_is_journal: bool,
+    /// Whether stdout is left to a file that the command prints.
+    is_on_stderr: bool,
     /// The first error while writing to stdout.
     write_error: Arc<OnceLock<io::Error>>,
     has_pending_steps: Arc<AtomicBool>,
@@ -124,9 +126,21 @@ impl Output {
             colour: !json && !journal && !no_colour && stream.is_terminal(),
             journal,
             stderr_is_journal: is_journal(&io::stderr()),
+            is_on_stderr: false,
             write_error: Arc::default(),
             has_pending_steps: Arc::default(),
             deferred_warnings: None,
+        }
+    }
+
+    /// For the work of a command whose result is a file on stdout: all text goes to stderr. JSON events stay on stdout.
+    pub fn beside_file(&self) -> Output {
+        if self.json {
+            return self.clone();
+        }
+        Output {
+            is_on_stderr: true,
+            ..Output::for_stderr()
         }
     }
 
@@ -378,6 +392,12 @@ impl Output {
 
     /// The only place that writes to stdout.
     fn write(&self, bytes: &[u8]) {
+        if self.is_on_stderr {
+            // A failure of stderr cannot be reported.
+            let _ = io::stderr().write_all(bytes);
+            return;
+        }
+
         let mut stdout = io::stdout().lock();
         let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
         if let Err(error) = written {

@@ -12,7 +12,7 @@ pub(crate) fn run(
     arguments: &StarterArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let text = match starter::text(arguments, global.profile, output)? {
+    let text = match starter::text(arguments, global.profile, &output.beside_file())? {
         Some(cluster_file) => cluster_file,
         None => render::commented_out_config(global.profile)?,
     };

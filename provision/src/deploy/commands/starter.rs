@@ -1,13 +1,15 @@
 //! `provision init-config --hosts`: the text of a cluster's file.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
 use crate::command::CommandError;
-use crate::config::Profile;
+use crate::config::{ConfigError, Profile};
 use crate::deploy::ClusterFile;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, PackageUse};
+use crate::deploy::history::{self, History};
 use crate::deploy::kubernetes_size::KubernetesSize;
 use crate::deploy::observe::{PresentConfig, inspect};
 use crate::deploy::remote::Format;
@@ -58,40 +60,67 @@ pub(crate) fn text(
     if let Some(size) = arguments.kubernetes_nodes {
         starter.size_for(size);
     }
-    let parse = |starter: &Starter| ClusterFile::parse(Path::new("--hosts"), &starter.text());
     let file = parse(&starter)?;
     if arguments.import {
-        let options = Options {
-            packages: PackageUse::Install,
-            wait: LOCK_TIMEOUT,
-            ..Options::changing()
-        };
-        let context = Context::open(file, options, output)?;
-        let members = context.on_all("inspect", |host, progress| {
-            host.stage_package(progress)?;
-            let mut state = inspect(host, progress)?;
-            // The file does not have etcd's directory and ports yet.
-            if let Some(other) = state.other_etcd.take() {
-                let etcd = other.map_err(|why| host.error(Exit::BadConfiguration, &why))?;
-                (state.name, state.etcd_config) = (etcd.name, Some(etcd.config));
-            }
-            let present =
-                PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why.to_string()))?;
-            let is_member = state.has_data || state.etcd_config.is_some();
-            Ok(state.name.filter(|_| is_member).map(|name| (name, present)))
-        })?;
-        context.remove_staged_files();
-        if members.iter().all(Option::is_none) {
-            let text = "--import: none of these hosts runs etcd or has the data of a member";
-            return Err(CommandError::usage(text.to_owned()));
-        }
-        starter.import(&members);
-        parse(&starter)?;
+        import(&mut starter, file, output)?;
     }
     if let Some(dir) = output_dir() {
         starter.make_paths_relative(&dir);
     }
     Ok(Some(starter.text()))
+}
+
+fn parse(starter: &Starter) -> Result<ClusterFile, ConfigError> {
+    ClusterFile::parse(Path::new("--hosts"), &starter.text())
+}
+
+/// Adds the settings and the applications of the hosts in `file`.
+fn import(starter: &mut Starter, file: ClusterFile, output: &Output) -> Result<(), CommandError> {
+    let options = Options {
+        packages: PackageUse::Install,
+        wait: LOCK_TIMEOUT,
+        ..Options::changing()
+    };
+    let context = Context::open(file, options, output)?;
+    let reports = context.on_all("inspect", |host, progress| {
+        host.stage_package(progress)?;
+        let mut state = inspect(host, progress)?;
+        // The file does not have etcd's directory and ports yet.
+        if let Some(other) = state.other_etcd.take() {
+            let etcd = other.map_err(|why| host.error(Exit::BadConfiguration, &why))?;
+            (state.name, state.etcd_config) = (etcd.name, Some(etcd.config));
+        }
+        let present = PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why.to_string()))?;
+        let history: History = host.read_record(history::PATH)?.unwrap_or_default();
+        let is_member = state.has_data || state.etcd_config.is_some();
+        let member = state.name.filter(|_| is_member).map(|name| (name, present));
+        Ok((member, history, state.access))
+    })?;
+    context.remove_staged_files();
+    let (members, histories, access): (Vec<_>, Vec<_>, Vec<_>) = reports.into_iter().collect();
+    if members.iter().all(Option::is_none) {
+        let text = "--import: none of these hosts runs etcd or has the data of a member";
+        return Err(CommandError::usage(text.to_owned()));
+    }
+    starter.import(&members);
+
+    // A deployment changes the users at its end.
+    let history = History::newest(&histories, &parse(starter)?);
+    let deployment = history.last_finished().or(history.last());
+    if let Some(deployment) = deployment {
+        starter.import_deployment(deployment);
+    }
+
+    let clients = parse(starter)?.clients;
+    let stores = access.iter().flatten().flatten();
+    let mut missing = BTreeSet::from_iter(stores.flat_map(|store| store.managed.keys().map(String::as_str)));
+    missing.extend(deployment.iter().flat_map(|it| it.client_tables().into_keys()));
+    missing.retain(|name| clients.iter().all(|client| client.name != *name));
+    for name in missing {
+        let text = format!("the hosts have no readable record of the application {name}; add it to [[clients]]");
+        context.warn("import", &text);
+    }
+    Ok(())
 }
 
 /// The directory of the file to which standard output is redirected.

@@ -383,9 +383,15 @@ fn entries(file: &Table) -> BTreeMap<String, String> {
         file.insert(list.to_owned(), Value::Table(by_name.collect()));
     }
     let settings = Settings::from_table(file).0;
+
+    // An application's table has no secrets, even if its name suggests one.
+    let show = |key: &Key, value: &Value| match key[0].as_str() {
+        "clients" => value.to_string(),
+        _ => settings::show(key, Some(value)),
+    };
     settings
         .iter()
-        .map(|(key, value)| (key.join("."), settings::show(key, Some(value))))
+        .map(|(key, value)| (key.join("."), show(key, value)))
         .collect()
 }
 
