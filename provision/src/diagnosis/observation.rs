@@ -21,6 +21,7 @@ use crate::host::maintenance::LastDefrag;
 use crate::host::systemd::UnitReport;
 use crate::membership::repair::LastRepair;
 use crate::paths::SERVER_UNIT;
+use crate::pki::LostCa;
 use crate::setup::observe::unit_overrides::Override;
 
 /// A part of the report, or what is wrong with it. That text travels to other machines, and needs no kind and no hints,
@@ -48,6 +49,7 @@ pub(crate) struct Observation {
     pub(crate) problem: Option<String>,
     /// `None` if backups are disabled, or cannot be listed.
     pub(crate) backup: Option<BackupAge>,
+    pub(crate) lost_ca: Option<LostCa>,
 
     /// The time on the host's clock.
     pub(crate) unix_seconds: u64,

@@ -251,6 +251,22 @@ fn stopped_members_start_unless_one_was_disabled() {
 }
 
 #[test]
+fn single_host_without_the_key_of_its_ca_needs_attention() {
+    let mut host = healthy_host();
+    host.lost_ca = Some(crate::pki::LostCa {
+        cluster: "prod".to_owned(),
+        dir: "/pki".to_owned(),
+        key: "/pki/ca.key".to_owned(),
+        has_bundle: true,
+    });
+    let diagnosis = Situation::new(None, vec![Member::observed("a", host)]).diagnose();
+    let finding = &diagnosis.findings[0];
+    assert_eq!(finding.state, State::Degraded);
+    let next = finding.remedy.next_line();
+    assert!(next.contains("put a copy of /pki/ca.key back"), "{next}");
+}
+
+#[test]
 fn open_store_gets_one_step_and_its_alternative() {
     let mut hosts = Hosts::healthy();
     hosts.0[0].settings.open_listener = Some("http://0.0.0.0:2379".to_owned());

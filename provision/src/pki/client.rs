@@ -248,7 +248,8 @@ pub(crate) fn check_signer(spec: &Spec) -> Option<Result<(), PkiError>> {
     if spec.tls.mode != TlsMode::ClusterCa || dir.has_authority() {
         return None;
     }
-    Some(SignerRecord::read(&dir).transpose()?.and_then(|signer| {
+    Some(SignerRecord::read(&dir).and_then(|signer| {
+        let signer = signer.ok_or_else(|| PkiError::NoAuthority(dir.authority_path("ca.key")))?;
         let request = SigningRequest {
             peer_port: peer_port(spec),
             ..signer.request(Purpose::Check)

@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::client::SignerRecord;
 use super::hosts::JoinedHosts;
-use super::{Applications, CertDir, CertificateAuthority, PkiError, Rotation, cert_dir, missing_certificates, names};
+use super::{
+    Applications, CertDir, CertificateAuthority, PkiError, RecordedCa, Rotation, cert_dir, missing_certificates, names,
+};
 use crate::config::{LeafRole, Spec, TlsMode};
 
 /// Certificates are identified by their SHA-256.
@@ -33,6 +35,9 @@ pub(crate) struct PkiInventory {
     pub(crate) rotation: Option<Rotation>,
     #[serde(default)]
     pub(crate) applications: Applications,
+    /// On a host that trusts no CA: the one that its newest backup records. Absent before 0.5.0.
+    #[serde(default)]
+    pub(crate) recorded: Option<RecordedCa>,
 }
 
 /// The fingerprint of the newest CA that this host trusts, if the cluster has its own. A rotation adds its CA at the
@@ -75,8 +80,10 @@ impl PkiInventory {
         names.dedup();
         // A damaged certificate counts as missing, and is replaced.
         let peer = dir.leaf(LeafRole::Peer).ok().flatten();
+        let trusted = dir.trust()?.map(|it| it.fingerprints()).unwrap_or_default();
         Ok(PkiInventory {
-            trusted: dir.trust()?.map(|it| it.fingerprints()).unwrap_or_default(),
+            recorded: trusted.is_empty().then(|| RecordedCa::read(spec)).flatten(),
+            trusted,
             authority_created: authority.as_ref().map(CertificateAuthority::created),
             authority: authority.map(|authority| authority.fingerprint()),
             renewable: joined.flat_map(|host| host.shown).collect(),

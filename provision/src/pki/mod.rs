@@ -23,6 +23,7 @@ mod hosts;
 mod inventory;
 mod kubeadm;
 mod leaf;
+mod lost_ca;
 mod missing;
 pub(crate) mod names;
 mod probe;
@@ -48,6 +49,7 @@ pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_addres
 pub(crate) use clock_record::{confirm_clock, read_clock};
 pub(crate) use inventory::{PkiInventory, newest_ca, trusted_cas};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
+pub(crate) use lost_ca::{LostCa, RecordedCa, new_ca_loss, replacement_of_ca};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
 pub(crate) use protocol::SIGNER_PORT;
@@ -110,7 +112,7 @@ impl Failure for PkiError {
                 "provision pki serve listens there while a token is valid, or once hosts have joined",
             )],
             PkiError::NoAuthority(_) => vec![Hint::text(
-                "run the command on the host where provision pki init was run",
+                "run the command on the host with the CA; if that was this host, put a copy of the key back",
             )],
             PkiError::WouldLockOut(_) => vec![
                 Hint::run(

@@ -253,6 +253,9 @@ fn issue_certificates(
     keys: KeyPolicy,
     select: impl Fn(Option<RenewalReason>) -> Option<RenewalReason>,
 ) -> Result<Vec<IssuedCertificate>, PkiError> {
+    if dir.has_authority() && !dir.bundle_path().exists() {
+        ensure_ca(dir, spec, now)?;
+    }
     for role in spec.tls.roles() {
         dir.recover_pair(*role)?;
     }

@@ -10,6 +10,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::prepare::{PreparedTarget, lock_host};
 use crate::output::Output;
+use crate::pki;
 
 pub(crate) enum Outcome {
     /// The plan, its conflicts or a failed check were shown.
@@ -122,6 +123,9 @@ pub(crate) fn plan_all(prepared: &PreparedTarget, member: &MemberFacts, request:
     }
 
     plan.losses = confirm::losses::of_settings(prepared);
+    if prepared.facts.is_live() {
+        plan.losses.extend(pki::replacement_of_ca(&prepared.configuration.spec));
+    }
     plan.losses.extend_from_slice(&member.clients.losses);
     plan.final_steps = plan::final_steps(&prepared.configuration.spec, &prepared.facts, member, &plan, request);
     plan

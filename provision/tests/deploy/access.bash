@@ -60,6 +60,23 @@ is_accepted() {
         --resolve "$2.$DOMAIN:$3:$(address "$2")" --output /dev/null "https://$2.$DOMAIN:$3/version"
 }
 
+deleted_configuration_is_restored_with_its_ca() {
+    local node
+    for node in "${NODES[@]}"; do
+        on "$node" rm -r /etc/holdfast
+    done
+    mv "$HOME_DIR/cluster.secrets/ca.key" "$HOME_DIR/ca.key"
+    operate 8 "--allow new-ca:" "provision deploy cluster.toml"
+    mv "$HOME_DIR/ca.key" "$HOME_DIR/cluster.secrets/ca.key"
+    operate 0 "install the CA from cluster.secrets/ca.key" "provision deploy cluster.toml"
+    with_files /srv/web 0 OK "holdfast put /web/a 2"
+    operate 0 "is valid until" "provision pki renew-client /srv/web --now"
+
+    operate 0 "" "mkdir imported && provision init-config --import --hosts ${BY_NAME[*]} >imported/cluster.toml"
+    operate 0 'name = "web"' "cat imported/cluster.toml"
+    operate 0 "In sync" "cp -r cluster.secrets imported && provision deploy imported/cluster.toml --plan && rm -r imported"
+}
+
 no_old_credential_survives_the_remedy_for_a_leak() {
     local leak=$WORK/leak node key port token
     require curl curl

@@ -203,8 +203,8 @@ impl Rotator<'_> {
     }
 
     fn switch(&mut self, hosts: &[Host], signer: &Host, rotation: &Rotation) -> Result<(), DeployError> {
-        // The backup records the new CA, so that no later restore takes a copy of the old one for current.
-        if signer.spec().backup.enabled && signer.spec().backup.remote.is_some() {
+        // The backup records the new CA, so that no later restore or repair takes a copy of the old one for current.
+        if signer.spec().backup.enabled {
             match signer.remote.run(&Script::RunBackupUnit) {
                 Ok(_) => self.report(signer, "made a backup that records the new CA"),
                 Err(_) => self.context.warn(

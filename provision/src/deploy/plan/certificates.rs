@@ -5,9 +5,11 @@ use provision_base::hint::with_hints;
 use super::{Action, CaIdentity, Intent, Plan, running_cluster, select};
 use crate::command::guard::Consent;
 use crate::command::{Hint, shell_command};
-use crate::config::{HttpUrl, TlsMode};
-use crate::deploy::observe::{Backups, ClusterMember, Host, NewestBackup};
-use crate::pki::{Rotation, SIGNER_PORT};
+use crate::config::{HttpUrl, Spec, TlsMode};
+use crate::deploy::observe::{Backups, ClusterMember, Host, HostState, NewestBackup};
+use crate::pki::{RecordedCa, Rotation, SIGNER_PORT};
+
+const COPY_THE_KEY: &str = "If somebody has the current ca.key, copy it into the secrets directory beside the file";
 
 /// What happens if a host needs certificates, and nobody has the key of the members' CA.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,9 +43,27 @@ fn cas_in_use(hosts: &[Host], intent: &Intent) -> Vec<String> {
         .collect()
 }
 
-/// The CA for hosts without data: that of the newest backup, or else one that a host or the operator has. A CA that the
-/// cluster has replaced is never used again, because the reason may have been a leak.
-fn ca_for_empty_hosts(hosts: &[Host], intent: &Intent) -> Option<String> {
+/// The CA of the newest backup that records one, in the bucket or on a host.
+fn recorded_ca(hosts: &[Host], intent: &Intent) -> Option<RecordedCa> {
+    let in_bucket = match &intent.backups {
+        Backups::Newest(NewestBackup {
+            ca_fingerprint: Some(fingerprint),
+            time,
+            ..
+        }) => Some(RecordedCa {
+            fingerprint: fingerprint.clone(),
+            time: *time,
+        }),
+        _ => None,
+    };
+    let with_data = hosts.iter().filter(|host| host.state.has_data);
+    let on_hosts = with_data.filter_map(|host| host.state.pki.recorded.clone());
+    on_hosts.chain(in_bucket).max_by_key(|ca| ca.time)
+}
+
+/// The CA for hosts that trust none: that of the newest backup, or else one that a host or the operator has. A CA that
+/// the cluster has replaced is never used again, because the reason may have been a leak.
+fn ca_to_restore(hosts: &[Host], intent: &Intent) -> Option<String> {
     let of_hosts = hosts.iter().filter_map(|host| {
         Some(CaIdentity {
             fingerprint: host.state.pki.authority.clone()?,
@@ -52,22 +72,22 @@ fn ca_for_empty_hosts(hosts: &[Host], intent: &Intent) -> Option<String> {
     });
     let mut known: Vec<CaIdentity> = of_hosts.collect();
 
-    // Hosts with data that trust no CA have just moved theirs aside, so the saved copy must not bring it back.
-    if hosts.iter().all(|host| !host.state.has_data) {
+    // Missing certificates mean that the operator has discarded the CA only if the command also asks for a new one.
+    let is_discarded = intent.consents.contains(&new_ca(&hosts[0])) && hosts.iter().any(has_lost_certificates);
+    if !is_discarded {
         known.extend(intent.saved_ca.clone());
     }
 
     // Any other CA that existed at the time of the backup had been replaced by then.
-    if let Backups::Newest(NewestBackup {
-        ca_fingerprint: Some(current),
-        time,
-        ..
-    }) = &intent.backups
-    {
-        known.retain(|ca| ca.fingerprint == *current || ca.created > *time);
-        known.sort_by_key(|ca| ca.fingerprint != *current);
+    if let Some(recorded) = recorded_ca(hosts, intent) {
+        known.retain(|ca| ca.fingerprint == recorded.fingerprint || ca.created > recorded.time);
+        known.sort_by_key(|ca| ca.fingerprint != recorded.fingerprint);
     }
     known.into_iter().next().map(|ca| ca.fingerprint)
+}
+
+fn new_ca(host: &Host) -> Consent {
+    Consent::NewCa(host.spec().token.to_string())
 }
 
 /// Guards a restore on empty hosts after which the clients' certificates would no longer work.
@@ -77,7 +97,7 @@ pub(super) fn guard_restore(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent
         return;
     }
 
-    let chosen = ca_for_empty_hosts(hosts, intent);
+    let chosen = ca_to_restore(hosts, intent);
     let newest = match &intent.backups {
         Backups::Newest(backup) => Some(backup),
         Backups::None | Backups::Unknown(_) => None,
@@ -110,7 +130,7 @@ pub(super) fn guard_restore(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent
         "{why}. With another CA, every client is locked out until it has new files. To keep the CA, copy the current \
          ca.key into the secrets directory beside the file"
     );
-    plan.lose(Consent::NewCa(spec.token.to_string()), text);
+    plan.lose(new_ca(&hosts[0]), text);
 }
 
 /// Gives the `wanted` hosts certificates that they can renew. The first of them gets the CA if no host has it.
@@ -131,12 +151,13 @@ pub(super) fn provide<'a>(
     // If no member trusts a CA, the members do not restrict the choice.
     let in_use = cas_in_use(hosts, intent);
     if in_use.is_empty() {
-        let ca = ca_for_empty_hosts(hosts, intent);
-        let replaces_lost_ca = ca.is_none() && hosts.iter().any(has_lost_certificates);
-        if replaces_lost_ca && !intent.has_begun {
-            let text =
-                "the hosts have data, but no CA. With a new one, every client is locked out until it has new files";
-            plan.lose(Consent::NewCa(first.spec().token.to_string()), text.to_owned());
+        let ca = ca_to_restore(hosts, intent);
+        if ca.is_none() && hosts.iter().any(has_lost_certificates) {
+            let text = format!(
+                "the hosts have data, but no CA, and this machine has no copy of their last one. With a new CA, every \
+                 client is locked out until it has new files. {COPY_THE_KEY}"
+            );
+            plan.lose(new_ca(first), text);
         }
         return distribute(plan, hosts, wanted, intent, ca.as_slice());
     }
@@ -166,7 +187,6 @@ pub(super) fn provide<'a>(
     } else {
         "no host has the CA's key, so no certificate can be issued or renewed"
     };
-    let remedy = "If somebody has the current ca.key, copy it into the secrets directory beside the file";
     let rotate = shell_command!["provision", "pki", "rotate-ca", "--cluster", intent.file];
     let (text, hints) = if may_be_skipped {
         (problem, Vec::new())
@@ -178,7 +198,7 @@ pub(super) fn provide<'a>(
     } else {
         (
             problem,
-            vec![Hint::text(remedy), Hint::run("otherwise replace the CA", rotate)],
+            vec![Hint::text(COPY_THE_KEY), Hint::run("otherwise replace the CA", rotate)],
         )
     };
 
@@ -190,8 +210,9 @@ pub(super) fn provide<'a>(
         plan.refuse_cluster(text);
         plan.hints.extend(hints);
     } else {
-        let text = format!("{problem}. With a new CA, every client is locked out until it has new files. {remedy}");
-        plan.lose(Consent::NewCa(first.spec().token.to_string()), text);
+        let text =
+            format!("{problem}. With a new CA, every client is locked out until it has new files. {COPY_THE_KEY}");
+        plan.lose(new_ca(first), text);
 
         // Members with different CAs reject each other, so all of them change.
         let others = hosts
@@ -202,9 +223,13 @@ pub(super) fn provide<'a>(
     }
 }
 
-/// Whether the certificates of a member were moved aside, so that its server cannot start.
+/// Whether a member's certificates are gone, so that its server cannot start. Only its settings can show that it never
+/// had any, and those may be gone too.
 pub(super) fn has_lost_certificates(host: &Host) -> bool {
-    has_signing_unit(host) && host.state.pki.trusted.is_empty()
+    let HostState { has_data, pki, .. } = &host.state;
+    let is_without_ca = |spec: &Spec| spec.tls.mode != TlsMode::ClusterCa;
+    let never_had_any = host.present.as_ref().is_some_and(is_without_ca) && pki.recorded.is_none();
+    *has_data && pki.trusted.is_empty() && !never_had_any
 }
 
 /// Whether the host has certificates, but of none of the `trusted` CAs.

@@ -98,6 +98,9 @@ fn assert_nothing_is_discarded_without_consent(plan: &Plan<'_>, hosts: &[Host], 
     let Plan { steps, losses, .. } = plan;
     let asks_for_new_ca = losses.iter().any(|loss| matches!(loss.consent, Consent::NewCa(_)));
     let trusts_ca_in_use = |host: &&Host| intent.keeps_data(host) && !host.state.pki.trusted.is_empty();
+    let has_lost_ca = hosts.iter().any(super::certificates::has_lost_certificates);
+    let restores_ca = steps.iter().any(|step| step.action == Action::RestoreCa);
+    let creates_ca = |host: &&Host| host.state.pki.authority.is_none() && !restores_ca;
 
     for step in steps {
         match &step.action {
@@ -110,6 +113,9 @@ fn assert_nothing_is_discarded_without_consent(plan: &Plan<'_>, hosts: &[Host], 
                 assert!(needs_consent, "{name} is removed without consent");
             }
             Action::RemoveLost(name) => assert_is_lost(name, hosts, intent),
+            Action::InitCa if has_lost_ca && step.hosts.iter().any(creates_ca) => {
+                assert!(asks_for_new_ca, "{step:?} creates another CA without consent");
+            }
             Action::DiscardCertificates if step.hosts.iter().any(trusts_ca_in_use) => {
                 assert!(asks_for_new_ca, "{step:?} replaces the CA without consent");
             }

@@ -14,7 +14,7 @@ use crate::deploy::observe::{HostState, NewestBackup, SeenClient};
 use crate::deploy::remote::{ControlDir, Remote, Session};
 use crate::deploy::{ClusterFile, HostEntry};
 use crate::diagnosis::MemberState;
-use crate::pki::PkiInventory;
+use crate::pki::{PkiInventory, RecordedCa};
 
 const CA: &str = "ca";
 
@@ -413,6 +413,69 @@ fn lost_ca_is_restored_on_a_member_from_matching_copy_only() {
     assert_eq!(
         outcome(&hosts, &with_copy(CA)),
         "Check(a) Install(a) RestoreCa(b) InitCa(b) From-b(c) From-b(a) RemoveLost-a(b) Replace(a)"
+    );
+}
+
+/// The hosts after `/etc/holdfast` was deleted on all of them.
+fn without_configuration(file: &ClusterFile, are_running: bool) -> Vec<Host> {
+    let mut hosts = cluster(file, "ABC", "");
+    for host in &mut hosts {
+        (host.present, host.state.name, host.needs_apply) = (None, None, true);
+        host.state.running_version = are_running.then(|| "1".to_owned());
+        host.state.pki = PkiInventory {
+            is_incomplete: true,
+            ..PkiInventory::default()
+        };
+    }
+    hosts
+}
+
+#[test]
+fn deleted_ca_is_put_back_or_replaced_with_consent() {
+    let file = file("abc");
+    let flag = Consent::NewCa(file.name.to_string());
+    let copies = [None, Some(CA), Some("replaced")];
+    for (are_running, has_begun) in [(false, false), (false, true), (true, false), (true, true)] {
+        for (copy, consents) in copies
+            .into_iter()
+            .flat_map(|copy| [(copy, vec![]), (copy, vec![flag.clone()])])
+        {
+            let mut hosts = without_configuration(&file, are_running);
+            let recorded = |fingerprint: &str, time| {
+                let fingerprint = fingerprint.to_owned();
+                Some(RecordedCa { fingerprint, time })
+            };
+            hosts[0].state.pki.recorded = recorded("replaced", 15);
+            hosts[1].state.pki.recorded = recorded(CA, 20);
+            let keeps_ca = copy == Some(CA) && consents.is_empty();
+            let intent = Intent {
+                saved_ca: copy.map(saved),
+                consents,
+                has_begun,
+                ..Intent::default()
+            };
+
+            for planner in [deployment, before_recovery] {
+                let plan = planner(&hosts, &intent).expect("a plan");
+                let restores = plan.steps.iter().any(|step| step.action == Action::RestoreCa);
+                let asks = plan.losses.iter().any(|loss| loss.consent == flag);
+                assert_eq!((restores, asks), (keeps_ca, !keeps_ca), "{intent:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn deleted_ca_needs_no_backup_to_be_put_back_or_missed() {
+    let hosts = without_configuration(&file("abc"), true);
+    check_refused(&hosts, &Intent::default(), "every client is locked out");
+    let intent = Intent {
+        saved_ca: Some(saved(CA)),
+        ..Intent::default()
+    };
+    assert_eq!(
+        outcome(&hosts, &intent),
+        "RestoreCa(a) InitCa(a) Apply(a) From-a(b) From-a(c)"
     );
 }
 

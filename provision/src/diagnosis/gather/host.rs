@@ -41,6 +41,7 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
     let last_defrag = maintenance::last_defrag(Path::new(paths::DEFRAG_HISTORY));
     let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
     let mut observation = Observation {
+        lost_ca: pki::LostCa::find(spec),
         unix_seconds: now,
         clock_jump: spec
             .tls
@@ -313,6 +314,7 @@ fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Ce
     let renewal = match (spec.tls.mode, status.role) {
         (TlsMode::ClusterCa, "ca") if validity.is_ok() => Renewal::Rotation,
         (TlsMode::ClusterCa, _) if !dir.has_authority() => Renewal::Signer,
+        (TlsMode::ClusterCa, "ca") if !status.path.exists() => Renewal::ThisHost,
         (_, role) if role != "ca" && spec.tls.is_renewed() => Renewal::ThisHost,
         _ => Renewal::Operator,
     };

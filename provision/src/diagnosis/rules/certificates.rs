@@ -1,9 +1,11 @@
 //! The findings about the certificates of a host and of its clients.
 
 use crate::client::net::Reason;
+use crate::command::guard::Consent;
 use crate::command::{Hint, shell_command};
 use crate::diagnosis::observation::{Certificate, Observed, Renewal, Validity};
 use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
+use crate::pki::LostCa;
 
 /// As in the alerts, a short-lived certificate is overdue only in the last sixth of its lifetime.
 const OVERDUE_DIVISOR: i64 = 6;
@@ -64,8 +66,14 @@ impl Situation {
             }
         }
 
+        if let Some(lost) = &observation.lost_ca {
+            let (cause, effect) = ("the CA's key is missing", "no certificate can be issued or renewed");
+            findings.push(finding(State::Degraded, cause, effect, remedy_for_lost_ca(lost)));
+        }
+
         // The signing host may be the one that is down.
         if let Some(Err(error)) = &observation.extended.signer
+            && observation.lost_ca.is_none()
             && self.members.iter().all(Member::is_serving)
         {
             let (cause, effect) = ("a renewal of the certificates would fail", "they will expire");
@@ -182,12 +190,31 @@ impl Situation {
         if let Some(file) = &self.file {
             return Remedy::run(shell_command!["provision", "deploy", file]);
         }
+        if let Some(lost) = self.observations().find_map(|observation| observation.lost_ca.as_ref()) {
+            return remedy_for_lost_ca(lost);
+        }
         self.check_again_after("run provision deploy on the machine with the cluster's file")
             .or(Hint::run(
                 "without such a file, this says what is needed",
                 shell_command!["provision", "pki", "renew"],
             ))
     }
+}
+
+fn remedy_for_lost_ca(lost: &LostCa) -> Remedy {
+    let apply = shell_command!["provision", "apply"];
+    let replace = apply.clone().args(Consent::NewCa(lost.cluster.clone()).flag());
+    let step = if lost.has_bundle {
+        format!("move {} aside, and run", lost.dir)
+    } else {
+        "run".to_owned()
+    };
+    Remedy::run(apply)
+        .after(format!("put a copy of {} back", lost.key))
+        .or(Hint::run(
+            format!("for a new CA, with which all clients need new files, {step}"),
+            replace,
+        ))
 }
 
 /// The signing host accepts only a host with valid certificates.
@@ -199,5 +226,7 @@ fn cannot_renew(observation: &Observation) -> bool {
             .is_ok_and(|validity| observation.is_valid_now(*validity));
         file.renewal == Renewal::Signer && file.role == "peer" && !is_valid
     };
-    matches!(observation.extended.signer, Some(Err(_))) || observation.certificates.iter().any(is_rejected)
+    observation.lost_ca.is_some()
+        || matches!(observation.extended.signer, Some(Err(_)))
+        || observation.certificates.iter().any(is_rejected)
 }

@@ -15,7 +15,12 @@ use crate::paths;
 impl Situation {
     pub(super) fn server_findings(&self, member: &Member, observation: &Observation) -> Vec<Finding> {
         if let Some(error) = &observation.configuration_error {
-            let remedy = self.check_again_after("restore that file, without stopping or restarting the server");
+            let remedy = match &self.file {
+                Some(file) if error.contains(paths::CONFIG_FILE) => {
+                    Remedy::run(shell_command!["provision", "deploy", file])
+                }
+                _ => self.check_again_after("restore that file, without stopping or restarting the server"),
+            };
             let (cause, effect) = (
                 "the configuration cannot be read",
                 "the member's state is unknown, and its server may not start again",

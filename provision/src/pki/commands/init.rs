@@ -11,9 +11,11 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::Output;
 use crate::pki::{self, CertDir};
+use crate::setup::confirm::losses;
 
 pub(super) fn run(global: &GlobalArguments, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
+    losses::refuse_any(pki::replacement_of_ca(spec).as_slice())?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let is_new_ca = !cert_dir.has_authority();
     let now = clock::unix_seconds();

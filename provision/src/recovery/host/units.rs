@@ -5,7 +5,6 @@ use std::path::Path;
 use serde_json::json;
 
 use super::rebuild::Rebuild;
-use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{Cluster, ClusterId, TimeSpan};
 use crate::diagnosis::{Condition, Member};
@@ -108,14 +107,7 @@ pub(super) fn plan_setup(rebuild: &Rebuild<'_>) -> Plan {
         && spec.cluster == Cluster::Single
         && missing.is_some_and(|missing| missing.creates_ca)
     {
-        plan.losses.push(Loss {
-            consent: Consent::NewCa(spec.token.to_string()),
-            text: format!(
-                "this host lacks its CA. With a new one, all clients are locked out until they have new files. To keep the \
-                 CA, first put a copy of {} back",
-                spec.tls.dir
-            ),
-        });
+        plan.losses.push(pki::new_ca_loss(spec));
     }
 
     if is_new_host(rebuild) || !plan.losses.is_empty() {

@@ -9,6 +9,7 @@ mod tests;
 pub(super) mod turn;
 
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::json;
 
@@ -34,6 +35,9 @@ use crate::pki::{self, CertDir};
 
 /// The phase of the steps on the data disk.
 pub(crate) const DISK_PHASE: &str = "data";
+
+/// How long a running server may take to load new certificates.
+const CERTIFICATE_RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Formats and mounts the data disk, and returns whether that was needed. A move of the data stops the server, so it
 /// happens with the other steps.
@@ -65,6 +69,9 @@ pub(super) fn all(
 
     let status = if request.starts_member() {
         Some(verify_serving(&mut prepared, &plan)?)
+    } else if plan.issues_certificates() && !plan.final_steps.is_empty() {
+        let spec = &prepared.configuration.spec;
+        clock::wait_for(CERTIFICATE_RELOAD_TIMEOUT, || status_with_leader(spec))
     } else {
         prepared
             .facts

@@ -103,6 +103,10 @@ impl Plan {
         self.has_server_action(UnitAction::Restart)
     }
 
+    pub(crate) fn issues_certificates(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::MakeCertificates(_)))
+    }
+
     fn has_server_action(&self, wanted: UnitAction) -> bool {
         self.steps.iter().any(
             |step| matches!(step, Step::UnitCommand { unit, action, .. } if unit == SERVER_UNIT && *action == wanted),

@@ -6,6 +6,7 @@ use crate::client::MemberStatus;
 use crate::config::{Cluster, Spec, Stage, TlsMode};
 use crate::host::facts::Facts;
 use crate::host::render::PKI_UNIT;
+use crate::paths::SERVER_UNIT;
 use crate::setup::{Request, RestartPolicy};
 
 pub(crate) struct MemberFacts {
@@ -31,7 +32,10 @@ pub(crate) fn final_steps(
 ) -> Vec<FinalStep> {
     let (is_bootstrap, starts) = (request.starts_member(), plan.starts_server() || plan.restarts_server());
     let mut steps = Vec::new();
-    if !is_bootstrap && !starts && member.status.is_none() {
+
+    // A running member cannot be queried until the plan has replaced the host's certificates.
+    let regains_access = facts.unit(SERVER_UNIT).ready && plan.issues_certificates();
+    if !is_bootstrap && !starts && !regains_access && member.status.is_none() {
         return steps;
     }
     if !member.clients.changes.is_empty() {

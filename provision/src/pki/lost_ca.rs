@@ -1,0 +1,84 @@
+//! What a host knows about a CA whose files it has lost. Absent files never mean that the operator wants a new CA.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::CertDir;
+use super::client::can_renew;
+use crate::backup::{BackupInfo, LocalBackups};
+use crate::command::guard::{Consent, Loss};
+use crate::config::{Cluster, Spec, TlsMode};
+use crate::host::render::PKI_UNIT;
+use crate::paths;
+
+/// The newest CA that the cluster had at the time of a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecordedCa {
+    pub(crate) fingerprint: String,
+    /// In Unix seconds.
+    pub(crate) time: u64,
+}
+
+/// The CA of a single host that has served clients with it, and no longer has its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LostCa {
+    /// `cluster.token`
+    pub(crate) cluster: String,
+    /// `tls.dir`
+    pub(crate) dir: String,
+    pub(crate) key: String,
+    /// Whether `ca.crt` is left, beside which no new CA is created.
+    pub(crate) has_bundle: bool,
+}
+
+impl RecordedCa {
+    /// From this host's newest backup. `None` if that is unknown.
+    pub(super) fn read(spec: &Spec) -> Option<RecordedCa> {
+        let backups = LocalBackups::configured(spec).own_or_named().ok()?;
+        let newest = backups.iter().rev().find_map(BackupInfo::verified_meta)?;
+        Some(RecordedCa {
+            fingerprint: newest.ca_fingerprint.clone()?,
+            time: newest.unix_seconds(),
+        })
+    }
+}
+
+impl LostCa {
+    /// In a cluster, another host or the operator's machine may have the key, so `deploy` decides there.
+    pub(crate) fn find(spec: &Spec) -> Option<LostCa> {
+        let dir = CertDir::for_host(&spec.tls);
+        if spec.tls.mode != TlsMode::ClusterCa || spec.cluster != Cluster::Single || can_renew(&dir) {
+            return None;
+        }
+
+        // A host that only now turns TLS on has neither the signer's unit nor such a backup. An image has no data.
+        let has_bundle = dir.bundle_path().exists();
+        let has_data = spec.data_dir.as_path().join("member").exists();
+        let has_had_ca = || Path::new(paths::UNIT_DIR).join(PKI_UNIT).exists() || RecordedCa::read(spec).is_some();
+        (has_bundle || (has_data && has_had_ca())).then(|| LostCa {
+            cluster: spec.token.to_string(),
+            dir: spec.tls.dir.to_string(),
+            key: dir.authority_path("ca.key").display().to_string(),
+            has_bundle,
+        })
+    }
+}
+
+/// What a single host loses if it creates a CA in place of its former one.
+pub(crate) fn new_ca_loss(spec: &Spec) -> Loss {
+    Loss {
+        consent: Consent::NewCa(spec.token.to_string()),
+        text: format!(
+            "this host lacks its CA. With a new one, all clients are locked out until they have new files. To keep the \
+             CA, first put a copy of {} back",
+            CertDir::for_host(&spec.tls).authority_path("ca.key").display()
+        ),
+    }
+}
+
+/// The loss, if issuing this host's missing certificates would replace its CA.
+pub(crate) fn replacement_of_ca(spec: &Spec) -> Option<Loss> {
+    let creates_ca = LostCa::find(spec).is_some_and(|lost| !lost.has_bundle);
+    creates_ca.then(|| new_ca_loss(spec))
+}
