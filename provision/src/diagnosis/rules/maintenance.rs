@@ -339,12 +339,15 @@ impl HostRules<'_> {
         {
             // A second drill of the same backup would fail in the same way, unless the first could not run.
             let newest = backups.newest.iter().flatten().next().map(|newest| newest.unix_seconds);
-            let remedy =
-                if recorded.is_some_and(|(time, why)| newest <= Some(*time) && !why.starts_with("not enough space")) {
-                    back_up().note("to have a new backup for the next drill")
-                } else {
-                    retry("holdfast-backup-drill")
-                };
+            let has_tested_newest = |(time, why): &(u64, String)| {
+                let had_wrong_clock = *time > self.observation.unix_seconds;
+                newest <= Some(*time) && !had_wrong_clock && !why.starts_with("not enough space")
+            };
+            let remedy = if recorded.is_some_and(has_tested_newest) {
+                back_up().note("to have a new backup for the next drill")
+            } else {
+                retry("holdfast-backup-drill")
+            };
             self.add(
                 State::DrillFailed,
                 "the last restore drill has failed",
