@@ -10,6 +10,7 @@ use super::snapshot::remove_tree;
 use super::{Author, BackupError};
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
+use crate::host::MemberDirs;
 use crate::host::space::{DATABASE_STEP, FileSystem};
 use crate::host::{
     CheckSummary, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent, tree_bytes,
@@ -29,19 +30,6 @@ const NAME_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The free space required in addition to the database's size. This is more than enough for the first WAL segment, that
 /// segment's copy in the database, and the membership data.
 const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(128);
-
-/// The directories of a member.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct MemberDirs<'a> {
-    pub(crate) data: &'a Path,
-    pub(crate) wal: Option<&'a Path>,
-}
-
-impl MemberDirs<'_> {
-    pub(crate) fn database(&self) -> PathBuf {
-        self.data.join(MEMBER).join("snap/db")
-    }
-}
 
 /// The member to create from a backup.
 #[derive(Clone, Debug)]

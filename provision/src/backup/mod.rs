@@ -29,6 +29,7 @@ pub(crate) mod source;
 mod space;
 mod store;
 
+pub(crate) use crate::host::MemberDirs;
 pub(crate) use author::Author;
 pub(crate) use confirmation::create_confirmed;
 pub(crate) use displacement::Displacement;
@@ -36,7 +37,7 @@ pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::BackupError;
 pub(crate) use local::LocalBackups;
 pub(crate) use member_data::{
-    MemberDirs, NewMember, RestoreOutcome, copy_aside, restore_from_backup, space_for_restore, space_to_restore,
+    NewMember, RestoreOutcome, copy_aside, restore_from_backup, space_for_restore, space_to_restore,
 };
 pub(crate) use name::BackupName;
 pub(crate) use numbers::{LogIndex, TimeRange, UnixTime};

@@ -257,12 +257,12 @@ fn under_root(root: &Path, path: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use super::super::device::{LeafDevice, LeafKind, Scheduler};
     use super::super::evaluate::evaluate;
     use super::super::evaluate::tests::healthy_host;
     use super::super::machine::TimeService;
     use super::*;
     use crate::config::Profile;
+    use crate::host::device::{LeafDevice, LeafKind, Scheduler};
 
     fn proposed_fixes(config: &str, change: impl FnOnce(&mut Measurements)) -> Vec<String> {
         let spec = crate::config::parse(config, Some(Profile::Prod)).expect("configuration");

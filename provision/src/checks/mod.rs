@@ -6,7 +6,6 @@ mod baseline;
 mod certificates;
 pub(crate) mod command;
 mod data;
-mod device;
 pub(crate) mod evaluate;
 mod finding;
 mod firewall;
@@ -24,7 +23,6 @@ mod updates;
 
 pub(crate) use crate::host::clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
-pub(crate) use device::{block_device, instance_disks};
 pub(crate) use evaluate::{
     QUOTA_ADVISED_MAX, class_for_requests, evaluate, fitting_quota, is_quota_too_low, sufficient_quota,
 };

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use nix::sys::statvfs::statvfs;
 use serde::{Deserialize, Serialize};
 
+use super::MemberDirs;
 use super::data_disk::{can_format_data_disk, is_data_disk_mounted, is_data_disk_unmounted};
+use super::device::block_device;
 use super::maintenance::runs::write_history;
 use super::mount::MountEntry;
 use super::space::existing_ancestor;
 use super::{HostError, state_file};
-use crate::backup::MemberDirs;
-use crate::checks::block_device;
 use crate::command::guard::{Consent, Loss};
 use crate::config::Spec;
 use crate::output::Output;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::HostError;
 use super::data_disk::{Content, content_of};
-use crate::checks::instance_disks;
+use super::device::instance_disks;
 use crate::config::{self, DataDisk, Spec};
 use crate::paths;
 

@@ -15,6 +15,7 @@ mod data_disk;
 mod data_move;
 pub(crate) mod data_origin;
 pub(crate) mod dependents;
+pub(crate) mod device;
 mod drop_ins;
 pub(crate) mod facts;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub(crate) mod instance_disk;
 pub(crate) mod journal;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
+mod member_dirs;
 pub(crate) mod mount;
 pub(crate) mod os_update;
 mod partition;
@@ -54,6 +56,7 @@ pub(crate) use data_disk::{
     is_data_disk_unmounted, pending_data_device,
 };
 pub(crate) use drop_ins::{Directive, DropInSetting, parse_directives, server_drop_ins, split_words, unit_drop_ins};
+pub(crate) use member_dirs::MemberDirs;
 pub(crate) use real::RealHost;
 pub(crate) use replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
 pub(crate) use secret::read_secret;

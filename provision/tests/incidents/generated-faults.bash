@@ -185,7 +185,7 @@ identity_fault() {
     pick name address
     note_fault "change the $PICKED of db-3"
     case $PICKED in
-    name) on db-3 sh -c 'echo renamed >/etc/hostname && echo renamed >/proc/sys/kernel/hostname' || true ;;
+    name) on db-3 sh -c 'echo renamed >/etc/hostname && hostname renamed' ;;
     address)
         set_address db-3 33
         person_can set_address db-3 3

@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{micros, millis, unknown};
-use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::fsync::{self, FsyncRound};
 use crate::checks::machine::Machine;
 use crate::checks::measure::Measurements;
 use crate::checks::measure_error::MeasureError;
 use crate::config::{ByteSize, CheckId, Spec};
+use crate::host::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
 
 /// Synced writes per second: what a busy member needs, and the minimum for any member.
 const FSYNC_IOPS_OK: f64 = 500.0;

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::checks::baseline::{Baseline, Percentiles};
 use crate::checks::data::DataState;
-use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
 use crate::checks::firewall::{Firewall, FirewallManager};
 use crate::checks::fsync::FsyncRound;
 use crate::checks::machine::{Machine, Virtualization};
@@ -14,6 +13,7 @@ use crate::checks::ports::{Port, PortUse};
 use crate::checks::updates::SecurityUpdates;
 use crate::config::ByteSize;
 use crate::host::clock_sync::ClockSync;
+use crate::host::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
 use crate::host::space::DiskUsage;
 
 const DEV: &str = "profile = \"dev\"\n";
