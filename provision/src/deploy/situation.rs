@@ -24,6 +24,11 @@ pub(crate) fn of_members(context: &Context<'_>, members: Vec<Member>, history: &
     let is_deployed = history.unfinished().is_none() && last.is_some_and(|last| last.entries == file.entries);
     let deployed = Deployed {
         users: is_deployed.then(|| file.clients.iter().map(ClientEntry::user).collect()),
+        addresses: file
+            .hosts
+            .iter()
+            .map(|host| (host.name.to_string(), host.address.clone()))
+            .collect(),
         // After a total loss, only this machine remembers.
         has_existed: history.last_finished().is_some() || context.secrets.cluster_id().is_ok_and(|id| id.is_some()),
         unfinished: history.unfinished(),

@@ -6,7 +6,7 @@ use super::observation::{Probe, Response};
 use super::{Condition, Observation, Peer};
 use crate::applications::ManagedUser;
 use crate::command::ShellCommand;
-use crate::config::{ClusterId, Spec, quorum};
+use crate::config::{ClusterId, Host, Spec, quorum};
 use crate::exit_code::Exit;
 use crate::pki;
 
@@ -44,6 +44,8 @@ pub(crate) struct Deployed {
     pub(crate) has_changes: bool,
     /// The hosts that the last deployed file lacks.
     pub(crate) new_hosts: Vec<String>,
+    /// The address of each host in the file.
+    pub(crate) addresses: BTreeMap<String, Host>,
     /// The users of the file's `[[clients]]`, if this file is the one whose deployment has finished last.
     pub(crate) users: Option<Vec<ManagedUser>>,
 }

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::evidence::{Access, AccessFix, Claim, DeniedPath, Evidence, Verdict};
-use super::observation::{Conditions, Cure, Drift, FillingPrefix, Probe, Response, Settings, Unit};
+use super::observation::{Conditions, Cure, Drift, FillingPrefix, Probe, Response, Settings, Unit, Validity};
 use super::*;
 use crate::client::net::Reason;
 use crate::client::{MemberStatus, PeerMember, WriteRefusal};
 use crate::command::shell_command;
-use crate::config::{ByteSize, ClusterId, MemberId};
+use crate::config::{ByteSize, ClusterId, Host, MemberId};
 use crate::exit_code::Exit;
 use crate::host::data_origin::{Attachment, Location, MissingFileSystem};
 use crate::host::systemd::UnitReport;
@@ -227,6 +227,93 @@ fn host_that_is_cut_off_is_one_finding() {
         .collect();
     let expected = "the other hosts cannot reach the peer port 2380 of c (connection timed out), so the cluster serves with only 2 of 3 members";
     assert_eq!(summaries, [expected]);
+}
+
+/// The hosts at the indices `moved` have left 10.0.0.N for 10.0.0.1N, and the file says so.
+pub(crate) fn after_move(moved: &[usize]) -> Situation {
+    let address = |number: usize| format!("10.0.0.{number}").parse().expect("an address");
+    let mut hosts = Hosts::healthy();
+    for (index, host) in hosts.0.iter_mut().enumerate() {
+        if moved.contains(&index) {
+            host.obstacles.missing_peer_address = Some(address(index + 1));
+            host.probe.as_mut().expect("a probe").peer_error = Some(Reason::NoRoute.with("an error"));
+        }
+        if moved.contains(&index) || moved.len() > 1 {
+            (host.condition, host.member) = (Condition::NoLeader, None);
+        }
+    }
+
+    for &target in moved {
+        for source in (0..3).filter(|source| *source != target) {
+            hosts.disconnect(source, target, Reason::NoRoute);
+        }
+    }
+
+    let mut situation = hosts.seen_with_file(3);
+    for (index, name) in NAMES.into_iter().enumerate() {
+        let present = address(index + if moved.contains(&index) { 11 } else { 1 });
+        situation.deployed.addresses.insert(name.to_owned(), Host::Ip(present));
+    }
+    situation
+}
+
+#[test]
+fn moved_hosts_are_recovered_with_the_file() {
+    let next = "Next: provision recover --cluster c.toml --overwrite-drift";
+    let one = "c has a new address (from 10.0.0.3 to 10.0.0.13)";
+    check(&after_move(&[2]), Exit::Unhealthy, one, next);
+    check(
+        &after_move(&[0, 1, 2]),
+        Exit::Unhealthy,
+        "a, b and c have new addresses",
+        next,
+    );
+}
+
+#[test]
+fn missing_address_is_no_move_unless_the_file_agrees_and_no_stranger_has_it() {
+    let has_moved = |situation: &Situation| situation.has_moved(&situation.members[2]);
+    let former = Host::Ip([10, 0, 0, 3].into());
+
+    let mut unedited = after_move(&[2]);
+    unedited.deployed.addresses.insert("c".to_owned(), former.clone());
+    assert!(!has_moved(&unedited));
+    let headline = unedited.diagnose().headline();
+    assert!(
+        headline.contains("that address again") && headline.contains("--overwrite-drift"),
+        "{headline}"
+    );
+
+    let mut taken = after_move(&[2]);
+    let probe = taken.members[2]
+        .observation
+        .as_mut()
+        .and_then(|host| host.probe.as_mut());
+    probe.expect("a probe").peer_error = Some(Reason::Certificate.with("an error"));
+    assert!(!has_moved(&taken), "it may be a clone");
+    taken.deployed.addresses.insert("b".to_owned(), former);
+    assert!(has_moved(&taken), "another host of the file has its address");
+}
+
+#[test]
+fn expired_client_gets_new_files_instead_of_a_renewal() {
+    let with_client = |seconds_left: i64| {
+        let not_after = NOW.cast_signed() + seconds_left;
+        let validity = Validity {
+            not_before: 0,
+            not_after,
+        };
+        let mut host = healthy_host();
+        response_of(&mut host).conditions.clients = vec![("web".to_owned(), validity)];
+        host
+    };
+    let next = |file: Option<&str>, host| {
+        let situation = Situation::new(file.map(str::to_owned), vec![Member::observed("a", host)]);
+        situation.diagnose().findings[0].remedy.next_line()
+    };
+    assert!(next(None, with_client(60)).contains("renew-client"));
+    assert!(next(None, with_client(-60)).ends_with("to the client's host: provision apply"));
+    assert!(next(Some("c.toml"), with_client(-60)).ends_with("to the client's host: provision deploy c.toml"));
 }
 
 #[test]

@@ -218,8 +218,13 @@ pub(crate) fn decide(
     // A member that has diverged never starts again.
     let is_closed = situation.member(&newest.host).is_some_and(has_diverged);
 
+    // Only a quorum can change the list of members, so it must form without those that have moved.
+    let is_cut_off = |member: &Member| situation.has_moved(member) && !member.is_serving();
+    let mut in_place = surveyed.clone();
+    in_place.members.retain(|member| !is_cut_off(member));
+
     let can_start =
-        may_members_be_newest && !is_closed && !is_half_rebuilt && surveyed.can_have_quorum(Some(cluster), &voters);
+        may_members_be_newest && !is_closed && !is_half_rebuilt && in_place.can_have_quorum(Some(cluster), &voters);
     let way = if is_serving {
         Way::Keep
     } else if can_start && !must_rebuild {
@@ -231,7 +236,7 @@ pub(crate) fn decide(
 
     let keeps_data = |member: &Member| match way {
         Way::Rebuild => member.name == newest.host,
-        Way::Keep | Way::Start { .. } => can_continue_in(member, cluster, &voters),
+        Way::Keep | Way::Start { .. } => can_continue_in(member, cluster, &voters) && !is_cut_off(member),
     };
     let given_up: Vec<String> = surveyed
         .members
@@ -240,24 +245,7 @@ pub(crate) fn decide(
         .map(|member| member.name.clone())
         .collect();
 
-    // Members of the cluster that continues lose nothing: they get each other's entries.
-    let mut discarded = comparison.clone();
-    if way != Way::Rebuild {
-        for (host, survey) in &mut discarded.surveys {
-            let own_cluster = surveyed.member(host).and_then(|member| member.cluster);
-            let is_foreign = own_cluster.is_some_and(|own| own != cluster);
-            let is_discarded = given_up.contains(host) && is_foreign;
-            survey
-                .sources
-                .retain(|source| is_discarded && source.kind == SourceKind::Member);
-            survey
-                .unread
-                .retain(|unread| is_discarded && unread.kind == UnreadKind::Member);
-        }
-    }
-    let mut losses = discarded.unread_losses(&newest.source);
-    losses.extend(discarded.diverged_losses(&newest.source));
-
+    let losses = losses_of(&comparison, &surveyed, way, &newest, &given_up);
     let decision = Decision {
         way,
         newest,
@@ -272,6 +260,34 @@ pub(crate) fn decide(
     assert_source_is_newest(&decision);
     assert_way_is_safe(&decision, situation);
     Ok(decision)
+}
+
+/// What is lost with the data that does not continue.
+fn losses_of(
+    comparison: &Comparison,
+    surveyed: &Situation,
+    way: Way,
+    newest: &Found,
+    given_up: &[String],
+) -> Vec<Loss> {
+    // Members of the cluster that continues lose nothing: they get each other's entries.
+    let mut discarded = comparison.clone();
+    if way != Way::Rebuild {
+        for (host, survey) in &mut discarded.surveys {
+            let own_cluster = surveyed.member(host).and_then(|member| member.cluster);
+            let is_foreign = own_cluster.is_some_and(|own| own != newest.source.origin.cluster);
+            let is_discarded = given_up.contains(host) && is_foreign;
+            survey
+                .sources
+                .retain(|source| is_discarded && source.kind == SourceKind::Member);
+            survey
+                .unread
+                .retain(|unread| is_discarded && unread.kind == UnreadKind::Member);
+        }
+    }
+    let mut losses = discarded.unread_losses(&newest.source);
+    losses.extend(discarded.diverged_losses(&newest.source));
+    losses
 }
 
 fn has_reachable_data(member: &Member) -> bool {
@@ -456,5 +472,38 @@ fn assert_way_is_safe(decision: &Decision, situation: &Situation) {
             needs_consent || !may_be_ahead,
             "the unread member of {host} is discarded without consent"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnosis::tests::after_move;
+
+    /// The member of b is the newest.
+    fn decide_after_move(moved: &[usize]) -> (Way, String) {
+        let survey = |(name, revision): (&str, u64)| {
+            let origin = StoragePrefix {
+                cluster: ClusterId(1),
+                incarnation: None,
+            };
+            let survey = Survey {
+                sources: vec![Source::member(origin, Position::committed(2, revision, revision))],
+                ..Survey::default()
+            };
+            (name.to_owned(), survey)
+        };
+        let surveys = [("a", 5), ("b", 6), ("c", 5)].map(survey).into();
+        let decision = decide(&after_move(moved), Comparison { surveys, wanted: None }, false).expect("a decision");
+        assert!(decision.losses.is_empty());
+        (decision.way, decision.given_up.concat())
+    }
+
+    #[test]
+    fn moved_minority_rejoins_and_moved_majority_continues_from_the_newest_member() {
+        assert_eq!(decide_after_move(&[]), (Way::Keep, String::new()));
+        assert_eq!(decide_after_move(&[2]), (Way::Keep, "c".to_owned()));
+        assert_eq!(decide_after_move(&[1, 2]), (Way::Rebuild, "ac".to_owned()));
+        assert_eq!(decide_after_move(&[0, 1, 2]), (Way::Rebuild, "ac".to_owned()));
     }
 }

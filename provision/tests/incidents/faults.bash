@@ -259,6 +259,18 @@ set_address() {
     in_network "$1" sh -c 'ip -4 addr flush dev host0 && ip addr add "$0/24" dev host0' "$NETWORK.$2"
 }
 
+# move_hosts NODE...: they reboot with new addresses, which the operator writes into the cluster's file.
+move_hosts() {
+    local node former
+    power_cut "$@"
+    for node; do
+        former=$(address "$node")
+        touch "$WORK/$node/moved"
+        sed -i "s/$former\"/$(address "$node")\"/" "$HOME_DIR/cluster.toml"
+    done
+    power_on "$@"
+}
+
 # ---- Certificates and clocks
 
 # expire_certificates SECONDS NODE...: signs them again in the past, so that their 90 days end that long from now.

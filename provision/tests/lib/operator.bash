@@ -17,10 +17,11 @@ adapt_tree() {
     :
 }
 
+# A host with the file /moved has another address.
 address() {
     case $1 in
     operator) echo "$NETWORK.100" ;;
-    *) echo "$NETWORK.${1#db-}" ;;
+    *) echo "$NETWORK.$([ ! -e "$WORK/$1/moved" ] || echo 1)${1#db-}" ;;
     esac
 }
 

@@ -2,7 +2,7 @@
 
 use super::certificates::LostCa;
 use super::standing::{self, Standing};
-use super::{Action, Intent, Plan, certificates, identity, leader_last, running_cluster, select};
+use super::{Action, Intent, Plan, certificates, has_moved, identity, leader_last, running_cluster, select};
 use crate::command::guard::Consent;
 use crate::command::{Hint, rerun, shell_command};
 use crate::config::{Stage, quorum};
@@ -185,6 +185,20 @@ impl<'a> Planner<'a, '_> {
     fn restart(&mut self) {
         let Planner { hosts, intent, .. } = *self;
         let intact = select(hosts, |host| intent.keeps_data(host) && host.has_usable_data());
+
+        // A start with the new settings would hide the move, and the members would still dial the former address.
+        let moved = select(intact.iter().copied(), |host| has_moved(host, hosts));
+        if !moved.is_empty() {
+            for host in moved {
+                self.plan.refuse(
+                    host,
+                    "it has a new address, and the cluster has no quorum to record that",
+                );
+            }
+            let recover = intent.recover_command().args(["--overwrite-drift"]);
+            return self.plan.advise(Hint::run("to continue at the new addresses", recover));
+        }
+
         let (running, stopped): (Vec<_>, Vec<_>) = intact
             .into_iter()
             .partition(|host| host.state.running_version.is_some());

@@ -158,7 +158,7 @@ pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<
     membership::refuse_etcd(&mut plan, hosts);
 
     let lacking = select(hosts, |host| {
-        host.has_usable_data() && certificates::has_lost_certificates(host)
+        host.has_usable_data() && (certificates::has_lost_certificates(host) || has_moved(host, hosts))
     });
     certificates::provide(&mut plan, hosts, &lacking, intent, LostCa::Replace);
 
@@ -189,6 +189,15 @@ fn running_cluster(hosts: &[Host]) -> Option<&[ClusterMember]> {
         .iter()
         .map(|host| &host.state.members[..])
         .find(|members| !members.is_empty())
+}
+
+fn has_moved(host: &Host, hosts: &[Host]) -> bool {
+    let address = |host: &Host| (host.name().to_owned(), host.entry().address.clone());
+    let addresses = hosts.iter().map(address).collect();
+    host.state
+        .observation()
+        .former_address(host.name(), &addresses)
+        .is_some()
 }
 
 fn select<'a>(hosts: impl IntoIterator<Item = &'a Host>, keep: impl Fn(&Host) -> bool) -> Vec<&'a Host> {

@@ -52,14 +52,7 @@ impl Situation {
             .flat_map(|response| &response.conditions.clients)
         {
             if let Err(expiry) = observation.expiry(*validity) {
-                let renew = self.check_again_after("renew it on the client's host, with provision pki renew-client");
-                let remedy = renew.or(Hint::text(
-                    "if that command does not manage the certificate, issue a new one",
-                ));
-                let (cause, effect) = (
-                    "a client uses a certificate that expires",
-                    "it will be unable to connect",
-                );
+                let (cause, effect, remedy) = self.client_certificate(observation, *validity);
                 findings.push(
                     finding(State::CertificateExpiring, cause, effect, remedy).detail(format!("{subject} {expiry}")),
                 );
@@ -122,6 +115,35 @@ impl Situation {
             ));
         }
         findings
+    }
+
+    /// The cause, the effect and the remedy for a client's certificate that needs attention.
+    fn client_certificate(&self, observation: &Observation, validity: Validity) -> (&str, &str, Remedy) {
+        if observation.unix_seconds.cast_signed() <= validity.not_after {
+            let renew = self.check_again_after("renew it on the client's host, with provision pki renew-client");
+            let issue = Hint::text("if that command does not manage the certificate, issue a new one");
+            return (
+                "a client uses a certificate that expires",
+                "it will be unable to connect",
+                renew.or(issue),
+            );
+        }
+
+        // A renewal authenticates with the certificate, so the new files must come from the CA's side.
+        let copy = "to get new files that you then copy to the client's host";
+        let remedy = match &self.file {
+            Some(file) => Remedy::run(shell_command!["provision", "deploy", file]).note(copy),
+            None if self.members.len() == 1 => Remedy::run(shell_command!["provision", "apply"]).note(copy),
+            None => self.check_again_after(format!(
+                "run provision deploy on the machine with the cluster's file, {copy}"
+            )),
+        };
+        let issue = Hint::text("if the client is not in [[clients]], issue a new certificate as you did the first");
+        (
+            "a client's certificate has expired",
+            "its new connections fail",
+            remedy.or(issue),
+        )
     }
 
     fn certificate_finding(&self, member: &Member, observation: &Observation, file: &Certificate) -> Option<Finding> {

@@ -12,6 +12,7 @@ mod first_boot;
 mod maintenance;
 mod membership;
 mod mounts;
+mod moved;
 mod network;
 mod server;
 mod store;
@@ -73,6 +74,7 @@ impl Situation {
 
         // A host without data is set up again, whatever else it lacks.
         let mut findings = self.unmounted_disks();
+        findings.extend(self.moved_hosts());
         for (member, observation) in self
             .observed()
             .filter(|(member, _)| member.condition != Condition::Empty && !member.awaits_disk())

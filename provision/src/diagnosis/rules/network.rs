@@ -95,7 +95,12 @@ impl Situation {
             let disable = Remedy::run(shell_command!["systemctl", "disable", "--now", "holdfast"]).on(&[member]);
             disable.after("make sure that this is a clone of the host that responds at that address")
         } else {
-            self.check_again_after(format!("give {} that address again", member.name))
+            let remedy = self.check_again_after(format!("give {} that address again", member.name));
+            if self.members.len() > 1 {
+                remedy.or(self.hint_for_new_address())
+            } else {
+                remedy
+            }
         };
         Some(Finding::about(&[member], state, &cause, &effect, remedy))
     }

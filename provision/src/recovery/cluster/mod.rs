@@ -4,6 +4,7 @@ mod earlier_releases;
 mod steps;
 pub(super) mod stored;
 
+use provision_base::text::list_words;
 use serde_json::{Value, json};
 
 use self::earlier_releases::Release;
@@ -195,6 +196,16 @@ impl Target for Cluster<'_> {
             if self.hosts.iter().any(is_given_up) {
                 member.condition = Condition::Empty;
             }
+        }
+
+        let moved = situation.select(|member| situation.has_moved(member) && !member.is_serving());
+        if !moved.is_empty() && self.context.keeps_settings() && !self.request.goal.is_restore() {
+            let cause = format!(
+                "the address of {} has changed, but a recovery keeps the settings that the hosts have",
+                list_words(&moved)
+            );
+            let apply = rerun::hint("to apply the file, with its addresses", &["--overwrite-drift"]);
+            return Err(CommandError::refused(cause).hint(apply));
         }
         Ok(situation)
     }
