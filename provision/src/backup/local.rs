@@ -8,6 +8,7 @@ use super::{Author, BackupError, BackupInfo, BackupName};
 use crate::config::{Spec, StoragePrefix};
 use crate::host::remove_if_present;
 use crate::paths;
+use crate::pki::RecordedCa;
 
 /// What releases before 0.5.0 leave behind, besides `NAME.part`.
 const EARLIER_SCRATCH: &str = "trial.scratch";
@@ -24,6 +25,16 @@ pub(crate) struct LocalBackups<'a> {
 /// The scratch directory of `author`. It is in the backup directory, which has enough space and is writable by the units.
 pub(super) fn scratch_path(dir: &Path, author: &Author) -> PathBuf {
     dir.join(format!("trial-{}.scratch", author.id))
+}
+
+/// The CA in this host's newest backup. `None` if that is unknown.
+pub(crate) fn recorded_ca(spec: &Spec) -> Option<RecordedCa> {
+    let backups = LocalBackups::configured(spec).own_or_named().ok()?;
+    let newest = backups.iter().rev().find_map(BackupInfo::verified_meta)?;
+    Some(RecordedCa {
+        fingerprint: newest.ca_fingerprint.clone()?,
+        time: newest.unix_seconds(),
+    })
 }
 
 impl<'a> LocalBackups<'a> {

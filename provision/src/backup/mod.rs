@@ -35,7 +35,7 @@ pub(crate) use confirmation::create_confirmed;
 pub(crate) use displacement::Displacement;
 pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::BackupError;
-pub(crate) use local::LocalBackups;
+pub(crate) use local::{LocalBackups, recorded_ca};
 pub(crate) use member_data::{
     NewMember, RestoreOutcome, copy_aside, restore_from_backup, space_for_restore, space_to_restore,
 };

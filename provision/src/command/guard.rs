@@ -8,7 +8,7 @@ use std::str::FromStr;
 use serde_json::json;
 
 use super::confirm::{confirm, prompt_for_name};
-use crate::command::{CommandError, Hint, ShellCommand, rerun};
+use crate::command::{CommandError, Hint, ShellCommand, rerun, shell_command};
 use crate::output::{Output, StepStatus};
 
 /// The operator's consent to one destructive step.
@@ -161,6 +161,16 @@ pub(crate) fn require_confirmation(
 
     given.extend(open.iter().map(|loss| loss.consent.clone()));
     Ok(())
+}
+
+/// For the commands that take no consent.
+pub(crate) fn refuse_any(losses: &[Loss]) -> Result<(), CommandError> {
+    if losses.is_empty() {
+        return Ok(());
+    }
+    let texts: Vec<&str> = losses.iter().map(|loss| loss.text.as_str()).collect();
+    let apply = shell_command!["provision", "apply"].args(losses.iter().flat_map(|loss| loss.consent.flag()));
+    Err(CommandError::refused(texts.join("\n")).hint(Hint::run("if you intend this", apply)))
 }
 
 #[cfg(test)]

@@ -239,10 +239,7 @@ fn read(state_dir: &Path) -> Result<Vec<Location>, HostError> {
 
 /// Records the places of the directories that have data. A failure is shown, and does not fail the command.
 pub(crate) fn record(spec: &Spec, state_dir: &Path, output: &Output) {
-    let dirs = MemberDirs {
-        data: spec.data_dir.as_path(),
-        wal: spec.wal_dir.as_ref().map(|dir| dir.as_path()),
-    };
+    let dirs = MemberDirs::of(spec);
     if let Err(error) = update(dirs, state_dir) {
         output.progress(&format!("The file system of the data could not be recorded: {error}"));
     }

@@ -2,13 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::config::{AbsolutePath, Spec};
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberDirs<'a> {
     pub(crate) data: &'a Path,
     pub(crate) wal: Option<&'a Path>,
 }
 
-impl MemberDirs<'_> {
+impl<'a> MemberDirs<'a> {
+    pub(crate) fn of(spec: &'a Spec) -> MemberDirs<'a> {
+        MemberDirs {
+            data: spec.data_dir.as_path(),
+            wal: spec.wal_dir.as_ref().map(AbsolutePath::as_path),
+        }
+    }
+
     pub(crate) fn database(&self) -> PathBuf {
         self.data.join("member/snap/db")
     }

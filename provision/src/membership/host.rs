@@ -216,7 +216,7 @@ impl<'a> HostJoinEnvironment<'a> {
             )
             .hint(Hint::run("see", shell_command!["provision", "explain", "cluster.mode"]))
         };
-        losses::refuse_any(&losses::of_settings(&prepared))?;
+        crate::command::guard::refuse_any(&losses::of_settings(&prepared))?;
         let name = spec.fixed_name().ok_or_else(|| needs("node.name"))?.to_owned();
         let peer = own_peer(spec).ok_or_else(|| needs("listen.advertise_peer"))?;
         Ok(HostJoinEnvironment {

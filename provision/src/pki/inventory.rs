@@ -82,7 +82,7 @@ impl PkiInventory {
         let peer = dir.leaf(LeafRole::Peer).ok().flatten();
         let trusted = dir.trust()?.map(|it| it.fingerprints()).unwrap_or_default();
         Ok(PkiInventory {
-            recorded: trusted.is_empty().then(|| RecordedCa::read(spec)).flatten(),
+            recorded: None,
             trusted,
             authority_created: authority.as_ref().map(CertificateAuthority::created),
             authority: authority.map(|authority| authority.fingerprint()),

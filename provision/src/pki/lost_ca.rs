@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::CertDir;
 use super::client::can_renew;
-use crate::backup::{BackupInfo, LocalBackups};
 use crate::command::guard::{Consent, Loss};
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::host::render::PKI_UNIT;
@@ -32,21 +31,10 @@ pub(crate) struct LostCa {
     pub(crate) has_bundle: bool,
 }
 
-impl RecordedCa {
-    /// From this host's newest backup. `None` if that is unknown.
-    pub(super) fn read(spec: &Spec) -> Option<RecordedCa> {
-        let backups = LocalBackups::configured(spec).own_or_named().ok()?;
-        let newest = backups.iter().rev().find_map(BackupInfo::verified_meta)?;
-        Some(RecordedCa {
-            fingerprint: newest.ca_fingerprint.clone()?,
-            time: newest.unix_seconds(),
-        })
-    }
-}
-
 impl LostCa {
     /// In a cluster, another host or the operator's machine may have the key, so `deploy` decides there.
-    pub(crate) fn find(spec: &Spec) -> Option<LostCa> {
+    /// `read_recorded` looks in the host's backups.
+    pub(crate) fn find(spec: &Spec, read_recorded: fn(&Spec) -> Option<RecordedCa>) -> Option<LostCa> {
         let dir = CertDir::for_host(&spec.tls);
         if spec.tls.mode != TlsMode::ClusterCa || spec.cluster != Cluster::Single || can_renew(&dir) {
             return None;
@@ -55,7 +43,7 @@ impl LostCa {
         // A host that only now turns TLS on has neither the signer's unit nor such a backup. An image has no data.
         let has_bundle = dir.bundle_path().exists();
         let has_data = spec.data_dir.as_path().join("member").exists();
-        let has_had_ca = || Path::new(paths::UNIT_DIR).join(PKI_UNIT).exists() || RecordedCa::read(spec).is_some();
+        let has_had_ca = || Path::new(paths::UNIT_DIR).join(PKI_UNIT).exists() || read_recorded(spec).is_some();
         (has_bundle || (has_data && has_had_ca())).then(|| LostCa {
             cluster: spec.token.to_string(),
             dir: spec.tls.dir.to_string(),
@@ -78,7 +66,7 @@ pub(crate) fn new_ca_loss(spec: &Spec) -> Loss {
 }
 
 /// The loss, if issuing this host's missing certificates would replace its CA.
-pub(crate) fn replacement_of_ca(spec: &Spec) -> Option<Loss> {
-    let creates_ca = LostCa::find(spec).is_some_and(|lost| !lost.has_bundle);
+pub(crate) fn replacement_of_ca(spec: &Spec, read_recorded: fn(&Spec) -> Option<RecordedCa>) -> Option<Loss> {
+    let creates_ca = LostCa::find(spec, read_recorded).is_some_and(|lost| !lost.has_bundle);
     creates_ca.then(|| new_ca_loss(spec))
 }

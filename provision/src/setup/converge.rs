@@ -124,7 +124,10 @@ pub(crate) fn plan_all(prepared: &PreparedTarget, member: &MemberFacts, request:
 
     plan.losses = confirm::losses::of_settings(prepared);
     if prepared.facts.is_live() {
-        plan.losses.extend(pki::replacement_of_ca(&prepared.configuration.spec));
+        plan.losses.extend(pki::replacement_of_ca(
+            &prepared.configuration.spec,
+            crate::backup::recorded_ca,
+        ));
     }
     plan.losses.extend_from_slice(&member.clients.losses);
     plan.final_steps = plan::final_steps(&prepared.configuration.spec, &prepared.facts, member, &plan, request);

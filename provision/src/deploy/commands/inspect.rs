@@ -12,7 +12,7 @@ use crate::client::access::AccessState;
 use crate::client::contact::contact_any;
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
 use crate::command::CommandError;
-use crate::config::{self, Spec};
+use crate::config::{self, Spec, TlsMode};
 use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, OtherEtcd, SeenClient};
 use crate::deploy::remote::PROTOCOL;
 use crate::diagnosis::{Observer, Scope};
@@ -65,7 +65,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             .as_ref()
             .is_some_and(|running| ServerBinary::is_on_trial() || !running.is_installed),
         running_version: running.map(|running| running.version),
-        pki: PkiInventory::read(&wanted, &pki::host_name(), clock::unix_seconds())?,
+        pki: read_pki(&wanted)?,
         rejection: rejection(&wanted)?,
         damage: server_damage(),
         kernel_problem: kernel_fallback::problem(),
@@ -180,4 +180,13 @@ fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
         }
     }
     Ok(files)
+}
+
+/// A host without certificates may still know its CA from its backups.
+fn read_pki(spec: &Spec) -> Result<PkiInventory, CommandError> {
+    let mut inventory = PkiInventory::read(spec, &pki::host_name(), clock::unix_seconds())?;
+    if spec.tls.mode == TlsMode::ClusterCa && inventory.trusted.is_empty() {
+        inventory.recorded = crate::backup::recorded_ca(spec);
+    }
+    Ok(inventory)
 }

@@ -41,7 +41,7 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
     let last_defrag = maintenance::last_defrag(Path::new(paths::DEFRAG_HISTORY));
     let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
     let mut observation = Observation {
-        lost_ca: pki::LostCa::find(spec),
+        lost_ca: pki::LostCa::find(spec, crate::backup::recorded_ca),
         unix_seconds: now,
         clock_jump: spec
             .tls

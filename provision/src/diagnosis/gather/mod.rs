@@ -56,10 +56,7 @@ const LOG_LINES: usize = 3;
 
 impl<'a> Observer<'a> {
     pub(crate) fn new(spec: &'a Spec) -> Observer<'a> {
-        let dirs = MemberDirs {
-            data: spec.data_dir.as_path(),
-            wal: spec.wal_dir.as_ref().map(|dir| dir.as_path()),
-        };
+        let dirs = MemberDirs::of(spec);
         Observer { spec, dirs }
     }
 

@@ -10,11 +10,10 @@ use crate::client::{
 };
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::MemberId;
-use crate::diagnosis::Observer;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
-use crate::host::{data_origin, server_damage};
+use crate::host::{MemberDirs, data_origin, server_damage};
 use crate::membership::check_removal;
 use crate::membership::host::{MembershipArguments, replace_holding};
 use crate::membership::repair::{LastRepair, require_agreeing_majority};
@@ -52,7 +51,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             "it may have writes that no other member has: {conflict}"
         )));
     }
-    let dirs = Observer::new(spec).dirs;
+    let dirs = MemberDirs::of(spec);
     if let Some(missing) = data_origin::find_missing(spec, dirs, paths::MAINTENANCE_DIR.as_ref())?.first() {
         return Err(refusal(&missing.to_string()));
     }

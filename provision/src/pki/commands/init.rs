@@ -4,18 +4,17 @@ use serde_json::json;
 
 use super::common::{is_first_boot_pending, show_issued};
 use crate::clock;
-use crate::command::CommandError;
+use crate::command::{CommandError, guard};
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::Output;
 use crate::pki::{self, CertDir};
-use crate::setup::confirm::losses;
 
 pub(super) fn run(global: &GlobalArguments, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
-    losses::refuse_any(pki::replacement_of_ca(spec).as_slice())?;
+    guard::refuse_any(pki::replacement_of_ca(spec, |_| None).as_slice())?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let is_new_ca = !cert_dir.has_authority();
     let now = clock::unix_seconds();

@@ -1,7 +1,7 @@
 //! What a host would lose with its edited settings.
 
 use crate::command::guard::Loss;
-use crate::command::{CommandError, Hint, shell_command};
+use crate::command::{CommandError, Hint};
 use crate::config::{ConfigSource, protection};
 use crate::host::prepare::{Configuration, PreparedTarget};
 use crate::host::state::Sha256Hex;
@@ -20,16 +20,6 @@ pub(crate) fn of_settings(prepared: &PreparedTarget) -> Vec<Loss> {
         }
         _ => Vec::new(),
     }
-}
-
-/// For the commands that take no consent.
-pub(crate) fn refuse_any(losses: &[Loss]) -> Result<(), CommandError> {
-    if losses.is_empty() {
-        return Ok(());
-    }
-    let texts: Vec<&str> = losses.iter().map(|loss| loss.text.as_str()).collect();
-    let apply = shell_command!["provision", "apply"].args(losses.iter().flat_map(|loss| loss.consent.flag()));
-    Err(CommandError::refused(texts.join("\n")).hint(Hint::run("if you intend this", apply)))
 }
 
 /// A full disk or a failed template can leave the file empty.

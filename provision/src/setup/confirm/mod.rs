@@ -91,7 +91,7 @@ pub(super) fn refuse_change(
     request: &Request,
 ) -> Result<(), CommandError> {
     if request.restart == RestartPolicy::Never {
-        losses::refuse_any(&plan.losses)?;
+        guard::refuse_any(&plan.losses)?;
         reload::refusal(prepared, plan).map_or(Ok(()), Err)?;
         return refuse_clients_without_member(prepared, member, plan, request);
     }
