@@ -6,10 +6,12 @@ use clap::Args;
 use serde_json::json;
 
 use super::common::{PHASE, show_issued};
+use crate::client::contact::own_peer;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{LeafRole, Spec};
+use crate::config::{Cluster, LeafRole, Spec};
 use crate::exit_code::Exit;
+use crate::host::addresses::missing_address;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::{Output, StepStatus};
@@ -118,6 +120,12 @@ pub(super) fn finish_renewal(global: &GlobalArguments, spec: &Spec, output: &Out
 
 /// Whether this host has the CA, and a certificate that is not right for it now, or that has the host's former name.
 pub(super) fn can_replace_unusable(spec: &Spec) -> bool {
+    // A member that has moved gets its certificates before its settings. A renewal would bring the former address back.
+    let lost_address = own_peer(spec).and_then(|url| missing_address(&url.parse().ok()?));
+    if spec.cluster != Cluster::Single && lost_address.is_some() {
+        return false;
+    }
+
     let dir = CertDir::for_host(&spec.tls);
     let missing = || pki::missing_certificates(spec, &dir, &pki::host_name(), clock::unix_seconds());
     let is_renamed = |role: &LeafRole| pki::has_former_host_name(&dir, spec, *role, &pki::host_name());
