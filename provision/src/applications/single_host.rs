@@ -76,8 +76,11 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
 /// each application renews its own copy.
 pub(crate) fn compare_settings(running: &Spec, spec: &Spec) -> Difference {
     let users = |spec: &Spec| Vec::from_iter(spec.clients.iter().map(ClientEntry::user));
+    let now = clock::unix_seconds().cast_signed();
     let has_files = |client: &ClientEntry| {
-        ApplicationDir::open(&Path::new(CLIENTS_DIR).join(&client.name)).is_ok_and(|dir| dir.leaf().is_ok())
+        // A certificate from the future was issued under a wrong clock.
+        let dir = ApplicationDir::open(&Path::new(CLIENTS_DIR).join(&client.name));
+        dir.is_ok_and(|dir| dir.leaf().is_ok_and(|leaf| leaf.not_before <= now))
     };
     let is_signer = spec.tls.mode == TlsMode::ClusterCa && CertDir::for_host(&spec.tls).has_authority();
     let lacks_files = is_signer && !spec.clients.iter().all(has_files);
@@ -119,7 +122,9 @@ pub(crate) fn execute(
             names: Vec::new(),
             validity: client.validity(&spec.tls),
         };
-        Ok(dir.authority()?.issue(&request, now)?)
+        Ok(dir
+            .authority()?
+            .issue(&request, pki::read_clock(&dir, &spec.tls, now))?)
     })?;
     for line in &issued {
         output.log(StepStatus::Changed, PHASE, line, json!({}));

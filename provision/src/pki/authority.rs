@@ -165,9 +165,13 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// When a name is not allowed in a certificate.
-    pub(crate) fn issue(&self, request: &CertificateSpec, now: u64) -> Result<(String, String), PkiError> {
+    pub(crate) fn issue(
+        &self,
+        request: &CertificateSpec,
+        time: impl Into<ClockReading>,
+    ) -> Result<(String, String), PkiError> {
         let key = KeyPair::generate().map_err(|cause| creation_error(request, cause))?;
-        Ok((self.sign(request, &key, now)?, key.serialize_pem()))
+        Ok((self.sign(request, &key, time)?, key.serialize_pem()))
     }
 
     /// Issues a certificate for another host's key.

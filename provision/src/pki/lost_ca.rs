@@ -36,7 +36,10 @@ impl LostCa {
     /// `read_recorded` looks in the host's backups.
     pub(crate) fn find(spec: &Spec, read_recorded: fn(&Spec) -> Option<RecordedCa>) -> Option<LostCa> {
         let dir = CertDir::for_host(&spec.tls);
-        if spec.tls.mode != TlsMode::ClusterCa || spec.cluster != Cluster::Single || can_renew(&dir) {
+        if spec.tls.mode != TlsMode::ClusterCa || spec.cluster != Cluster::Single {
+            return None;
+        }
+        if can_renew(&dir) && !has_key_of_other_ca(&dir) {
             return None;
         }
 
@@ -50,6 +53,14 @@ impl LostCa {
             key: dir.authority_path("ca.key").display().to_string(),
             has_bundle,
         })
+    }
+}
+
+/// As after the wrong copy was put back. Files that cannot be read have their own findings.
+fn has_key_of_other_ca(dir: &CertDir) -> bool {
+    match (dir.authority(), dir.trust()) {
+        (Ok(authority), Ok(Some(trusted))) => !trusted.fingerprints().contains(&authority.fingerprint()),
+        _ => false,
     }
 }
 

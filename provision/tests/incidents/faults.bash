@@ -273,6 +273,13 @@ move_hosts() {
 
 # ---- Certificates and clocks
 
+# The host's own key stays in /root/ca.key.
+put_key_of_another_ca() {
+    local settings='tls = { mode = "cluster-ca", dir = "/etc/other-pki" }\nnode.data_dir = "/srv/other"\n'
+    on "$1" sh -c 'printf "$0" >/root/other.toml && provision --config /root/other.toml pki init' "$settings"
+    on "$1" sh -c 'mv "$0" /root/ca.key && cp -a /etc/other-pki/authority/ca.key "$0"' "$PKI/authority/ca.key"
+}
+
 # expire_certificates SECONDS NODE...: signs them again in the past, so that their 90 days end that long from now.
 # The signer has no record of the new certificates, so it refuses to renew them.
 expire_certificates() {

@@ -12,7 +12,7 @@ impl Situation {
     pub(super) fn wrong_clock(&self, member: &Member, observation: &Observation) -> Option<Finding> {
         let (jump, reference) = match self.offset_from_majority(observation) {
             Some(offset) if offset.unsigned_abs() > REPORT_SPREAD_MAX => (offset, "the other hosts"),
-            _ => (observation.clock_jump?, "the time since its last renewal"),
+            _ => (observation.clock_jump?, "what its last renewal suggests"),
         };
 
         // A host that was off for a long time has jumped too, so there must be harm.

@@ -1,11 +1,12 @@
 //! What a host would lose with its edited settings.
 
-use crate::command::guard::Loss;
+use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::config::{ConfigSource, protection};
 use crate::host::prepare::{Configuration, PreparedTarget};
+use crate::host::render::PKI_UNIT;
 use crate::host::state::Sha256Hex;
-use crate::paths::{APPLIED_CONFIG, CONFIG_FILE};
+use crate::paths::{APPLIED_CONFIG, CONFIG_FILE, UNIT_DIR};
 use crate::setup::observe::store;
 
 /// `deploy` makes the same comparison for all hosts, before it changes one.
@@ -18,8 +19,18 @@ pub(crate) fn of_settings(prepared: &PreparedTarget) -> Vec<Loss> {
                 .map(|loss| loss.on("this host"))
                 .collect()
         }
+        None if store::exists(prepared) && !wanted.is_from_deploy() => Vec::from_iter(loss_of_tls(prepared)),
         _ => Vec::new(),
     }
+}
+
+/// The applied settings were deleted, but the record of the signer's unit shows that the host had TLS.
+fn loss_of_tls(prepared: &PreparedTarget) -> Option<Loss> {
+    let had_tls = prepared.facts.state.manages(&format!("{UNIT_DIR}/{PKI_UNIT}"));
+    (had_tls && !prepared.configuration.spec.tls.is_on()).then(|| Loss {
+        consent: Consent::Disable("tls.mode".to_owned()),
+        text: "the file turns TLS off on this host, whose earlier settings are lost; check tls.mode".to_owned(),
+    })
 }
 
 /// A full disk or a failed template can leave the file empty.
