@@ -9,6 +9,11 @@ pub(crate) fn read_clock(dir: &CertDir, tls: &Tls, now: u64) -> ClockReading {
     current_record(dir, tls, now).reading(now)
 }
 
+/// Without a record, an expired certificate is no evidence against the clock.
+pub(crate) fn recorded_clock_jump(dir: &CertDir, now: u64) -> Option<i64> {
+    ClockRecord::current(dir.path(), now, || now).reading(now).jump()
+}
+
 /// Like [`read_clock`], and records the result for the next run.
 pub(super) fn read_and_record(dir: &CertDir, tls: &Tls, now: u64) -> ClockReading {
     let record = current_record(dir, tls, now);

@@ -46,7 +46,7 @@ pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use certificate_error::CertificateError;
 pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_address};
-pub(crate) use clock_record::{confirm_clock, read_clock};
+pub(crate) use clock_record::{confirm_clock, read_clock, recorded_clock_jump};
 pub(crate) use inventory::{PkiInventory, newest_ca, trusted_cas};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use lost_ca::{LostCa, RecordedCa, new_ca_loss, replacement_of_ca};

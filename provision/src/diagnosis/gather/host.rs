@@ -26,7 +26,7 @@ use crate::host::systemd::UnitReport;
 use crate::host::{can_format_data_disk, data_origin, is_data_disk_unmounted, maintenance, systemd};
 use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
-use crate::pki::{ApplicationDir, CertDir, CertificateStatus, ProblemKind, read_clock};
+use crate::pki::{ApplicationDir, CertDir, CertificateStatus, ProblemKind, recorded_clock_jump};
 use crate::setup::first_boot_state;
 use crate::{backup, checks, clock, paths, pki};
 
@@ -46,7 +46,7 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
         clock_jump: spec
             .tls
             .is_renewed()
-            .then(|| read_clock(&CertDir::for_host(&spec.tls), &spec.tls, now).jump())
+            .then(|| recorded_clock_jump(&CertDir::for_host(&spec.tls), now))
             .flatten(),
         application_certificates: application_certificates(spec),
         settings: Settings {

@@ -41,13 +41,15 @@ pub(super) fn run(
     }
     let (host, now) = (pki::host_name(), clock::unix_seconds());
     let made = match (arguments.new_keys, arguments.all) {
-        (true, _) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Regenerate)?,
-        (false, true) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Reuse)?,
-        (false, false) => pki::renew(&cert_dir, spec, &host, now)?,
+        (true, _) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Regenerate),
+        (false, true) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Reuse),
+        (false, false) => pki::renew(&cert_dir, spec, &host, now),
     };
-    if arguments.all {
-        pki::confirm_clock(&cert_dir, now)?;
-    }
+
+    // The time is confirmed even if the signer refuses expired certificates, so that `status` then blames those.
+    let confirmed = arguments.all.then(|| pki::confirm_clock(&cert_dir, now));
+    let made = made?;
+    confirmed.transpose()?;
     show_issued(&made, output);
     output.result(json!({ "made": made.len() }));
     if made.is_empty() {
