@@ -7,16 +7,21 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use dialer::{Attempt, ConnectError, Stage};
-use http::Uri;
+use http::header::HOST;
+use http::{Request, Uri};
+use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
+use tower_service::Service;
 
 use crate::config::{Address, DiscoveryTls, UrlTarget};
-use crate::http::{Connection, dial};
+use crate::http::{Connection, DIVERGED, dial};
 use crate::peer::client_config;
 
 /// The ALPN protocol of gRPC.
@@ -24,6 +29,10 @@ const HTTP_2: &[u8] = b"h2";
 
 /// Minimum keepalive interval, as in Go's clients: etcd closes connections that ping more often than every 5 s.
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
+
+/// A diverged member answers `/health` from memory, with a few hundred bytes.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+const HEALTH_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Clone, Copy)]
 pub struct ClientTimeouts {
@@ -102,12 +111,40 @@ impl DialTarget {
         self.tls.is_some()
     }
 
-    pub async fn connect(self, timeouts: ClientTimeouts) -> Result<Channel, DialError> {
-        let host = match self.address.target() {
+    fn authority(&self) -> String {
+        match self.address.target() {
             UrlTarget::Port(host, port) if host.contains(':') => format!("[{host}]:{port}"),
             UrlTarget::Port(host, port) => format!("{host}:{port}"),
             UrlTarget::File(_) => "localhost".to_owned(),
+        }
+    }
+
+    /// Why the member does not serve, if it says over HTTP/1 that it has diverged. Such a member closes gRPC connections
+    /// without a response.
+    pub async fn divergence(mut self) -> Option<String> {
+        if let Some(config) = &mut self.tls {
+            Arc::make_mut(config).alpn_protocols.clear();
+        }
+        let request = Request::get("/health?serializable=true").header(HOST, self.authority());
+        let request = request.body(Empty::<Bytes>::new()).ok()?;
+        let mut connector = TargetConnector {
+            target: self,
+            timeout: HEALTH_TIMEOUT,
         };
+        let exchange = async {
+            let stream = connector.call(Uri::default()).await.ok()?;
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
+            let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+            let body = sender.send_request(request).await.ok()?.into_body();
+            Some(Limited::new(body, HEALTH_BYTES_MAX).collect().await.ok()?.to_bytes())
+        };
+        let body = tokio::time::timeout(HEALTH_TIMEOUT, exchange).await.ok()??;
+        let health: serde_json::Value = serde_json::from_slice(&body).ok()?;
+        Some(health["reason"].as_str()?.strip_prefix(DIVERGED)?.to_owned())
+    }
+
+    pub async fn connect(self, timeouts: ClientTimeouts) -> Result<Channel, DialError> {
+        let host = self.authority();
         let url = |scheme| Uri::try_from(format!("{scheme}://{host}"));
         let origin = url(if self.tls.is_some() { "https" } else { "http" });
         // The connector handles TLS, so tonic gets an http URL.
@@ -162,7 +199,7 @@ struct TargetConnector {
     timeout: Duration,
 }
 
-impl tower_service::Service<Uri> for TargetConnector {
+impl Service<Uri> for TargetConnector {
     type Response = Stream;
     type Error = ConnectError;
     type Future = Pin<Box<dyn Future<Output = Result<Stream, ConnectError>> + Send>>;

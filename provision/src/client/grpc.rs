@@ -9,7 +9,7 @@ use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest, SnapshotRe
 use serde::{Deserialize, Serialize};
 use tonic::transport::{Channel, Endpoint};
 
-use super::{MemberAddress, TlsError};
+use super::{MemberAddress, TlsError, health};
 use crate::client::net::{NoResponse, Reason, Timeouts, root_cause};
 use crate::command::{ErrorKind, Failure};
 use crate::config::{ByteSize, ClusterId, MemberId};
@@ -35,6 +35,7 @@ pub(crate) struct MemberClient {
     runtime: tokio::runtime::Runtime,
     channel: Channel,
     maintenance: MaintenanceClient<Channel>,
+    address: MemberAddress,
     url: String,
     /// Timeout for read-only calls.
     read_timeout: Duration,
@@ -219,9 +220,9 @@ impl MemberClient {
         let endpoint = Endpoint::from_shared(url.clone()).map_err(unreachable)?;
         // A member closes the connection when its CA is replaced, and the next one needs the new files.
         let first = address.client_config()?;
-        let address = address.clone();
+        let reloaded = address.clone();
         let connector = Connector::reloading(
-            move || address.client_config().unwrap_or_else(|_| first.clone()),
+            move || reloaded.client_config().unwrap_or_else(|_| first.clone()),
             timeouts.total,
         )
         .with_tcp_timeout(timeouts.accept);
@@ -232,6 +233,7 @@ impl MemberClient {
             runtime,
             maintenance: MaintenanceClient::new(channel.clone()),
             channel,
+            address: address.clone(),
             url,
             read_timeout: READ_TIMEOUT,
         })
@@ -300,16 +302,16 @@ impl MemberClient {
     ) -> Result<(), MemberError> {
         const CALL: &str = "Maintenance.Snapshot";
         let mut maintenance = self.maintenance();
-        let refused = |status: tonic::Status| status_error(CALL, &self.url, &status);
         let streaming = async {
-            let response = maintenance.snapshot(SnapshotRequest {}).await.map_err(refused)?;
-            let mut chunks = response.into_inner();
-            while let Some(chunk) = chunks.message().await.map_err(refused)? {
-                sink(&chunk.blob, chunk.remaining_bytes)?;
+            let mut chunks = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
+            while let Some(chunk) = chunks.message().await? {
+                if let Err(error) = sink(&chunk.blob, chunk.remaining_bytes) {
+                    return Ok(tonic::Response::new(Err(error)));
+                }
             }
-            Ok(())
+            Ok(tonic::Response::new(Ok(())))
         };
-        self.block_on(CALL, timeout, streaming)?
+        Ok(self.call(CALL, timeout, streaming)??)
     }
 
     /// The connection, for clients of the other gRPC services.
@@ -330,7 +332,18 @@ impl MemberClient {
         let response = self.block_on(call, timeout, future)?;
         response
             .map(tonic::Response::into_inner)
-            .map_err(|status| status_error(call, &self.url, &status))
+            .map_err(|status| status_error(call, &self.url, &self.explained(status)))
+    }
+
+    /// A diverged member closes gRPC connections without a response. Returns the status that release 0.4.0 sends instead, so
+    /// that callers treat both releases alike.
+    fn explained(&self, status: tonic::Status) -> tonic::Status {
+        let is_closed =
+            std::error::Error::source(&status).is_some_and(|cause| Reason::of(cause) == Reason::Unresponsive);
+        if is_closed && let Some(reason) = health::divergence(&self.address) {
+            return tonic::Status::unavailable(reason);
+        }
+        status
     }
 
     /// Runs `future` for at most `timeout`. `call` names it in the error.

@@ -8,8 +8,8 @@ use super::http_get::{HttpGetError, http_get};
 use super::{MemberAddress, TlsError};
 use crate::client::net::HttpError;
 
-/// Timeout for the version request, which a member answers immediately.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the requests that a member answers immediately.
+const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a health request. The server's own health check gives up after 5 s plus two election timeouts.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -17,6 +17,9 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 const WITHOUT_NO_SPACE: &str = "/health?exclude=NOSPACE";
 /// The reason that `/health` reports in a cluster that is out of space.
 const NO_SPACE: &str = "ALARM NOSPACE";
+
+/// How the reason of a diverged member begins.
+const DIVERGED: &str = "DIVERGED: ";
 
 /// The health that a member reports.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -77,10 +80,17 @@ pub(crate) fn is_holdfast(client: &MemberAddress) -> bool {
 
 /// As [`is_holdfast`], but `None` if the member does not respond.
 pub(crate) fn runs_holdfast(client: &MemberAddress) -> Option<bool> {
-    let page = http_get(client.for_http(), "/version", VERSION_TIMEOUT).ok();
+    let page = http_get(client.for_http(), "/version", IMMEDIATE_TIMEOUT).ok();
     let page = page.filter(|page| page.status == 200)?;
     let program = page.header("server");
     Some(program.is_some_and(|program| program.starts_with("holdfast/")))
+}
+
+/// Why the member does not serve, if it says that it has diverged. It does so even at an address that is only for gRPC.
+pub(super) fn divergence(client: &MemberAddress) -> Option<String> {
+    let response = http_get(client, "/health?serializable=true", IMMEDIATE_TIMEOUT).ok()?;
+    let health: Health = serde_json::from_str(&response.body).ok()?;
+    health.reason.strip_prefix(DIVERGED).map(str::to_owned)
 }
 
 /// Requests the health of a member.

@@ -1,12 +1,14 @@
 //! The provisioner's client with a real server that uses TLS.
 
-use holdfast_tests::fixture::spawn_from_environment;
-use holdfast_tests::member::Member;
+use std::time::Duration;
+
+use holdfast_tests::fixture::{PRODUCTION, block_on, spawn_from_environment};
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::ports::free_ports;
 
-use super::test_server::{path, rendered_env, wait_until_healthy};
-use super::{MemberAddress, MemberClient, TlsFiles, health, runs_holdfast};
-use crate::clock::unix_seconds;
+use super::test_server::{path, rendered_env, spec_of, wait_until_healthy};
+use super::{MemberAddress, MemberClient, MemberError, TlsFiles, health, runs_holdfast};
+use crate::clock::{unix_seconds, wait_for};
 use crate::config::{self, HttpUrl, Spec};
 use crate::pki::{self, CertDir, FileOwner};
 
@@ -125,4 +127,38 @@ fn http_requests_go_to_the_separate_http_listener() {
     MemberClient::status_at(&address).expect("status");
     let only_grpc = MemberAddress { http: None, ..address };
     assert_eq!(runs_holdfast(&only_grpc), None);
+}
+
+#[test]
+fn diverged_member_refuses_calls_with_its_reason() {
+    let mut member = block_on(
+        PRODUCTION
+            .single_member("the marker makes it diverged")
+            .start(Product::Holdfast),
+    );
+    member.terminate();
+    std::fs::write(member.dir().data().join("member/diverged"), "the conflict\n").expect("written");
+    member.launch();
+    let address = MemberAddress::local(&spec_of(&member));
+    let reported = wait_for(Duration::from_secs(60), || health(&address).ok());
+    assert!(reported.expect("a response").problem().contains("the conflict"));
+
+    let mut client = MemberClient::connect(&address).expect("connected");
+    let snapshot = client.snapshot(Duration::from_secs(60), |_, _| Ok(()));
+    for error in [
+        client.status().expect_err("no status"),
+        snapshot.expect_err("no snapshot"),
+    ] {
+        let is_refusal = matches!(
+            error,
+            MemberError::Refused {
+                code: tonic::Code::Unavailable,
+                ..
+            }
+        );
+        assert!(
+            is_refusal && error.to_string().contains("does not serve: the conflict"),
+            "{error}"
+        );
+    }
 }

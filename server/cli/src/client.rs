@@ -198,9 +198,27 @@ impl ClientArguments {
     /// Connects to `endpoint` and authenticates if a user is set.
     pub(super) async fn connect(&self, endpoint: &str) -> Result<Connection, CommandError> {
         let mut connection = self.dial(endpoint).await?;
-        let logged_in = self.log_in(&mut connection).await;
-        logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
-        Ok(connection)
+        match self.log_in(&mut connection).await {
+            Ok(()) => Ok(connection),
+            Err(status) => Err(self.first_call_error(&connection, "authenticate", &status).await),
+        }
+    }
+
+    /// Like [`Connection::call_error`], for a member that has not responded yet, and so may have diverged.
+    pub(super) async fn first_call_error(
+        &self,
+        connection: &Connection,
+        action: &str,
+        status: &Status,
+    ) -> CommandError {
+        let is_connection_lost = std::error::Error::source(status).is_some();
+        if is_connection_lost
+            && let Ok(target) = self.target(&connection.endpoint)
+            && let Some(reason) = Box::pin(target.divergence()).await
+        {
+            return connection.call_error(action, &Status::unavailable(reason));
+        }
+        connection.call_error(action, status)
     }
 
     /// Connects to `endpoint` without authenticating.

@@ -163,8 +163,10 @@ impl ClientArguments {
                     _ => return Ok(Some(connection)),
                 },
             };
+            // The deadline may pass while the member is asked for a better cause.
             cause.replace(connection.call_error(action, &status).to_string());
             if status.source().is_some() || is_from_learner(&status) {
+                cause.replace(self.first_call_error(&connection, action, &status).await.to_string());
                 return Ok(None);
             }
             sleep(RETRY_INTERVAL).await;

@@ -16,7 +16,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -30,10 +30,10 @@ use super::http2::unary::FastPath;
 use super::http2::{self, Http2Server};
 use super::listener::{Connection, Listener};
 use super::pending_connections::PendingConnections;
-use super::protocol_detection::SniffedStream;
+use super::protocol_detection::{SniffedStream, is_http2};
 use super::remote_address::RemoteAddress;
 use super::request_body::RequestBody;
-use super::tls::Tls;
+use super::tls::{Tls, preferring_http1};
 use super::upgrade::UpgradeTask;
 use super::write_timeout::WriteTimeout;
 use super::{BoxError, Distrust};
@@ -69,6 +69,9 @@ pub(crate) struct ListenerConfig {
     pub limits: ConnectionLimits,
     /// The worker threads for busy connections; other connections are served on the accepting runtime.
     pub workers: Option<ConnectionWorkers>,
+    /// Whether HTTP/2 connections are closed before the server's SETTINGS, for which gRPC clients wait. Over TLS, a client
+    /// that offers both versions then gets HTTP/1.1.
+    pub refuses_http2: bool,
 }
 
 /// Whether clients use TLS.
@@ -134,6 +137,7 @@ pub(crate) async fn accept_all<H, R, B>(
         slots,
         limits,
         workers,
+        refuses_http2,
     } = listener_config;
     let pending = PendingConnections::new(slots.total());
     let (stop, stopped) = watch::channel(false);
@@ -170,7 +174,10 @@ pub(crate) async fn accept_all<H, R, B>(
                 );
             }
             if let Some(slot) = lingering.try_acquire() {
-                tasks.spawn(close_gracefully(stream, slot));
+                tasks.spawn(async move {
+                    close_gracefully(stream).await;
+                    drop(slot);
+                });
             }
             continue;
         };
@@ -181,6 +188,7 @@ pub(crate) async fn accept_all<H, R, B>(
             stop: stopped.clone(),
             workers: workers.clone(),
             request_memory: slots.request_memory(),
+            refuses_http2,
         };
         let served = serve_socket(stream, context, limits, handle.clone(), unary.clone());
         tasks.spawn(async move {
@@ -201,7 +209,7 @@ pub(crate) async fn accept_all<H, R, B>(
 }
 
 /// Closes a connection and discards its input, so that the client sees EOF instead of a write error.
-async fn close_gracefully(mut stream: Connection, _slot: OwnedSemaphorePermit) {
+async fn close_gracefully(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let closed = async {
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
@@ -218,6 +226,7 @@ struct HandshakeContext {
     encryption: Encryption,
     stop: watch::Receiver<bool>,
     workers: Option<ConnectionWorkers>,
+    refuses_http2: bool,
 }
 
 impl HandshakeContext {
@@ -277,6 +286,7 @@ async fn serve_socket<H, R, B>(
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
+    let refuses_http2 = context.refuses_http2;
     let mut stream = SniffedStream::new(stream);
     let tls = match context.encryption.clone() {
         Encryption::Off => None,
@@ -288,6 +298,9 @@ async fn serve_socket<H, R, B>(
     };
     let Some(tls) = tls else {
         if let Some(Ok(mut stream)) = context.finish(stream.detect_http_version()).await {
+            if refuses_http2 && is_http2(stream.first_bytes()) {
+                return close_gracefully(stream).await;
+            }
             let slot = assign_worker(context.workers_for(stream.first_bytes()), stream.get_mut());
             let accepted = context.accepted(None);
             let served = serve_connection(stream, limits, accepted, handle, unary);
@@ -297,7 +310,10 @@ async fn serve_socket<H, R, B>(
     };
     let from = context.from;
     let handshake = async {
-        let (acceptor, loaded) = tls.acceptor();
+        let (mut acceptor, loaded) = tls.acceptor();
+        if refuses_http2 {
+            acceptor = preferring_http1(&acceptor);
+        }
         let stream = acceptor.accept(stream).await?;
         let (_, session) = stream.get_ref();
         let client = tls
@@ -318,6 +334,9 @@ async fn serve_socket<H, R, B>(
         }
         None => return,
     };
+    if refuses_http2 && is_http2(stream.first_bytes()) {
+        return Box::pin(close_gracefully(stream)).await;
+    }
     let certificate = client.clone();
     let distrust = Distrust::default();
     let of_requests = distrust.clone();

@@ -126,6 +126,9 @@ pub(super) enum ListenerKind {
     Monitoring,
 }
 
+/// How the reason in `/health` begins on a diverged member. `provision` knows this text too.
+pub(crate) const DIVERGED: &str = "DIVERGED: ";
+
 pub(crate) type BufferedResponse = Response<Bytes>;
 
 /// The `Server` header. It distinguishes Holdfast from etcd, whose responses are otherwise the same.
@@ -348,7 +351,7 @@ async fn health(provider: &dyn StatusProvider, query: &Query) -> BufferedRespons
 /// Returns the first reason for `/health` to report the member as unhealthy, or `None` if it is healthy.
 async fn unhealthy_reason(provider: &dyn StatusProvider, query: &Query) -> Option<String> {
     if let Some(divergence) = provider.divergence() {
-        return Some(format!("DIVERGED: {divergence}"));
+        return Some(format!("{DIVERGED}{divergence}"));
     }
     let alarms = provider.alarms();
     for (raised, name) in [(alarms.no_space, "NOSPACE"), (alarms.corrupt, "CORRUPT")] {

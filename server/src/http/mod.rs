@@ -40,7 +40,7 @@ pub(crate) use client_certificate::ClientCertificate;
 pub(crate) use connection_workers::ConnectionWorkers;
 pub(crate) use connections::{ConnectionBudget, ConnectionSlots};
 pub(crate) use endpoints::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
-pub(crate) use endpoints::{SERVER_HEADER, is_holdfast_header, plain_error, redirect};
+pub(crate) use endpoints::{DIVERGED, SERVER_HEADER, is_holdfast_header, plain_error, redirect};
 pub use gateway::gateway_frame;
 pub(crate) use half_close::HalfClose;
 pub(crate) use http2::Disconnect;

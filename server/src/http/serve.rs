@@ -157,7 +157,9 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<BoxError> + Send + Sync,
 {
-    if policy.protocols == Protocols::Grpc {
+    // A diverged member closes gRPC connections, so its clients ask for the reason at the same address.
+    let reports_divergence = provider.divergence().is_some() && request.uri().path() == "/health";
+    if policy.protocols == Protocols::Grpc && !reports_divergence {
         return endpoints::not_found().map(ResponseBody::page);
     }
     let is_plain = request.extensions().get::<Encrypted>().is_none();

@@ -45,6 +45,7 @@ pub(crate) async fn open(urls: &[&Address], options: &SocketOptions) -> Result<V
             slots: options.slots.clone(),
             limits: options.limits,
             workers: options.workers.clone(),
+            refuses_http2: false,
         };
         let is_local = match bind_address {
             BindAddress::Port(address) => address.ip().is_loopback(),

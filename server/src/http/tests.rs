@@ -181,6 +181,7 @@ fn listener_config(listener: TcpListener) -> ListenerConfig {
             write_stall_max: None,
         },
         workers: Some(ConnectionWorkers::start(tokio::runtime::Handle::current()).unwrap()),
+        refuses_http2: false,
     }
 }
 

@@ -210,6 +210,14 @@ impl Tls {
     }
 }
 
+/// Like `acceptor`, but selects HTTP/1.1 if the client offers it. `h2` stays on offer, because a failed handshake would
+/// look like a problem with the certificates.
+pub(super) fn preferring_http1(acceptor: &TlsAcceptor) -> TlsAcceptor {
+    let mut config = ServerConfig::clone(acceptor.config());
+    config.alpn_protocols.sort_by_key(|protocol| protocol == b"h2");
+    TlsAcceptor::from(Arc::new(config))
+}
+
 impl TlsSettings {
     /// Returns the identity in a certificate whose chain is valid, or the reason why the certificate is rejected
     /// anyway.

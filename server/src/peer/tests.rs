@@ -119,6 +119,7 @@ impl TestPeer {
                 write_stall_max: Some(STALL_MAX),
             },
             workers: None,
+            refuses_http2: false,
         };
         let served = tokio::spawn(serve(listening, transport.clone(), async move {
             let _ = stopped.wait_for(|stop| *stop).await;

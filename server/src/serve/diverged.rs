@@ -1,7 +1,10 @@
 //! The process of a member whose committed entries conflict with its leader's log.
 //!
 //! The member may be the only one with acknowledged writes, so its data stays closed, and no peer can reach it. The process
-//! keeps running, so that clients, health checks and metrics get the reason.
+//! keeps running, so that health checks, metrics and the gateway give the reason.
+//!
+//! gRPC clients get no response at all. etcd's Go client sends a share of its calls over each connection that is ready, and
+//! repeats no write, so any error would fail writes that the other members could serve.
 
 use std::convert::Infallible;
 use std::future::{Ready, pending, ready};
@@ -17,7 +20,8 @@ use super::listeners::{http_policy, open_client_sockets};
 use super::{ClientRuntimes, ServeError, Signals};
 use crate::config::Config;
 use crate::http::{
-    Alarms, CallBody, CallLimits, CheckFuture, ConnectionBudget, StatusProvider, Versions, serve, serve_metrics,
+    Alarms, CallBody, CallLimits, CheckFuture, ConnectionBudget, Protocols, StatusProvider, Versions, serve,
+    serve_metrics,
 };
 use crate::sys::service_notify::ServiceNotify;
 use crate::telemetry::metrics::Metrics;
@@ -61,7 +65,8 @@ async fn listen(config: &Config, member: DivergedMember, runtimes: &ClientRuntim
     for socket in sockets.metrics {
         tokio::spawn(serve_metrics(socket.listening, pages.clone(), pending()));
     }
-    for (socket, protocols) in sockets.clients {
+    for (mut socket, protocols) in sockets.clients {
+        socket.listening.refuses_http2 = protocols != Protocols::Http;
         let policy = http_policy(config, protocols);
         tokio::spawn(serve(
             socket.listening,

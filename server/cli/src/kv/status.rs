@@ -188,19 +188,19 @@ pub(crate) async fn connect_to_listed(
             "{endpoint} does not use TLS, so the password was not sent to it; to do so, name it in --endpoints"
         )));
     }
-    let logged_in = client.log_in(&mut connection).await;
-    logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
-    Ok(connection)
+    match client.log_in(&mut connection).await {
+        Ok(()) => Ok(connection),
+        Err(status) => Err(client.first_call_error(&connection, "authenticate", &status).await),
+    }
 }
 
 async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> Result<StatusResponse, CommandError> {
     let connection = connect_to_listed(client, endpoint, requires_tls).await?;
     let mut maintenance = MaintenanceClient::new(connection.channel.clone());
-    let response = maintenance
-        .status(connection.request(StatusRequest {}))
-        .await
-        .map_err(|status| connection.call_error("report its status", &status))?;
-    Ok(response.into_inner())
+    match maintenance.status(connection.request(StatusRequest {})).await {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) => Err(client.first_call_error(&connection, "report its status", &status).await),
+    }
 }
 
 fn row(endpoint: &str, status: &StatusResponse) -> Vec<String> {
