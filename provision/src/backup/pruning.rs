@@ -34,7 +34,17 @@ pub(super) fn expired_in_dir(local: LocalBackups<'_>) -> Result<Expired, BackupE
 /// A clock that has jumped ahead must not end the periods for which some backups are protected.
 fn read_clock(local: LocalBackups<'_>) -> (ClockRecord, ClockReading) {
     let now = UnixTime::now().0;
-    let record = ClockRecord::current(local.state, now, || now);
+
+    // Without a record, as after an upgrade, the backup before the newest one shows the clock at the last run.
+    let last_run = || {
+        let own = local.own().unwrap_or_default();
+        let previous = own
+            .iter()
+            .filter_map(|backup| BackupName::parse(&backup.name))
+            .nth_back(1);
+        previous.map_or(now, |name| name.unix_seconds.min(now))
+    };
+    let record = ClockRecord::current(local.state, now, last_run);
     (record, record.reading(now))
 }
 

@@ -294,7 +294,7 @@ fn execute(
         Command::Pki(pki::PkiCommand::Issue(arguments)) if let Some(file) = &arguments.cluster => {
             issue::run(file, arguments, output)
         }
-        Command::Pki(command) => pki::run(global, command, output),
+        Command::Pki(command) => pki::run(global, command, crate::backup::recorded_ca, output),
         Command::Token(command) => token::run(global, command, output),
         Command::Image(command) => image::run(command, words, output),
         Command::Package(arguments) => package::run(arguments, &definition(), output),

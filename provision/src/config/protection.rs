@@ -20,6 +20,7 @@ struct Protection {
 }
 
 pub(crate) const CLUSTER_NAME: &str = "cluster.token";
+pub(crate) const TLS: &str = "tls.mode";
 const ENCRYPTION: &str = "backup.remote.encrypt_to";
 const PROTECTIONS: [Protection; 6] = [
     Protection {
@@ -43,7 +44,7 @@ const PROTECTIONS: [Protection; 6] = [
         is_on: |spec| Some(!spec.backup.remote.as_ref()?.encrypt_to.is_empty()),
     },
     Protection {
-        key: "tls.mode",
+        key: TLS,
         name: "TLS",
         is_on: |spec| Some(spec.tls.mode != TlsMode::Off),
     },
@@ -55,7 +56,7 @@ const PROTECTIONS: [Protection; 6] = [
 ];
 
 pub(crate) fn losses(applied: &Spec, wanted: &Spec) -> Vec<SettingLoss> {
-    let mut losses = Vec::new();
+    let mut losses = turned_off(&active(applied), wanted);
     let mut lose = |key, effect: &str| {
         losses.push(SettingLoss {
             key,
@@ -63,11 +64,6 @@ pub(crate) fn losses(applied: &Spec, wanted: &Spec) -> Vec<SettingLoss> {
         });
     };
 
-    for Protection { key, name, is_on } in PROTECTIONS {
-        if is_on(applied) == Some(true) && is_on(wanted) == Some(false) {
-            lose(key, &format!("turns off {name}"));
-        }
-    }
     for key in shortened_settings(&applied.backup, &wanted.backup) {
         lose(key, "deletes backups sooner");
     }
@@ -80,6 +76,27 @@ pub(crate) fn losses(applied: &Spec, wanted: &Spec) -> Vec<SettingLoss> {
         lose("listen.client", "shuts out the clients of other hosts");
     }
     losses
+}
+
+/// The keys of the protections that are on.
+pub(crate) fn active(spec: &Spec) -> Vec<String> {
+    let active = PROTECTIONS
+        .iter()
+        .filter(|protection| (protection.is_on)(spec) == Some(true));
+    active.map(|protection| protection.key.to_owned()).collect()
+}
+
+/// Like [`losses`], if all that is known of the applied settings is which protections were [`active`].
+pub(crate) fn turned_off(were_active: &[String], wanted: &Spec) -> Vec<SettingLoss> {
+    PROTECTIONS
+        .iter()
+        .filter(|protection| were_active.iter().any(|key| key == protection.key))
+        .filter(|protection| (protection.is_on)(wanted) == Some(false))
+        .map(|protection| SettingLoss {
+            key: protection.key,
+            effect: format!("turns off {}", protection.name),
+        })
+        .collect()
 }
 
 /// Like [`losses`], if all that is known of the applied settings is that the bucket has encrypted backups.

@@ -36,6 +36,10 @@ pub(crate) struct State {
     /// Releases before 0.5.0 drop this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fixed_access: Option<FixedAccess>,
+    /// The protections that the last finished run had on, in case the applied settings are deleted. Releases before
+    /// 0.5.0 drop this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) protections: Option<Vec<String>>,
 }
 
 /// A directory whose file system has ignored a change of these attributes.
@@ -97,6 +101,7 @@ impl Default for State {
             cluster: None,
             has_had_store: None,
             fixed_access: None,
+            protections: None,
         }
     }
 }

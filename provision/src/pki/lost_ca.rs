@@ -19,6 +19,9 @@ pub(crate) struct RecordedCa {
     pub(crate) time: u64,
 }
 
+/// Looks in the host's backups, which this module cannot import.
+pub(crate) type ReadRecordedCa = fn(&Spec) -> Option<RecordedCa>;
+
 /// The CA of a single host that has served clients with it, and no longer has its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LostCa {
@@ -33,8 +36,7 @@ pub(crate) struct LostCa {
 
 impl LostCa {
     /// In a cluster, another host or the operator's machine may have the key, so `deploy` decides there.
-    /// `read_recorded` looks in the host's backups.
-    pub(crate) fn find(spec: &Spec, read_recorded: fn(&Spec) -> Option<RecordedCa>) -> Option<LostCa> {
+    pub(crate) fn find(spec: &Spec, read_recorded: ReadRecordedCa) -> Option<LostCa> {
         let dir = CertDir::for_host(&spec.tls);
         if spec.tls.mode != TlsMode::ClusterCa || spec.cluster != Cluster::Single {
             return None;
@@ -77,7 +79,7 @@ pub(crate) fn new_ca_loss(spec: &Spec) -> Loss {
 }
 
 /// The loss, if issuing this host's missing certificates would replace its CA.
-pub(crate) fn replacement_of_ca(spec: &Spec, read_recorded: fn(&Spec) -> Option<RecordedCa>) -> Option<Loss> {
+pub(crate) fn replacement_of_ca(spec: &Spec, read_recorded: ReadRecordedCa) -> Option<Loss> {
     let creates_ca = LostCa::find(spec, read_recorded).is_some_and(|lost| !lost.has_bundle);
     creates_ca.then(|| new_ca_loss(spec))
 }

@@ -49,7 +49,7 @@ pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_addres
 pub(crate) use clock_record::{confirm_clock, read_clock, recorded_clock_jump};
 pub(crate) use inventory::{PkiInventory, newest_ca, trusted_cas};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
-pub(crate) use lost_ca::{LostCa, RecordedCa, new_ca_loss, replacement_of_ca};
+pub(crate) use lost_ca::{LostCa, ReadRecordedCa, RecordedCa, new_ca_loss, replacement_of_ca};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
 pub(crate) use protocol::SIGNER_PORT;

@@ -471,6 +471,22 @@ mod tests {
     }
 
     #[test]
+    fn token_survives_a_creation_while_the_clock_is_ahead() {
+        let (mut tokens, token) = created(&["*"], 1);
+        let policy = TokenPolicy {
+            allowed: vec!["*".to_owned()],
+            hosts_max: 1,
+            expires_at: 2000,
+        };
+        tokens.create(PIN.to_owned(), policy, 1000).expect("created");
+        assert_eq!(
+            redeem(&mut tokens, &token, "n2", "x", 1000),
+            Err(TokenRejection::Unknown)
+        );
+        assert_eq!(redeem(&mut tokens, &token, "n2", "x", 99), Ok(()));
+    }
+
+    #[test]
     fn token_enforces_host_limit_and_allows_rejoin() {
         let (mut tokens, token) = created(&["*"], 2);
         for host in ["n2", "n3", "n2"] {

@@ -118,6 +118,20 @@ fn backup_prefers_a_follower_and_falls_back_to_leader() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
+fn clock_jump_before_the_first_prune_spares_the_backup_from_before_an_upgrade() {
+    let (_dir, member) = single_member(3, 10);
+    let host = Host::for_member(&member, KEEP_ONE);
+    host.backup("create", &[]).expect(0);
+    let marked = host.names().remove(0);
+    std::fs::write(host.backups().join(&marked).join("BEFORE-UPGRADE"), "").expect("marked");
+
+    host.backup_on_day(60, "create").expect(0);
+    host.backup_on_day(60, "prune").expect(0);
+    assert!(host.names().contains(&marked), "{:?}", host.names());
+}
+
+#[test]
 fn prune_is_refused_after_a_failed_backup() {
     let (_dir, member) = single_member(0, 0);
     let host = Host::for_member(&member, KEEP_ONE);

@@ -207,6 +207,18 @@ impl Situation {
         Some(Finding::on(&member.name, state, cause, effect, remedy).detail(detail))
     }
 
+    /// `apply` also updates the applications' files, and fails without the CA's key.
+    pub(super) fn require_lost_ca_key(&self, findings: &mut [Finding]) {
+        let Some(lost) = self.observations().find_map(|observation| observation.lost_ca.as_ref()) else {
+            return;
+        };
+        for finding in findings {
+            if finding.remedy == Remedy::run(shell_command!["provision", "apply"]).on(&finding.remedy.run_on) {
+                finding.remedy = remedy_for_lost_ca(lost);
+            }
+        }
+    }
+
     /// A deployment brings certificates to a host over SSH, and repairs the signing host.
     fn reissue(&self) -> Remedy {
         if let Some(file) = &self.file {

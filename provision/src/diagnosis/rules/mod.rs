@@ -44,6 +44,7 @@ impl Situation {
         for (member, observation) in self.observed().filter(|(member, _)| member.is_serving()) {
             found.extend(maintenance::findings(member, observation));
         }
+        self.require_lost_ca_key(&mut found);
         found
     }
 

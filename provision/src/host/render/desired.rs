@@ -18,6 +18,8 @@ pub(crate) struct DesiredState {
     /// Configuration files that other tools write. Only their owner and mode are managed, because
     /// the timers' commands read all of them as the service user.
     pub(crate) drop_ins: Vec<DesiredDir>,
+    /// The keys of the protections that these settings have on.
+    pub(crate) protections: Vec<String>,
 }
 
 /// A directory, created if missing. Its contents are not managed.
@@ -329,6 +331,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         files.push(unit(PKI_UNIT, templates::pki_service(spec)?));
     }
     Ok(DesiredState {
+        protections: crate::config::protection::active(spec),
         data_dir: spec.data_dir.to_string(),
         folders: dirs,
         files,

@@ -10,11 +10,16 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::Output;
-use crate::pki::{self, CertDir};
+use crate::pki::{self, CertDir, ReadRecordedCa};
 
-pub(super) fn run(global: &GlobalArguments, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
+pub(super) fn run(
+    global: &GlobalArguments,
+    spec: &Spec,
+    read_recorded: ReadRecordedCa,
+    output: &Output,
+) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
-    guard::refuse_any(pki::replacement_of_ca(spec, |_| None).as_slice())?;
+    guard::refuse_any(pki::replacement_of_ca(spec, read_recorded).as_slice())?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let is_new_ca = !cert_dir.has_authority();
     let now = clock::unix_seconds();

@@ -19,6 +19,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments, WithCluster};
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::output::Output;
+use crate::pki::ReadRecordedCa;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PkiCommand {
@@ -43,14 +44,19 @@ pub(crate) enum PkiCommand {
     FinishRenewal,
 }
 
-pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Output) -> Result<Exit, CommandError> {
+pub(crate) fn run(
+    global: &GlobalArguments,
+    command: &PkiCommand,
+    read_recorded: ReadRecordedCa,
+    output: &Output,
+) -> Result<Exit, CommandError> {
     let spec = || {
         let spec = configuration(global, WhenMissing::Refuse)?.spec;
         require_tls(&spec, command).map(|()| spec)
     };
     match command {
         PkiCommand::RenewClient(arguments) => renew_client::run(arguments, output),
-        PkiCommand::Init => init::run(global, &spec()?, output),
+        PkiCommand::Init => init::run(global, &spec()?, read_recorded, output),
         PkiCommand::Issue(arguments) => issue::run(&spec()?, arguments, output),
         PkiCommand::Status(_) => Ok(status::run(&spec()?, output)),
         PkiCommand::Renew(arguments) => renew::run(global, &spec()?, &arguments.local, output),

@@ -1,36 +1,34 @@
 //! What a host would lose with its edited settings.
 
-use crate::command::guard::{Consent, Loss};
+use crate::command::guard::Loss;
 use crate::command::{CommandError, Hint};
 use crate::config::{ConfigSource, protection};
 use crate::host::prepare::{Configuration, PreparedTarget};
 use crate::host::render::PKI_UNIT;
-use crate::host::state::Sha256Hex;
+use crate::host::state::{Sha256Hex, State};
 use crate::paths::{APPLIED_CONFIG, CONFIG_FILE, UNIT_DIR};
 use crate::setup::observe::store;
 
 /// `deploy` makes the same comparison for all hosts, before it changes one.
 pub(crate) fn of_settings(prepared: &PreparedTarget) -> Vec<Loss> {
     let wanted = &prepared.configuration;
-    match &prepared.applied {
-        Some(applied) if store::exists(prepared) && !wanted.is_from_deploy() => {
-            protection::losses(&applied.spec, &wanted.spec)
-                .iter()
-                .map(|loss| loss.on("this host"))
-                .collect()
-        }
-        None if store::exists(prepared) && !wanted.is_from_deploy() => Vec::from_iter(loss_of_tls(prepared)),
-        _ => Vec::new(),
+    if !store::exists(prepared) || wanted.is_from_deploy() {
+        return Vec::new();
     }
+    let losses = match &prepared.applied {
+        Some(applied) => protection::losses(&applied.spec, &wanted.spec),
+        None => protection::turned_off(&recorded_protections(&prepared.facts.state), &wanted.spec),
+    };
+    losses.iter().map(|loss| loss.on("this host")).collect()
 }
 
-/// The applied settings were deleted, but the record of the signer's unit shows that the host had TLS.
-fn loss_of_tls(prepared: &PreparedTarget) -> Option<Loss> {
-    let had_tls = prepared.facts.state.manages(&format!("{UNIT_DIR}/{PKI_UNIT}"));
-    (had_tls && !prepared.configuration.spec.tls.is_on()).then(|| Loss {
-        consent: Consent::Disable("tls.mode".to_owned()),
-        text: "the file turns TLS off on this host, whose earlier settings are lost; check tls.mode".to_owned(),
-    })
+/// Releases up to 0.4.0 recorded none, but their record of the signer's unit shows that the host had TLS.
+fn recorded_protections(state: &State) -> Vec<String> {
+    match &state.protections {
+        Some(protections) => protections.clone(),
+        None if state.manages(&format!("{UNIT_DIR}/{PKI_UNIT}")) => vec![protection::TLS.to_owned()],
+        None => Vec::new(),
+    }
 }
 
 /// A full disk or a failed template can leave the file empty.

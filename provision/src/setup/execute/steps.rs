@@ -254,6 +254,7 @@ fn finish(
     let mut after = State {
         files,
         enabled_units: Some(enabled.map(|unit| unit.name.to_owned()).collect()),
+        protections: Some(desired.protections.clone()),
         unfinished: None,
         // A step may have asked for a store.
         has_had_store: Some(plan.has_had_store || recorded_state(host)?.has_had_store == Some(true)),
