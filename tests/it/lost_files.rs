@@ -42,6 +42,17 @@ async fn deleted_file_stops_idle_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_to_a_deleted_log_is_not_acknowledged() {
+    let mut member = FIXTURE.start(Product::Holdfast).await;
+    let (client, path) = (member.client(), member.dir().data().join(FIRST_SEGMENT));
+    client.put("before", "kept").await.expect("a put");
+
+    fs::remove_file(&path).expect("removed");
+    client.put("after", "lost").await.expect_err("no file can hold it");
+    assert_stops(&mut member, &path, "was deleted or moved");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replaced_file_stops_restarted_member() {
     let mut member = FIXTURE.start(Product::Holdfast).await;
     assert!(member.terminate().success());

@@ -55,8 +55,14 @@ impl CommandError {
 
 impl From<StorageError> for CommandError {
     fn from(error: StorageError) -> CommandError {
-        use io::ErrorKind::{AlreadyExists, NotFound, PermissionDenied, StorageFull};
-        let environment_kinds = [NotFound, PermissionDenied, AlreadyExists, StorageFull];
+        use io::ErrorKind::{AlreadyExists, NotFound, PermissionDenied, ReadOnlyFilesystem, StorageFull};
+        let environment_kinds = [
+            NotFound,
+            PermissionDenied,
+            AlreadyExists,
+            StorageFull,
+            ReadOnlyFilesystem,
+        ];
         match &error {
             StorageError::Io { source, .. } if environment_kinds.contains(&source.kind()) => {
                 CommandError::environment(error.to_string())

@@ -257,7 +257,7 @@ async fn serve_guarded(
     runtimes: &ClientRuntimes,
     signals: &Signals,
 ) -> Result<(), ServeError> {
-    let disk = Arc::new(GuardedDisk::new(data_paths(&config).db));
+    let disk = GuardedDisk::new(data_paths(&config).db);
     let (report_loss, loss) = oneshot::channel();
     let stop_deadline = async {
         let lost = disk.wait_for_loss().await;

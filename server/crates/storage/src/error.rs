@@ -61,7 +61,7 @@ impl StorageError {
     /// Whether another start can succeed once the cause is gone. A failed sync never counts: the kernel may have dropped
     /// the pages, and would still show them to the next process.
     pub fn is_transient(&self) -> bool {
-        use io::ErrorKind::{OutOfMemory, PermissionDenied, QuotaExceeded, StorageFull};
+        use io::ErrorKind::{OutOfMemory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
         /// `ENFILE` and `EMFILE`.
         const NO_DESCRIPTOR: [Option<i32>; 2] = [Some(23), Some(24)];
 
@@ -72,8 +72,11 @@ impl StorageError {
                 // The sync of a directory opens it first.
                 let has_not_opened =
                     source.kind() == PermissionDenied || NO_DESCRIPTOR.contains(&source.raw_os_error());
-                has_not_opened
-                    || (*action != "sync" && matches!(source.kind(), StorageFull | QuotaExceeded | OutOfMemory))
+                let is_curable = matches!(
+                    source.kind(),
+                    StorageFull | QuotaExceeded | OutOfMemory | ReadOnlyFilesystem
+                );
+                has_not_opened || (*action != "sync" && is_curable)
             }
         }
     }
@@ -92,12 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_disk_is_transient_unless_a_sync_has_failed() {
+    fn full_or_read_only_disk_is_transient_unless_a_sync_has_failed() {
         let is_transient =
             |action, kind: io::ErrorKind| StorageError::io(action, Path::new("db"))(kind.into()).is_transient();
         assert!(is_transient("write", io::ErrorKind::StorageFull));
         assert!(is_transient("open", io::ErrorKind::PermissionDenied));
         assert!(!is_transient("sync", io::ErrorKind::StorageFull));
+        assert!(is_transient("open", io::ErrorKind::ReadOnlyFilesystem));
+        assert!(!is_transient("sync", io::ErrorKind::ReadOnlyFilesystem));
         assert!(!is_transient("write", io::ErrorKind::Other));
     }
 }

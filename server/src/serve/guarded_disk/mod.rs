@@ -8,8 +8,9 @@
 //!   number of an open file cannot be reused.
 //! - The member's own renames and removals pass through the disk, which updates its records.
 //! - Each change by path is preceded by a check, and refused after a loss, because the path may now lead into a restored
-//!   backup. Only a change that is already past its check can still arrive there. Reads, writes and syncs of open files
-//!   are never refused.
+//!   backup. Only a change that is already past its check can still arrive there. Reads and writes of open files are
+//!   never refused.
+//! - The sync of a deleted file fails, so no write that only such a file holds is acknowledged.
 //! - A file that is truncated or overwritten keeps its inode, so the check also reads back [`samples`] of its content.
 
 mod samples;
@@ -26,7 +27,7 @@ use storage::disk::{Disk, File, OpenMode};
 
 use self::samples::{SampledFile, Samples};
 
-/// The time between two checks, and so the longest time for which writes to a lost file are acknowledged.
+/// The time between two checks, and so the longest time for which writes to a moved or overwritten file are acknowledged.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The database or a log segment is no longer at its path, or has lost its content.
@@ -131,6 +132,7 @@ impl OpenFile {
 
 /// The machine's file system, as long as the member's log and database are at their paths.
 pub(super) struct GuardedDisk {
+    this: Weak<GuardedDisk>,
     database: PathBuf,
     /// Never locked during a system call, so that a slow removal on one thread does not delay the log on another.
     open_files: Mutex<Vec<OpenFile>>,
@@ -139,12 +141,13 @@ pub(super) struct GuardedDisk {
 
 impl GuardedDisk {
     /// Guards the file at `database` and all log segments, from the moment they are opened for writing.
-    pub(super) fn new(database: PathBuf) -> GuardedDisk {
-        GuardedDisk {
+    pub(super) fn new(database: PathBuf) -> Arc<GuardedDisk> {
+        Arc::new_cyclic(|this| GuardedDisk {
+            this: this.clone(),
             database,
             open_files: Mutex::default(),
             lost: OnceLock::new(),
-        }
+        })
     }
 
     /// The first loss that a check has found. It remains, even if the file comes back.
@@ -222,7 +225,7 @@ impl Disk for GuardedDisk {
         let mut file = RealDisk.open(path, mode)?;
         if is_writable {
             let samples = Arc::<Samples>::default();
-            file = Arc::new(SampledFile::new(file, samples.clone()));
+            file = Arc::new(SampledFile::new(file, samples.clone(), self.this.clone()));
             let record = OpenFile {
                 path: path.to_owned(),
                 real_path: fs::canonicalize(path)?,
@@ -289,7 +292,7 @@ mod tests {
 
     fn guarded_dir() -> (tempfile::TempDir, Arc<GuardedDisk>) {
         let dir = tempfile::tempdir().unwrap();
-        let disk = Arc::new(GuardedDisk::new(dir.path().join("db")));
+        let disk = GuardedDisk::new(dir.path().join("db"));
         (dir, disk)
     }
 

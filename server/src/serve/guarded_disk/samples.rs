@@ -9,10 +9,12 @@
 //! these reads share the page cache, so a sample is valid as soon as its write has returned.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use storage::disk::map::Map;
 use storage::disk::{File, LockKind};
+
+use super::GuardedDisk;
 
 /// Both meta pages, or only the first if the database has pages of more than 4 KiB.
 const DATABASE_HEADER_BYTES: u64 = 8192;
@@ -105,18 +107,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A writable file that keeps its [`Samples`] up to date.
+/// A writable file that keeps its [`Samples`] up to date, and whose sync fails once it is deleted.
 pub(super) struct SampledFile {
     file: Arc<dyn File>,
+    disk: Weak<GuardedDisk>,
     samples: Arc<Samples>,
     /// Set when this handle takes the write lock, whose kind distinguishes a database from a segment.
     header_size: OnceLock<u64>,
 }
 
 impl SampledFile {
-    pub(super) fn new(file: Arc<dyn File>, samples: Arc<Samples>) -> SampledFile {
+    pub(super) fn new(file: Arc<dyn File>, samples: Arc<Samples>, disk: Weak<GuardedDisk>) -> SampledFile {
         SampledFile {
             file,
+            disk,
             samples,
             header_size: OnceLock::new(),
         }
@@ -183,7 +187,15 @@ impl File for SampledFile {
         self.file.sync().inspect_err(|_| {
             lock(&self.samples.header).bytes.clear();
             *lock(&self.samples.appends) = Appends::default();
-        })
+        })?;
+
+        // A successful sync lets the member acknowledge writes. The disk knows which files the member itself has removed.
+        if self.file.has_name().is_ok_and(|has_name| !has_name)
+            && let Some(disk) = self.disk.upgrade()
+        {
+            disk.require_own_files()?;
+        }
+        Ok(())
     }
 
     fn map(&self, size: u64) -> io::Result<Arc<Map>> {

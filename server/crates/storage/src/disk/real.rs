@@ -9,6 +9,7 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
+use rustix::fs::{AtFlags, StatxFlags, statx};
 
 use super::map::Map;
 use super::{Disk, File, LockKind, OpenMode};
@@ -88,7 +89,14 @@ impl File for RealFile {
     }
 
     fn has_name(&self) -> io::Result<bool> {
-        Ok(self.file.metadata()?.nlink() > 0)
+        // Since Linux 6.13, a query of the timestamps makes the next write update the inode. After each sync of the log,
+        // that would make a write and its sync take 40 % longer. statx(2) can leave the timestamps out.
+        match statx(&self.file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK) {
+            Ok(status) if StatxFlags::from_bits_truncate(status.stx_mask).contains(StatxFlags::NLINK) => {
+                Ok(status.stx_nlink > 0)
+            }
+            _ => Ok(self.file.metadata()?.nlink() > 0),
+        }
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {
