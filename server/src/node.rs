@@ -61,7 +61,6 @@ pub(crate) struct Node {
     divergence_marker: Marker,
     /// Set once a thread or a read has failed because of the data or the disk.
     is_damaged: bool,
-    pub(crate) v2_writes: Arc<V2Writes>,
 }
 
 impl Node {
@@ -125,11 +124,7 @@ impl Node {
             .get(identity.member)
             .is_some_and(|own| !own.client_urls.is_empty());
         let may_be_joining = !remotes.is_empty() || !(is_new || has_served);
-        let v2_writes = Arc::new(V2Writes::new(
-            disk.clone(),
-            paths.data.clone(),
-            may_be_joining && !config.drops_v2_data,
-        ));
+        let v2_writes = Arc::new(V2Writes::open(config, disk.clone(), may_be_joining)?);
         let writer = LogWriter::new(
             Journal::new(log, kept_files(config, disk)),
             v2_writes.clone(),
@@ -140,7 +135,7 @@ impl Node {
         // 5. The member that the services use.
         let (raft, apply) = (wiring.raft.clone(), wiring.apply.clone());
         let checkpoint_file = wiring.checkpoint_file.clone();
-        let member = Arc::new(wiring.into_member(transport, copy_marker, origin));
+        let member = Arc::new(wiring.into_member(transport, copy_marker, origin, v2_writes));
         last_reclaim::load(&member, &paths.data);
         let _ = peer_handler.member.set(Arc::downgrade(&member));
         Ok(Node {
@@ -154,7 +149,6 @@ impl Node {
             damage_marker: Marker::damaged(&paths.data),
             divergence_marker: Marker::diverged(&paths.data),
             is_damaged: false,
-            v2_writes,
         })
     }
 

@@ -81,6 +81,88 @@ async fn join_refuses_v2_keys_at_each_attempt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd 3.4"]
+async fn refused_member_keeps_the_quorum_and_joins_once_the_keys_are_deleted() {
+    require!(EtcdVersion::V3_4);
+    let mut cluster = FIXTURE
+        .with_size(1, "the second voter is needed for the quorum")
+        .cluster(&[ETCD], &["--enable-v2"])
+        .await;
+    v2(&cluster.members[0], "PUT", "/shop/config?value=precious");
+    let (mut joining, id) = cluster.join_as_learner(Product::Holdfast).await;
+    assert_refuses(&mut joining);
+
+    cluster.promote(id).await;
+    joining.launch();
+    joining.wait_for_log_line("keeps the quorum", 0).await;
+    retry(async || cluster.members[0].client().put("v3", "written").await).await;
+
+    v2(&cluster.members[0], "DELETE", "/shop/config");
+    joining.wait_until_ready().await;
+    assert!(!joining.dir().data().join("member/v2-at-join").exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
+async fn consent_on_one_member_holds_for_a_start_and_a_join_of_others() {
+    require!(EtcdVersion::V3_4);
+    let mut cluster = FIXTURE.cluster(&[ETCD; 3], &["--enable-v2"]).await;
+    v2(&cluster.members[0], "PUT", "/shop/config?value=precious");
+    cluster.wait_until_ready().await;
+
+    for (member, flags) in cluster.members[1..].iter_mut().zip([&[CONSENT][..], &[]]) {
+        member.terminate_async().await;
+        member.set_product(Product::Holdfast);
+        member.add_flags(flags);
+        member.restart().await;
+        assert_contains(&member.log(), "dropping the keys of the v2 API");
+    }
+    cluster.make_leader(0).await;
+    cluster.join(Product::Holdfast).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
+async fn directory_that_an_earlier_release_has_served_opens_and_gets_members() {
+    require!(EtcdVersion::V3_4);
+    let mut cluster = FIXTURE
+        .with_size(1, "no etcd is left after one switch")
+        .cluster(&[ETCD], &["--enable-v2"])
+        .await;
+    let member = &mut cluster.members[0];
+    v2(member, "PUT", "/shop/config?value=obsolete");
+    let status = member.client().status().await;
+    member.terminate_async().await;
+
+    // The only trace of such a release is a change time: here in format 2, with the second, the index and the revision.
+    let record = [1_800_000_000, status.raft_applied_index, 1].map(u64::to_le_bytes);
+    std::fs::write(member.dir().data().join("member/moments"), record.concat()).expect("written");
+    member.set_product(Product::Holdfast);
+    member.restart().await;
+    cluster.join(Product::Holdfast).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
+async fn keys_from_after_the_way_back_need_consent() {
+    require!(EtcdVersion::V3_4);
+    let mut cluster = FIXTURE.cluster(&[ETCD; 3], &["--enable-v2"]).await;
+    let member = &mut cluster.members[0];
+    for product in [Product::Holdfast, ETCD] {
+        member.terminate_async().await;
+        member.set_product(product);
+        member.restart().await;
+        retry(async || member.client().put("v3", "written").await).await;
+    }
+    v2(member, "PUT", "/shop/config?value=precious");
+
+    member.terminate_async().await;
+    member.set_product(Product::Holdfast);
+    member.launch();
+    assert_refuses(member);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn v2_write_in_a_mixed_cluster_keeps_the_quorum_also_after_a_crash() {
     require!(EtcdVersion::V3_4);
     let mut cluster = FIXTURE.cluster(&[ETCD; 3], &["--enable-v2"]).await;

@@ -19,6 +19,7 @@ use crate::config::ETCD_VERSION;
 use crate::handle::local_member::LocalMember;
 use crate::http::SERVER_HEADER;
 use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler, is_grpc};
+use crate::startup::v2_keys;
 use crate::sys::clock;
 use crate::tasks::change_times;
 use crate::tasks::scrub::votes;
@@ -95,6 +96,12 @@ impl PeerHandler {
                 require_get()?;
                 let records = member.export_times(parse_number(&request)?).await?;
                 Ok(ok_response("application/octet-stream", records))
+            }
+            v2_keys::CONSENT_ROUTE => {
+                require_get()?;
+                let consent = member.v2_writes.has_consent();
+                let consent = consent.map_err(|error| Status::internal(error.to_string()))?;
+                Ok(ok_response("text/plain", consent.to_string().into()))
             }
             PeerRequest::RENEWAL_BATCH => {
                 require_method(&request, &Method::POST, None)?;

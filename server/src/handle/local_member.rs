@@ -41,6 +41,7 @@ use crate::threads::failure::NodeFailure;
 use crate::threads::inputs::{ApplyInput, RaftInput};
 use crate::threads::lessor::Lessor;
 use crate::threads::requests::{RequestTracker, SubmitError};
+use crate::threads::v2_writes::V2Writes;
 use crate::threads::views::{AppliedState, ConsensusState, Views};
 use crate::threads::watch::WatchHub;
 
@@ -140,6 +141,7 @@ pub(crate) struct LocalMember {
     /// Cancelled once this member knows that it was removed from the cluster.
     pub(crate) removed: CancellationToken,
     pub(crate) wal_location: WalLocation,
+    pub(crate) v2_writes: Arc<V2Writes>,
 }
 
 impl LocalMember {

@@ -48,6 +48,7 @@ use crate::threads::raft_driver::{PendingWork, RaftDriver};
 use crate::threads::raft_queue::{RaftReceiver, RaftSender, raft_queue};
 use crate::threads::raft_thread::raft_threads;
 use crate::threads::requests::{QUEUE_LENGTH_MAX, RequestTracker, first_request_id};
+use crate::threads::v2_writes::V2Writes;
 use crate::threads::views::{AppliedState, ConsensusState, Views};
 use crate::threads::watch::WatchHub;
 
@@ -326,8 +327,15 @@ impl<'c> Wiring<'c> {
     }
 
     /// The member, as the services use it.
-    pub(super) fn into_member(self, transport: Transport, copy_marker: Arc<CopyMarker>, origin: Origin) -> LocalMember {
+    pub(super) fn into_member(
+        self,
+        transport: Transport,
+        copy_marker: Arc<CopyMarker>,
+        origin: Origin,
+        v2_writes: Arc<V2Writes>,
+    ) -> LocalMember {
         LocalMember {
+            v2_writes,
             identity: self.identity,
             views: self.views,
             consensus: self.consensus,

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use authors::Authors;
 pub(crate) use incarnation::Incarnation;
-pub(crate) use times::RevisionAt;
+pub(crate) use times::{RevisionAt, last_recorded_index};
 use times::{RevisionTimes, TimeRecord};
 
 use crate::sys::clock;

@@ -70,6 +70,15 @@ struct TimeFiles {
     rotations: u64,
 }
 
+/// The last log entry that has a timestamp in `directory`, or 0. Holdfast has applied that entry there. Changes no file.
+pub(crate) fn last_recorded_index(disk: &Arc<dyn Disk>, directory: &Path) -> u64 {
+    let table = RecordTable::<Option<TimeRecord>>::open(disk.clone(), directory, FILE_NAME, RECORDS_MAX);
+    let old = RecordTable::<TimeRecordV2>::open(disk.clone(), directory, FILE_NAME_V2, RECORDS_MAX);
+    let current = table.last().ok().flatten().flatten().map(|record| record.last_index);
+    let former = old.last().ok().flatten().map(|record| record.index);
+    current.max(former).unwrap_or(0)
+}
+
 impl RevisionTimes {
     /// Opens the timestamp files in `directory`, for a database that has applied `index` and is at `revision`.
     pub(super) fn open(disk: Arc<dyn Disk>, directory: &Path, index: u64, revision: i64) -> RevisionTimes {

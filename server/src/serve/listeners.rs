@@ -20,11 +20,9 @@ use crate::handle::local_member::LocalMember;
 use crate::http::sockets::{self, Socket, SocketOptions};
 use crate::http::{self, ConnectionBudget, ConnectionLimits, ConnectionWorkers, HttpPolicy, Protocols, StatusProvider};
 use crate::peer;
-use crate::startup::start_error::StartError;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{corruption, publish};
 use crate::telemetry::metrics::Metrics;
-use crate::threads::v2_writes::V2Writes;
 
 /// After this many election timeouts, a starting member has caught up with its cluster, or probably has no quorum.
 const CATCH_UP_ELECTIONS: u32 = 5;
@@ -165,7 +163,6 @@ pub(super) fn http_policy(config: &Config, protocols: Protocols) -> HttpPolicy {
 pub(super) async fn listen_and_publish(
     config: &Config,
     member: &Arc<LocalMember>,
-    v2_writes: &V2Writes,
     notify: &ServiceNotify,
     budget: &ConnectionBudget,
     runtimes: &ClientRuntimes,
@@ -184,7 +181,7 @@ pub(super) async fn listen_and_publish(
 
     // Clients are served once there is a leader and the cluster knows this member.
     notify.status("waiting for a leader");
-    let mut published = pin!(publish_with_quorum(config, member, v2_writes, notify));
+    let mut published = pin!(publish_with_quorum(config, member, notify));
     let in_time = tokio::time::timeout(config.election_timeout * CATCH_UP_ELECTIONS, &mut published).await;
     warn_on_peer_url_mismatch(config, member);
     match in_time {
@@ -253,14 +250,9 @@ async fn open_health_socket(options: &SocketOptions) -> Vec<Socket> {
 }
 
 /// Publishes this member, waiting indefinitely for a quorum.
-async fn publish_with_quorum(
-    config: &Config,
-    member: &LocalMember,
-    v2_writes: &V2Writes,
-    notify: &ServiceNotify,
-) -> Result<(), ServeError> {
+async fn publish_with_quorum(config: &Config, member: &LocalMember, notify: &ServiceNotify) -> Result<(), ServeError> {
     let mut published = pin!(async {
-        refuse_v2_keys_at_join(config, member, v2_writes).await?;
+        super::v2_join::check(config, member, notify).await?;
         let result = publish::publish(config, member).await;
         result.map_err(|status| ServeError::Publish(status.message().to_owned()))
     });
@@ -277,26 +269,6 @@ async fn publish_with_quorum(
             );
         }
         notify.extend_timeout(START_EXTENSION);
-    }
-}
-
-/// Only the log shows whether a cluster has v2 keys, so a joining member catches up before it publishes itself.
-async fn refuse_v2_keys_at_join(config: &Config, member: &LocalMember, v2_writes: &V2Writes) -> Result<(), StartError> {
-    if !v2_writes.checks_join() {
-        return Ok(());
-    }
-    while member.linearizable_state().await.is_err() {
-        tokio::time::sleep(config.heartbeat_interval).await;
-    }
-
-    // Entries are applied before this member's log has them, but the database waits for the log.
-    member
-        .flush()
-        .await
-        .map_err(|status| StartError::Cluster(status.message().to_owned()))?;
-    match v2_writes.finish_join() {
-        Some(names) => Err(StartError::refused(&config.data_dir, member::v2_refusal(&names))),
-        None => Ok(()),
     }
 }
 

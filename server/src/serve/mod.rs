@@ -7,6 +7,7 @@ mod reload;
 mod signals;
 mod tls;
 mod unit_status;
+mod v2_join;
 
 use std::io;
 use std::process::ExitCode;
@@ -315,23 +316,13 @@ async fn serve(
     let stop_signal = signals.stop_gracefully();
     let (mut client_listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
     let member = node.member().clone();
-    let v2_writes = node.v2_writes.clone();
     let result = {
         let serving = async {
             let budget = ConnectionBudget::from_rlimit()
                 .map_err(io::Error::other)
                 .map_err(ServeError::system("serve"))?;
             listen_to_peers(&config, &member, &notify, &budget, &mut peer_listeners).await?;
-            listen_and_publish(
-                &config,
-                &member,
-                &v2_writes,
-                &notify,
-                &budget,
-                runtimes,
-                &mut client_listeners,
-            )
-            .await?;
+            listen_and_publish(&config, &member, &notify, &budget, runtimes, &mut client_listeners).await?;
             Box::pin(run_background_tasks(&config, &member, &notify)).await
         };
         tokio::select! {

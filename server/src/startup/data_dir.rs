@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use consensus::EntryKind;
 pub(crate) use member::DataDirPaths;
-use member::{DataDirError, RecoveredDataDir, SkippedV2Keys, StartupNotice, clean_snapshot_dir};
+use member::{DataDirError, RecoveredDataDir, StartupNotice, clean_snapshot_dir};
 use state_machine::{Command, LogPosition, Member, MemberId, StateMachine, StateMachineSettings, read_position};
 use storage::disk::Disk;
 use storage::{StorageError, Store, wal};
@@ -17,8 +17,8 @@ use crate::config::identity::NodeIdentity;
 use crate::config::{Config, ETCD_VERSION};
 use crate::revision_log::Incarnation;
 use crate::startup::bootstrap::{self, BootstrapState, ClusterQuerier, ForceNewClusterPlan};
-use crate::startup::managed_host;
 use crate::startup::start_error::StartError;
+use crate::startup::{managed_host, v2_keys};
 
 /// Everything that the threads of a member start with.
 pub(crate) struct OpenedDataDir {
@@ -47,7 +47,8 @@ pub(crate) fn data_paths(config: &Config) -> DataDirPaths {
     DataDirPaths::in_dir(&config.data_dir, config.wal_dir.as_deref())
 }
 
-/// Opens the configured data directory, or creates it if there is none. Contacts other members only when creating it.
+/// Opens the configured data directory, or creates it if there is none. Contacts other members only when creating it,
+/// or if it has keys of the v2 API.
 pub(crate) fn open(
     config: &Config,
     disk: &Arc<dyn Disk>,
@@ -56,7 +57,7 @@ pub(crate) fn open(
     managed_host::require_own_settings(config, &**disk)?;
     let paths = data_paths(config);
     let opened = if wal::Log::exists(&**disk, &paths.wal)? {
-        reopen(config, &paths, disk)?
+        reopen(config, &paths, disk, querier)?
     } else {
         create(config, &paths, disk, querier)?
     };
@@ -154,12 +155,17 @@ fn refuse_truncated_database(paths: &DataDirPaths, disk: &dyn Disk) -> Result<()
     Err(StartError::refused(&paths.data, reason))
 }
 
-fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result<OpenedDataDir, StartError> {
+fn reopen(
+    config: &Config,
+    paths: &DataDirPaths,
+    disk: &Arc<dyn Disk>,
+    querier: &dyn ClusterQuerier,
+) -> Result<OpenedDataDir, StartError> {
     let diverged = member::Marker::diverged(&paths.data);
     let has_diverged = diverged.read(&**disk)?.is_some();
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
     let found = reopened.initial();
-    check_v2_keys(config, paths, &**disk, &reopened)?;
+    v2_keys::check(config, disk, &reopened, querier)?;
     let RecoveredDataDir {
         store,
         machine,
@@ -220,39 +226,6 @@ fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result
         has_v2_requests,
         is_new: false,
     })
-}
-
-/// Refuses to drop keys of etcd's v2 API without consent. The consent is recorded, so it is needed only once.
-fn check_v2_keys(
-    config: &Config,
-    paths: &DataDirPaths,
-    disk: &dyn Disk,
-    found: &RecoveredDataDir,
-) -> Result<(), StartError> {
-    // A member that has never served may have been refused at its join, and has compacted those keys since.
-    let log = found.log.recovered();
-    let members = found.machine.members();
-    let has_served = members
-        .get(MemberId(log.metadata.node_id.0))
-        .is_some_and(|own| !own.client_urls.is_empty());
-    let at_join = if has_served {
-        None
-    } else {
-        SkippedV2Keys::read(disk, &paths.data)?
-    };
-    let Some(names) = found.v2_keys.clone().or(at_join.map(|skipped| skipped.names)) else {
-        return Ok(());
-    };
-
-    if !config.drops_v2_data {
-        return Err(StartError::refused(&paths.data, member::v2_refusal(&names)));
-    }
-    tracing::warn!(
-        keys = names,
-        "dropping the keys of the v2 API, as --v2-deprecation allows"
-    );
-    let index = log.entries.last().map_or(found.snapshot.index, |entry| entry.index);
-    Ok(SkippedV2Keys { index, names }.write(disk, &paths.data)?)
 }
 
 /// Logs a startup notice for the operator.

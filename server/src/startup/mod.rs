@@ -8,3 +8,4 @@ mod managed_host;
 pub(crate) mod peer_query;
 pub(crate) mod settings_log;
 pub(crate) mod start_error;
+pub(crate) mod v2_keys;

@@ -14,6 +14,7 @@ use crate::config::{Discovery, ListenTls};
 use crate::peer::{CLUSTER_ID, PeerClient};
 use crate::startup::bootstrap::{ClusterQuerier, DiscoveryService, QueryError, RemoteMembers, SrvRecord};
 use crate::startup::discovery_client::DiscoveryClient;
+use crate::startup::v2_keys;
 
 /// Timeout for version queries; a running member answers immediately.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,6 +89,11 @@ impl ClusterQuerier for NetworkQuerier {
     fn downgrade_enabled(&self, url: &str) -> Result<bool, QueryError> {
         let response = self.get(url, "/downgrade/enabled", VERSION_TIMEOUT)?;
         Ok(response.body.trim_ascii() == b"true")
+    }
+
+    fn has_v2_consent(&self, url: &str, cluster: ClusterId) -> Result<bool, QueryError> {
+        let response = self.get(url, v2_keys::CONSENT_ROUTE, VERSION_TIMEOUT)?;
+        Ok(response.cluster == Some(format!("{:x}", cluster.0)) && response.body == "true")
     }
 
     fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, QueryError> {

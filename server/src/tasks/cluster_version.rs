@@ -45,7 +45,7 @@ pub(crate) struct ServerVersion {
 }
 
 impl ServerVersion {
-    fn major_minor(&self) -> Option<Version> {
+    pub(crate) fn major_minor(&self) -> Option<Version> {
         version_numbers(self.etcd.as_deref()?)
     }
 }

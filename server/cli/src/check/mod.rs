@@ -51,6 +51,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
     if arguments.v2_keys {
         return Ok(member::stored_v2_keys(&RealDisk, &paths)
             .map_err(CommandError::from)?
+            .names()
             .unwrap_or_default());
     }
     Ok(check(&RealDisk, &paths)?.format(arguments.write_out == TextOrJson::Json))

@@ -9,6 +9,8 @@
 //! DATA/member/diverged                    why the member must not serve
 //! DATA/member/last-reclaim                when space was last reclaimed
 //! DATA/member/origin                      the data from which the log began
+//! DATA/member/v2-at-join                  the cluster's keys of the v2 API, until a join has finished
+//! DATA/member/v2-consent                  that the operator has agreed to drop such keys
 //! DATA/member/v2-skipped                  how far keys of the v2 API need no consent
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
@@ -20,6 +22,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use consensus::{ConfState, ConfigurationChange, Entry, HardState, Index, InitialState, NodeId, SnapshotMark};
 use mvcc::{Checkpoint, Revision};
 use state_machine::{
@@ -33,7 +36,6 @@ use crate::checkpoint_file::{CheckpointFile, UnusableCheckpoint};
 use crate::marker::require_undamaged;
 use crate::membership::{rebuild_members, to_snapshot_mark};
 use crate::snapshot_db;
-use crate::v2_data::find_v2_keys;
 
 /// A smaller database is verified at every start, and gets no checkpoint: reading it takes a fraction of a second.
 pub const SMALL_DATABASE_BYTES: u64 = 64 << 20;
@@ -248,8 +250,8 @@ pub struct RecoveredDataDir {
     pub snapshot: SnapshotMark,
     /// The log after the snapshot, not modified yet.
     pub log: wal::LockedLog,
-    /// The names of some keys of etcd's v2 API, which running on this data would drop.
-    pub v2_keys: Option<String>,
+    /// The data of that snapshot, which is etcd's v2 store.
+    pub v2_tree: Bytes,
 }
 
 impl RecoveredDataDir {
@@ -286,7 +288,6 @@ pub fn reopen(
     // 2. Read the log without changing anything.
     let log = wal::Log::read(disk.clone(), &paths.wal, start)?;
     let recovered = log.recovered();
-    let v2_keys = find_v2_keys(&**disk, paths, raft_snapshot.as_ref(), &recovered.entries)?;
 
     // 3. Open the database. If a leader's database was received with that snapshot and the member stopped before using
     // it, first replace the member's database with the received database.
@@ -331,10 +332,10 @@ pub fn reopen(
 
     // 6. Take from the log what the database may lack or have wrong: the term of its last entry, and the members.
     recover_applied_term(paths, &mut machine, &snapshot, &recovered.entries)?;
-    let tree = raft_snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.data);
+    let v2_tree = raft_snapshot.map(|snapshot| snapshot.data).unwrap_or_default();
     let applied = Index(machine.applied().index);
     let applied_entries = recovered.entries.iter().take_while(|entry| entry.index <= applied);
-    if rebuild_members(&mut machine, &snapshot.conf_state, tree, applied_entries) {
+    if rebuild_members(&mut machine, &snapshot.conf_state, &v2_tree, applied_entries) {
         notify(&StartupNotice::CorrectedMembers);
     }
     if let Some(position) = log_end_if_behind_db(&snapshot, &recovered.entries, applied) {
@@ -347,7 +348,7 @@ pub fn reopen(
         checkpoint,
         snapshot,
         log,
-        v2_keys,
+        v2_tree,
     })
 }
 

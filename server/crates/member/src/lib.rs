@@ -61,5 +61,8 @@ pub use snapshot_db::{
     DEFRAGMENTED_PREFIX, IncomingSnapshot, clean_snapshot_dir, remove_stale_snapshot_dbs, snapshot_db_name,
 };
 pub use start::start_consensus;
-pub use v2_data::{SkippedV2Keys, stored_v2_keys, v2_refusal};
+pub use v2_data::{
+    SkippedV2Keys, V2_API_REMOVED_IN, read_v2_keys_at_join, stored_v2_keys, v2_keys_after, v2_refusal,
+    write_v2_keys_at_join,
+};
 pub use write_queue::{LogBatch, LogWrite};

@@ -40,7 +40,15 @@ impl Marker {
         }
     }
 
-    /// Begins with the index up to which v2 keys in the log need no consent; see [`crate::stored_v2_keys`].
+    /// Names some keys of etcd's v2 API that the operator has agreed to drop. Other members accept this consent.
+    #[must_use]
+    pub fn v2_consent(data: &Path) -> Marker {
+        Marker {
+            path: data.join("member/v2-consent"),
+        }
+    }
+
+    /// Begins with the index up to which v2 keys in the log need no consent; see [`crate::SkippedV2Keys`].
     pub(crate) fn v2_skipped(data: &Path) -> Marker {
         Marker {
             path: data.join("member/v2-skipped"),

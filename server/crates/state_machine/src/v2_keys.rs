@@ -19,7 +19,7 @@ const NAMES_SHOWN: usize = 3;
 const NEVER: i64 = i64::MAX;
 
 /// Each key's path in the store, with the latest time at which it may expire.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct V2Keys(BTreeMap<String, i64>);
 
 impl V2Keys {
@@ -80,6 +80,22 @@ impl V2Keys {
             _ => {}
         }
         false
+    }
+
+    /// Whether there are no keys.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// An object with the path and the expiry of each key.
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(&self.0).expect("strings and numbers serialize")
+    }
+
+    /// # Errors
+    /// If the bytes are not from [`V2Keys::to_json`].
+    pub fn from_json(bytes: &[u8]) -> Result<V2Keys, serde_json::Error> {
+        serde_json::from_slice(bytes).map(V2Keys)
     }
 
     /// The first few names as clients know them; `None` without keys.

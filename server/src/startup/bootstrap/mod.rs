@@ -38,6 +38,8 @@ pub(crate) trait ClusterQuerier {
     fn cluster_version(&self, url: &str) -> Result<String, QueryError>;
     /// Whether a downgrade of the cluster is in progress.
     fn downgrade_enabled(&self, url: &str) -> Result<bool, QueryError>;
+    /// Whether the member at `url` knows that the operator has agreed to drop the v2 keys of `cluster`.
+    fn has_v2_consent(&self, url: &str, cluster: ClusterId) -> Result<bool, QueryError>;
     /// The addresses of a host.
     fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, QueryError>;
     /// The SRV records of a name.

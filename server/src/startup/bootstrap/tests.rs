@@ -56,6 +56,10 @@ impl ClusterQuerier for FakeQuerier {
         self.lookup(&self.versions, url).map(str::to_owned)
     }
 
+    fn has_v2_consent(&self, _: &str, _: ClusterId) -> Result<bool, QueryError> {
+        Ok(false)
+    }
+
     fn downgrade_enabled(&self, url: &str) -> Result<bool, QueryError> {
         self.queried.borrow_mut().push(format!("downgrade {url}"));
         Ok(self.downgrade)
