@@ -75,6 +75,7 @@ mod space_reclaim;
 mod stale_members;
 mod startup;
 mod status_page;
+mod terminal_output;
 mod tls;
 mod tokens;
 mod undo;

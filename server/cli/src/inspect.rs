@@ -168,7 +168,7 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> ReportResult {
             schema::META => meta_value(&key, &value),
             // Show member records in full, because they are short and truncation would cut off the addresses at their
             // end.
-            schema::MEMBERS => format!("{} = {}", escape_prefix(&key), String::from_utf8_lossy(&value)),
+            schema::MEMBERS => format!("{} = {}", escape_prefix(&key), crate::keys::display::name(&value)),
             _ => format!("{} = {}", escape_prefix(&key), escape_prefix(&value)),
         };
         text += &format!("{described}\n");

@@ -125,7 +125,7 @@ fn format_json(response: &LevelResponse) -> String {
 fn name(member: &MemberLevel) -> String {
     match member.name.as_str() {
         "" => format!("{:x}", member.id),
-        name => name.to_owned(),
+        name => crate::keys::display::name(name),
     }
 }
 

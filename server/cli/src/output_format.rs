@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 
 use clap::ValueEnum;
+use holdfast_server::console;
+
+use crate::keys::display;
 
 /// The output flags of the commands that etcdctl has too.
 #[derive(Clone, Copy, clap::Args)]
@@ -16,7 +19,15 @@ pub(super) struct OutputArguments {
 }
 
 impl OutputArguments {
-    /// A key or a value in the format `simple`.
+    /// A key in the format `simple`.
+    pub(super) fn key(self, key: &[u8]) -> Cow<'_, [u8]> {
+        if console::is_terminal() && !self.hex {
+            return Cow::Owned(display::key(key).into_bytes());
+        }
+        self.bytes(key)
+    }
+
+    /// A value in the format `simple`.
     pub(super) fn bytes(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         if !self.hex {
             return Cow::Borrowed(bytes);

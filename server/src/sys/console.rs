@@ -1,10 +1,35 @@
 //! Console output of the tools: results go to standard output, errors to standard error.
 
-use std::io::{self, Write};
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
-/// Prints `text`, the result of the program, unchanged.
+/// Whether standard output is a terminal, which would execute the control characters in names that clients have chosen.
+pub fn is_terminal() -> bool {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    *IS_TERMINAL
+}
+
+/// Escapes the control characters that JSON allows in a string, such as U+009B, which begins a terminal's command.
+pub fn escape_json_controls(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for letter in json.chars() {
+        if ('\u{7f}'..='\u{9f}').contains(&letter) {
+            // Writing to a String cannot fail.
+            let _ = write!(escaped, "\\u{:04x}", u32::from(letter));
+        } else {
+            escaped.push(letter);
+        }
+    }
+    escaped
+}
+
+/// Prints `text`, the result of the program. A pipe or a file gets it unchanged.
 pub fn print(text: &str) -> ExitCode {
+    let escaped = is_terminal().then(|| escape_json_controls(text));
+    let text = escaped.as_deref().unwrap_or(text);
+
     let mut stdout = io::stdout().lock();
     // Flush explicitly, because an error from the implicit flush at exit would go unnoticed.
     let printed = stdout.write_all(text.as_bytes());

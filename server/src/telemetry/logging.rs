@@ -356,7 +356,7 @@ fn as_text(value: &FieldValue<'_>) -> String {
 }
 
 fn json_text(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    crate::sys::console::escape_json_controls(&serde_json::Value::from(text).to_string())
 }
 
 fn escape_controls(text: &str) -> String {

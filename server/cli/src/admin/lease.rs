@@ -19,6 +19,7 @@ use tonic::{Response, Status};
 use super::{CommonArguments, Session};
 use crate::client::Connection;
 use crate::failover::RETRY_INTERVAL;
+use crate::keys::display;
 use crate::kv::output::{JsonObject, field, header_json, json_array, print_line, quoted_field};
 use crate::{CommandError, ToolExit};
 
@@ -100,10 +101,7 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
             if lease.granted_ttl == 0 && lease.ttl == -1 {
                 line = format!("lease {id:016x} already expired");
             } else if keys {
-                line += &format!(
-                    ", attached keys([{}])",
-                    String::from_utf8_lossy(&lease.keys.join(&b' '))
-                );
+                line += &format!(", attached keys([{}])", display::name(lease.keys.join(&b' ')));
             }
             let encoded: Vec<String> = lease.keys.iter().map(|key| BASE64_STANDARD.encode(key)).collect();
             let json = header_json(&lease.header.unwrap_or_default())

@@ -9,6 +9,7 @@ use proto::etcdserverpb::{
 
 use super::{CommonArguments, Session, parse_id};
 use crate::failover::Consistency;
+use crate::keys::display;
 use crate::kv::output::{JsonObject, field, quoted_field};
 use crate::output_format::{OutputArguments, OutputFormat, table};
 use crate::{CommandError, ToolExit};
@@ -159,9 +160,9 @@ fn row(member: &Member) -> Vec<String> {
     vec![
         format!("{:x}", member.id),
         if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
-        member.name.clone(),
-        member.peer_urls.join(","),
-        member.client_urls.join(","),
+        display::name(&member.name),
+        display::name(member.peer_urls.join(",")),
+        display::name(member.client_urls.join(",")),
         member.is_learner.to_string(),
     ]
 }

@@ -11,6 +11,7 @@ use proto::etcdserverpb::{
 };
 
 use super::{CommonArguments, Session};
+use crate::keys::display;
 use crate::kv::RangeArguments;
 use crate::kv::output::{JsonObject, field, quoted_field};
 use crate::{CommandError, ToolExit, go_string};
@@ -93,7 +94,7 @@ async fn execute(session: &Session<'_>, command: Command) -> Result<String, Comm
                 .map(|role| format!(" {}", go_string::quote(role.as_bytes())));
             let fields = format!("\"Roles\" :{}\n", quoted.collect::<String>());
             let json = JsonObject::response(list.header.as_ref()).texts("roles", &list.roles);
-            Ok(session.report_with_fields(&list.roles, &json, list.header, &fields))
+            Ok(session.report_with_fields(list.roles.iter().map(display::name), &json, list.header, &fields))
         }
         Command::GrantPermission { role, access, keys } => {
             let (key, range_end) = keys.range.bounds(keys.from_key)?;
@@ -130,13 +131,13 @@ pub(super) async fn describe(session: &Session<'_>, role: &str) -> Result<String
     let response = session
         .read("get the role", AuthClient::new(session.channel()).role_get(request))
         .await?;
-    let mut lines = vec![format!("Role {role}")];
+    let mut lines = vec![format!("Role {}", display::name(role))];
     for (title, excluded) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         lines.push(title.to_owned());
         for Permission { key, range_end, .. } in response.perm.iter().filter(|it| it.perm_type() != excluded) {
             let mut line = format!("\t{}", range_text(key, range_end));
             if !key.is_empty() && prefix_range(key).1 == *range_end {
-                line += &format!(" (prefix {})", String::from_utf8_lossy(key));
+                line += &format!(" (prefix {})", display::name(key));
             }
             lines.push(line);
         }
@@ -158,10 +159,10 @@ pub(super) async fn describe(session: &Session<'_>, role: &str) -> Result<String
 }
 
 fn range_text(key: &[u8], end: &[u8]) -> String {
-    let key = String::from_utf8_lossy(key);
+    let key = display::name(key);
     match end {
-        [] => key.into_owned(),
+        [] => key,
         [0] => format!("[{key}, <open ended>"),
-        end => format!("[{key}, {})", String::from_utf8_lossy(end)),
+        end => format!("[{key}, {})", display::name(end)),
     }
 }

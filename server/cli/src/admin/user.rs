@@ -10,6 +10,7 @@ use proto::etcdserverpb::{
 };
 
 use super::{CommonArguments, Session};
+use crate::keys::display;
 use crate::kv::output::JsonObject;
 use crate::{CommandError, ToolExit, password};
 
@@ -149,11 +150,15 @@ async fn execute(session: &Session<'_>, command: Command, entered_password: Stri
             Ok(session.confirm(&text, response.header))
         }
         Command::Get { name, detail } => {
-            let title = format!("User: {name}");
+            let title = format!("User: {}", display::name(&name));
             let call = client.user_get(session.request(AuthUserGetRequest { name }));
             let user = session.read("get the user", call).await?;
             if !detail {
-                let roles: String = user.roles.iter().map(|role| format!(" {role}")).collect();
+                let roles: String = user
+                    .roles
+                    .iter()
+                    .map(|role| format!(" {}", display::name(role)))
+                    .collect();
                 let json = JsonObject::response(user.header.as_ref()).texts("roles", &user.roles);
                 return Ok(session.report([title, format!("Roles:{roles}")], &json));
             }
@@ -167,7 +172,7 @@ async fn execute(session: &Session<'_>, command: Command, entered_password: Stri
             let call = client.user_list(session.request(AuthUserListRequest {}));
             let list = session.read("list the users", call).await?;
             Ok(session.report(
-                &list.users,
+                list.users.iter().map(display::name),
                 &JsonObject::response(list.header.as_ref()).texts("users", &list.users),
             ))
         }

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use holdfast_server::console;
 use prost::Message;
 
 /// How much of a value is shown: characters for a text value, bytes for a binary value.
@@ -18,6 +19,15 @@ pub(crate) fn key(bytes: &[u8]) -> String {
         text += &chunk.invalid().escape_ascii().to_string();
     }
     text
+}
+
+/// A name or a key in the output that etcdctl has too: like [`key`] on a terminal, and otherwise unchanged.
+pub(crate) fn name(name: impl AsRef<[u8]>) -> String {
+    if console::is_terminal() {
+        key(name.as_ref())
+    } else {
+        String::from_utf8_lossy(name.as_ref()).into_owned()
+    }
 }
 
 /// A value, shortened if it is long.

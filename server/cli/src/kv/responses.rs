@@ -33,8 +33,8 @@ fn text(line: &str) -> Cow<'static, [u8]> {
 
 /// A line for each key and one for its value.
 fn pair_lines<'a>(pairs: impl IntoIterator<Item = &'a KeyValue>, output: OutputArguments) -> Lines<'a> {
-    let both = pairs.into_iter().flat_map(|pair| [&pair.key, &pair.value]);
-    both.map(|bytes| output.bytes(bytes)).collect()
+    let lines = |pair: &'a KeyValue| [output.key(&pair.key), output.bytes(&pair.value)];
+    pairs.into_iter().flat_map(lines).collect()
 }
 
 fn pair_fields<'a>(prefix: &str, pairs: impl IntoIterator<Item = &'a KeyValue>, output: OutputArguments) -> String {
