@@ -60,8 +60,13 @@ impl Listeners {
         }
     }
 
-    pub(super) async fn shutdown(&mut self) {
+    /// Closes the sockets, and tells the clients to start no more calls.
+    pub(super) fn begin_shutdown(&self) {
         self.stop.send_replace(true);
+    }
+
+    pub(super) async fn shutdown(&mut self) {
+        self.begin_shutdown();
         while self.tasks.join_next().await.is_some() {}
     }
 }

@@ -328,7 +328,11 @@ async fn serve(
         tokio::select! {
             // A failure comes first, because it also makes serving fail, with a less specific error.
             biased;
-            failure = node.failure() => Err(handle_failure(failure, &member, config.election_timeout).await),
+            failure = node.failure() => {
+                // Each further write that a client sends here would fail.
+                client_listeners.begin_shutdown();
+                Err(handle_failure(failure, &member, config.election_timeout).await)
+            }
             Ok(lost) = loss => Err(lost.into()),
             result = serving => result,
             signal = stop_signal => {
