@@ -237,6 +237,35 @@ async fn etcdctl_check_perf_runs_and_cleans_up() {
     cluster.wait_for_same_hash().await;
 }
 
+holdfast_tests::test_both_products!(write_that_no_leader_accepts_exceeds_its_deadline_without_effect);
+
+/// [KV-47]
+async fn write_that_no_leader_accepts_exceeds_its_deadline_without_effect(product: Product) {
+    let mut cluster = PRODUCTION.cluster(&[product; 3], &[]).await;
+    let client = cluster.members[0].client();
+    cluster.members[1..].iter_mut().for_each(Member::kill_process);
+    while client.status().await.leader != 0 {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    // On a loaded machine, the other timeout can come first.
+    let mut attempts = 0;
+    let (key, status) = retry(async || {
+        attempts += 1;
+        let key = format!("key-{attempts}");
+        match client.put(key.clone(), "").await.expect_err("no quorum") {
+            status if status.code() == tonic::Code::DeadlineExceeded => Ok((key, status)),
+            status => Err(status),
+        }
+    })
+    .await;
+    assert_eq!(status.message(), "context deadline exceeded");
+
+    cluster.members[1].restart().await;
+    retry(async || client.put("later", "").await).await;
+    assert_eq!(client.value_of(&key).await, None);
+}
+
 /// [KV-47], [KV-48]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_time_out_without_a_quorum() {
@@ -248,14 +277,17 @@ async fn calls_time_out_without_a_quorum() {
     }
     let request = requests::get("k");
     let (read, written) = tokio::join!(client.range(request.clone()), client.put("k", "w"));
-    for refused in [read.map(drop), written.map(drop)] {
-        let status = refused.expect_err("a read without a quorum fails");
-        assert_eq!(status.code(), tonic::Code::Unavailable, "{status:?}");
-        assert!(
-            status.message().starts_with("etcdserver: request timed out"),
-            "{status:?}"
-        );
-    }
+    let is_timeout = |status: &tonic::Status| {
+        status.code() == tonic::Code::Unavailable && status.message().starts_with("etcdserver: request timed out")
+    };
+    let status = read.expect_err("a read without a quorum fails");
+    assert!(is_timeout(&status), "{status:?}");
+    // The member may already know that it has no leader.
+    let status = written.expect_err("a write without a quorum fails");
+    assert!(
+        is_timeout(&status) || status.code() == tonic::Code::DeadlineExceeded,
+        "{status:?}"
+    );
     let serializable = RangeRequest {
         serializable: true,
         ..request

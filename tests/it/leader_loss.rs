@@ -67,7 +67,8 @@ async fn lose_leaders(network: &Network) {
             if failures.is_empty() {
                 break;
             }
-            let is_timeout = |it: &Status| it.message() == "etcdserver: request timed out";
+            let is_timeout =
+                |it: &Status| ["etcdserver: request timed out", "context deadline exceeded"].contains(&it.message());
             assert!(
                 attempt < ATTEMPTS && failures.iter().all(is_timeout),
                 "{fault:?}: {failures:?}"

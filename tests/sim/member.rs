@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use consensus::{Envelope, EnvelopeError, HardState, Index, Node, Role, Term};
-use member::{Journal, LogBatch, LogReader, LogWrite, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher};
+use member::{
+    HoldLimits, Journal, LogBatch, LogReader, LogWrite, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher,
+};
 use mvcc::LeaseId;
 use proto::etcdserverpb::LeaseRevokeRequest;
 use state_machine::{LeaseRenewal, MemberId, RequestId};
@@ -25,8 +27,11 @@ use crate::world::{Failure, MemberInstance, World};
 const LEASE_CHECK_INTERVAL: Micros = 500 * MILLISECOND;
 /// The time after which a leader retries a revocation.
 const REVOCATION_RETRY: Duration = Duration::from_secs(1);
-/// The maximum number of proposals that wait for a leader.
-const HELD_MAX: usize = 1024;
+/// The timeout is below that of the clients, so that requests expire.
+const HOLD_LIMITS: HoldLimits = HoldLimits {
+    proposals: 1024,
+    timeout: Duration::from_millis(2500),
+};
 /// The id of proposals whose result nobody waits for.
 pub(crate) const UNTRACKED_ID: u64 = 0;
 
@@ -100,7 +105,7 @@ impl Member {
         Member {
             instance,
             scenario,
-            raft: RaftLoop::new(node, reads, HELD_MAX),
+            raft: RaftLoop::new(node, reads, HOLD_LIMITS),
             raft_effects: Vec::new(),
             log_reader: LogReader::new(journal.files().disk.clone(), crate::data_dir::paths().wal),
             journal,

@@ -276,9 +276,17 @@ pub(crate) fn break_lock(client: &mut MemberClient) -> Result<bool, MemberError>
     client.delete(LOCK_KEY)
 }
 
-/// Whether `error` is the error that both etcd and Holdfast return during a leader change.
+/// Whether `error` is one that both etcd and Holdfast return during a leader change.
 fn is_election_error(error: &MemberError) -> bool {
-    matches!(error, MemberError::Refused { code, .. } if *code == tonic::Code::Unavailable)
+    use tonic::Code::{DeadlineExceeded, Unavailable};
+
+    matches!(
+        error,
+        MemberError::Refused {
+            code: Unavailable | DeadlineExceeded,
+            ..
+        }
+    )
 }
 
 fn is_no_space_error(error: &MemberError) -> bool {

@@ -208,7 +208,7 @@ impl ClientArguments {
                 }
             };
             let is_transient = status.source().is_some()
-                || status.code() == Code::Unavailable
+                || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
                 || self.has_stale_token(status.message());
             if !is_transient || timeout_at(deadline, sleep(RETRY_INTERVAL)).await.is_err() {
                 return Err(connection.call_error(action, &status));

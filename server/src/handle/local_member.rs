@@ -541,7 +541,10 @@ impl LocalMember {
                 alarm: Some(alarm),
                 ..Default::default()
             };
-            self.submit(&Caller::member(), request).await?;
+            // The caller's write may already be applied, so it must not get an error that invites a repetition.
+            if let Err(status) = self.submit(&Caller::member(), request).await {
+                tracing::warn!(error = status.message(), "cannot raise the alarm NOSPACE");
+            }
         }
         Err(status::from_request_error(RequestError::NoSpace))
     }

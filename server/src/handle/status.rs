@@ -3,8 +3,8 @@
 use state_machine::RequestError;
 use tokio::task::JoinError;
 use tonic::Code::{
-    DataLoss, FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied, ResourceExhausted,
-    Unavailable, Unknown,
+    DataLoss, DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied,
+    ResourceExhausted, Unavailable, Unknown,
 };
 use tonic::Status;
 
@@ -179,6 +179,8 @@ impl From<SubmitError> for Status {
             // etcd silently drops such a change and leaves the caller waiting. Holdfast returns an error instead.
             SubmitError::MembersChanging => (Unavailable, "etcdserver: another membership change is not applied yet"),
             SubmitError::NoLeader => (Unavailable, "etcdserver: no leader"),
+            // etcd's Go client repeats even a write after this code, so it must mean that the request had no effect.
+            SubmitError::NotProposedInTime => (DeadlineExceeded, "context deadline exceeded"),
             SubmitError::TimedOut => (Unavailable, "etcdserver: request timed out"),
             SubmitError::LeaderFailed => (
                 Unavailable,

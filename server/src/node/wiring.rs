@@ -289,12 +289,17 @@ impl<'c> Wiring<'c> {
             next_context += 1;
             next_context
         };
+        let hold_limits = member::HoldLimits {
+            proposals: QUEUE_LENGTH_MAX,
+            // One election timeout before the request's own timeout, whose error would leave the outcome unknown.
+            timeout: REQUEST_TIMEOUT + self.config.election_timeout,
+        };
         let (log_reads, log_read_inbox) = channel();
         let reader = LogReader::new(self.disk.clone(), self.paths.wal.clone());
         let read_results = self.raft.clone();
         let driver = RaftDriver {
             log_reads,
-            raft: RaftLoop::new(consensus, ReadBatcher::new(Box::new(contexts)), QUEUE_LENGTH_MAX),
+            raft: RaftLoop::new(consensus, ReadBatcher::new(Box::new(contexts)), hold_limits),
             transport: transport.clone(),
             inbox,
             failure: Some(self.failure.clone()),

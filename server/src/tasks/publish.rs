@@ -88,7 +88,12 @@ async fn publish_urls(config: &Config, member: &LocalMember, urls: Vec<String>) 
         match publish_update(member, update, members.version_numbers()).await {
             // There is no leader, or the existing log is still being applied ("too many requests"), so wait and try
             // again.
-            Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
+            Err(status)
+                if matches!(
+                    status.code(),
+                    Code::Unavailable | Code::DeadlineExceeded | Code::Unknown
+                ) =>
+            {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Err(status) => return Err(status),

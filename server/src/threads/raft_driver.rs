@@ -387,6 +387,7 @@ impl RaftDriver {
     fn reject(&self, id: RequestId, refusal: ProposalFailure) {
         let reason = match refusal {
             ProposalFailure::NotLeader | ProposalFailure::NoLeader => SubmitError::NoLeader,
+            ProposalFailure::Expired => SubmitError::NotProposedInTime,
             ProposalFailure::LeaderFailed => SubmitError::LeaderFailed,
             ProposalFailure::Abandoned => SubmitError::TimedOut,
             ProposalFailure::DiskBehind => SubmitError::DiskBehind,

@@ -40,6 +40,8 @@ pub enum SubmitError {
     MembersChanging,
     /// There was no leader to accept the request.
     NoLeader,
+    /// No leader accepted the request in time. It will never be applied.
+    NotProposedInTime,
     /// The request was not applied in time. It may still be applied later.
     TimedOut,
     /// The leader that received the request failed, and the request cannot safely be repeated. It may have been

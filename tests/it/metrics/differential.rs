@@ -515,7 +515,7 @@ async fn lost_quorum() {
             (0, "etcd_server_slow_read_indexes_total"),
             (
                 0,
-                r#"grpc_server_handled_total{grpc_code="Unavailable",grpc_method="Put"}"#,
+                r#"grpc_server_handled_total{grpc_code="DeadlineExceeded|Unavailable",grpc_method="Put"}"#,
             ),
         ],
         // Messages are sent until the members are killed, and a write is logged only if the member still leads.

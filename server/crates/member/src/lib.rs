@@ -55,7 +55,7 @@ pub use log_reader::LogReader;
 pub use marker::{Marker, require_undamaged};
 pub use membership::{rebuild_members, to_conf_state, to_snapshot_mark};
 pub use origin::Origin;
-pub use raft_loop::{Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop};
+pub use raft_loop::{Effect, Effects, HoldLimits, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop};
 pub use reads::{ReadBatcher, ReadIndexDelays};
 pub use snapshot_db::{
     DEFRAGMENTED_PREFIX, IncomingSnapshot, clean_snapshot_dir, remove_stale_snapshot_dbs, snapshot_db_name,

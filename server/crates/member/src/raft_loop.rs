@@ -1,6 +1,6 @@
 //! Decides what a member does with proposals, reads and messages.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,6 +58,8 @@ pub enum ProposalFailure {
     NotLeader,
     /// There was no leader to accept the proposal.
     NoLeader,
+    /// The request has waited too long for a leader to accept it. It will never be applied.
+    Expired,
     /// The proposal is too large for a log entry.
     TooLarge,
     /// Too many entries are not applied yet.
@@ -114,6 +116,15 @@ pub type Effects<R, T> = Vec<Effect<R, T>>;
 /// Whether the caller of a request still waits for it.
 pub type IsWaiting<'w> = &'w dyn Fn(RequestId) -> bool;
 
+/// The limits for proposals that wait for a leader.
+#[derive(Clone, Copy, Debug)]
+pub struct HoldLimits {
+    /// The maximum number.
+    pub proposals: usize,
+    /// The time after which a request fails with [`ProposalFailure::Expired`].
+    pub timeout: Duration,
+}
+
 /// A proposal that waits for the leader's next round.
 enum Pending<T> {
     Local(Proposal<T>),
@@ -134,7 +145,9 @@ pub struct RaftLoop<R, T> {
     /// Proposals that wait for a leader, for the end of a leadership transfer, for the leader's disk, or for an
     /// earlier batch of such proposals.
     held: VecDeque<Proposal<T>>,
-    held_max: usize,
+    hold_limits: HoldLimits,
+    /// For each request in `held`, the first tick that found it there.
+    held_since: BTreeMap<RequestId, Duration>,
     /// The last proposal of the batch for whose commit the rest of `held` waits.
     held_behind: Option<RequestId>,
     /// The leader in the last published status.
@@ -144,10 +157,9 @@ pub struct RaftLoop<R, T> {
 }
 
 impl<R, T> RaftLoop<R, T> {
-    /// Creates the loop. At most `held_max` proposals may wait for a leader. If this member is the only voter, it
-    /// starts an election at once.
+    /// Creates the loop. If this member is the only voter, it starts an election at once.
     #[must_use]
-    pub fn new(node: Node, reads: ReadBatcher<R>, held_max: usize) -> RaftLoop<R, T> {
+    pub fn new(node: Node, reads: ReadBatcher<R>, hold_limits: HoldLimits) -> RaftLoop<R, T> {
         let mut raft = RaftLoop {
             node,
             reads,
@@ -157,7 +169,8 @@ impl<R, T> RaftLoop<R, T> {
             withheld: None,
             disk: DiskMonitor::default(),
             held: VecDeque::new(),
-            held_max,
+            hold_limits,
+            held_since: BTreeMap::new(),
             held_behind: None,
             leader: None,
             has_local_reads: false,
@@ -256,10 +269,9 @@ impl<R, T> RaftLoop<R, T> {
         status.role == Role::Leader && status.term == term
     }
 
-    /// Queues a proposal until there is a leader. Elections are short, and a request that waits too long times out
-    /// anyway.
+    /// Queues a proposal until there is a leader, because elections are short.
     fn hold(&mut self, proposal: Proposal<T>, reason: &ProposeError, effects: &mut Effects<R, T>) {
-        if self.held.len() < self.held_max {
+        if self.held.len() < self.hold_limits.proposals {
             self.held.push_back(proposal);
         } else {
             effects.push(reject(proposal.id, reason));
@@ -381,7 +393,7 @@ impl<R, T> RaftLoop<R, T> {
             return false;
         }
 
-        // Lost proposals are older than the held ones. They were accepted before, so `held_max` does not apply.
+        // Lost proposals are older than the held ones. They were accepted before, so their number is not limited.
         for missing in missing.into_iter().rev() {
             match missing {
                 Missing::Lost(proposal) => self.held.push_front(proposal),
@@ -431,6 +443,24 @@ impl<R, T> RaftLoop<R, T> {
 
         self.held.retain(|proposal| is_waiting(proposal.id));
         self.propose_held(is_waiting, effects);
+        self.expire_held(now, effects);
+    }
+
+    /// Fails the requests that have been held for too long. Only this loop knows that no leader has them, so that their
+    /// clients can safely repeat them. A change of the members waits as long as its caller does.
+    fn expire_held(&mut self, now: Duration, effects: &mut Effects<R, T>) {
+        let earlier = std::mem::take(&mut self.held_since);
+        self.held.retain(|proposal| {
+            let since = earlier.get(&proposal.id).copied().unwrap_or(now);
+            let is_request = matches!(proposal.content, ProposalContent::Request(_));
+            let has_expired = is_request && now >= since + self.hold_limits.timeout;
+            if has_expired {
+                effects.push(Effect::Reject(proposal.id, ProposalFailure::Expired));
+            } else {
+                self.held_since.insert(proposal.id, since);
+            }
+            !has_expired
+        });
     }
 
     fn check_disk(&mut self, now: Duration, status: &Status, effects: &mut Effects<R, T>) {

@@ -7,6 +7,7 @@ use super::*;
 mod failover;
 
 const LOCAL_ID: NodeId = NodeId(1);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(6);
 
 type Loop = RaftLoop<u32, &'static str>;
 
@@ -48,7 +49,11 @@ fn member_with_id(id: NodeId, voters: &[u64]) -> Loop {
         context += 1;
         context
     };
-    RaftLoop::new(node, ReadBatcher::new(Box::new(contexts)), 2)
+    let limits = HoldLimits {
+        proposals: 2,
+        timeout: HOLD_TIMEOUT,
+    };
+    RaftLoop::new(node, ReadBatcher::new(Box::new(contexts)), limits)
 }
 
 /// Does all work; returns the effects.
@@ -102,6 +107,21 @@ fn proposals_are_held_up_to_limit_without_leader() {
     effects.clear();
     raft.propose(only_as_leader, &mut effects);
     assert_eq!(rejections(&effects), [(4, ProposalFailure::NotLeader)]);
+}
+
+#[test]
+fn each_held_request_expires_after_its_own_timeout() {
+    let mut raft = member(&[1, 2, 3]);
+    let mut effects = drain_work(&mut raft);
+    raft.propose(proposal(1), &mut effects);
+    raft.tick(Duration::ZERO, &|_| true, &mut effects);
+    raft.propose(proposal(2), &mut effects);
+    raft.tick(HOLD_TIMEOUT / 2, &|_| true, &mut effects);
+    assert_eq!(rejections(&effects), []);
+
+    raft.tick(HOLD_TIMEOUT, &|_| true, &mut effects);
+    assert_eq!(rejections(&effects), [(1, ProposalFailure::Expired)]);
+    assert_eq!(Vec::from_iter(raft.held.iter().map(|held| held.id)), [RequestId(2)]);
 }
 
 #[test]
