@@ -355,7 +355,7 @@ clients: ## Install the clients that tests run, from PyPI and npm: target/client
 	@tests/tools/install-clients
 
 .PHONY: grpc-clients
-grpc-clients: ## Build h2spec and the Go and Java gRPC clients for the long tests: target/grpc-clients
+grpc-clients: ## Build h2spec and the Go and Java clients for the long tests: target/grpc-clients
 	@tests/tools/install-grpc-clients
 
 SUITES ?= common,e2e,kubernetes

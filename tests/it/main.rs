@@ -78,6 +78,7 @@ mod status_page;
 mod terminal_output;
 mod tls;
 mod tokens;
+mod unavailable_members;
 mod undo;
 mod v2_keys;
 mod versions;

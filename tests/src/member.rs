@@ -1,5 +1,6 @@
 //! Real server processes: starts them, waits until they are ready, stops and kills them.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -127,6 +128,8 @@ pub struct Member {
     client_port: u16,
     flags: Vec<String>,
     environment: Vec<(String, String)>,
+    /// The limit of open files, instead of the test's own.
+    files_max: Option<usize>,
     log: PathBuf,
     security: Security,
     /// Whether the next wait for readiness enables authentication.
@@ -156,6 +159,7 @@ impl Member {
             client_port: free_port(),
             flags: flags.iter().map(ToString::to_string).collect(),
             environment: Vec::new(),
+            files_max: None,
             security,
             is_auth_pending: false,
             has_default_flags: true,
@@ -194,15 +198,16 @@ impl Member {
 
     /// The command line. Environment variables that a server would read are removed.
     fn command(&self) -> Command {
-        let mut command = match &self.network_host {
-            None => Command::new(self.product.program()),
-            Some(network_host) => {
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", &network_host.namespace]);
-                command.arg(self.product.program());
-                command
-            }
-        };
+        let mut words: Vec<OsString> = Vec::new();
+        if let Some(network_host) = &self.network_host {
+            words.extend(["ip", "netns", "exec", &network_host.namespace].map(OsString::from));
+        }
+        if let Some(files_max) = self.files_max {
+            words.extend(["prlimit", &format!("--nofile={files_max}")].map(OsString::from));
+        }
+        words.push(self.product.program().into());
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]);
         for (name, _) in std::env::vars_os() {
             let read = ["ETCD_", "NOTIFY_SOCKET", "JOURNAL_STREAM", "LISTEN_"];
             if read.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
@@ -540,6 +545,11 @@ impl Member {
     /// Adds flags for the next [`Member::launch`].
     pub fn add_flags(&mut self, more: &[&str]) {
         self.flags = self.flags_with(more);
+    }
+
+    /// Limits the open files of the next [`Member::launch`].
+    pub fn limit_files(&mut self, files_max: usize) {
+        self.files_max = Some(files_max);
     }
 
     /// Selects the client port for the next [`Member::launch`].
