@@ -14,9 +14,13 @@ const SEEDS: u64 = 24;
 fn loaded_cluster(seed: u64) -> World {
     let scenario = Scenario {
         members: 3 + seed % 2 * 2,
-        // Entries can be compared only while they are in memory.
+        // A snapshot would replace the other history unnoticed.
         snapshot_count: 100_000,
-        limits: Limits::DEFAULT,
+        // With half of the seeds, both sides have their applied entries only on disk.
+        limits: Limits {
+            log_bytes: if seed < SEEDS / 2 { Limits::DEFAULT.log_bytes } else { 0 },
+            ..Limits::DEFAULT
+        },
         ..Scenario::from_seed(seed, None)
     };
     let mut world = World::new(&Arc::new(scenario), false);

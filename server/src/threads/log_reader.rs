@@ -1,4 +1,4 @@
-//! Reads the log on disk for followers that need entries which have left the memory.
+//! Reads the log on disk for entries that have left the memory.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
@@ -14,14 +14,18 @@ use crate::threads::raft_queue::RaftSender;
 /// The files are closed after this time without a read.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until `raft_thread` has ended. It has at most one read in progress for each follower.
+/// Runs until `raft_thread` has ended. It has at most two reads in progress for each member.
 pub(crate) fn run(mut reader: LogReader, reads: &Receiver<LogRead>, raft: &RaftSender, metrics: &Metrics) {
     loop {
         match reads.recv_timeout(IDLE_TIMEOUT) {
             Ok(read) => {
                 let entries = reader.read(read).unwrap_or_else(|error| {
                     report_if_damage(&error, metrics);
-                    tracing::info!(to = %read.to, %error, "cannot send a member entries from disk; it gets a snapshot");
+                    if read.is_for_checksum {
+                        tracing::info!(follower = %read.to, %error, "cannot read an entry to compare it with the other log");
+                    } else {
+                        tracing::info!(to = %read.to, %error, "cannot send a member entries from disk; it gets a snapshot");
+                    }
                     Vec::new()
                 });
                 raft.send(RaftInput::StoredEntries(read, entries));

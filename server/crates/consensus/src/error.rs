@@ -153,4 +153,7 @@ pub enum ReadError {
     /// The leader is new: it knows the commit index only after it has committed an entry of its own term.
     #[error("the leader has not committed an entry of its term yet; try again")]
     NothingCommitted,
+    /// The follower does not know yet whether its committed entries are those of its leader.
+    #[error("this member's log has not been compared with the leader's yet; try again")]
+    LogNotCompared,
 }

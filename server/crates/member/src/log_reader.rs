@@ -1,4 +1,4 @@
-//! Reads entries from the log on disk for followers that catch up.
+//! Reads entries from the log on disk for followers that catch up, and for comparisons of two logs.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,6 +37,11 @@ impl LogReader {
             index: read.after,
             term: Term(0),
         };
+        // The member may have got this entry in a snapshot, so its absence is no damage.
+        if read.is_for_checksum {
+            return WalTailer::open(self.disk.clone(), &self.dir, after)?.read(read.committed, read.bytes_max);
+        }
+
         let mut tailer = match self.tailers.remove(&read.to) {
             Some(tailer) if tailer.last().index == read.after => tailer,
             _ => WalTailer::open(self.disk.clone(), &self.dir, after)?,

@@ -524,7 +524,6 @@ impl<R, T> RaftLoop<R, T> {
     /// Handles the output of consensus: adds its effects, and queues its writes for [`RaftLoop::start_write`].
     pub fn process(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
         self.start_round(now, effects);
-        effects.extend(self.node.take_log_reads().into_iter().map(Effect::ReadLog));
 
         loop {
             let commit = self.node.sole_leader_commit();
@@ -548,9 +547,10 @@ impl<R, T> RaftLoop<R, T> {
             } else if self.held_behind.is_some() && !self.is_batch_in_progress() {
                 self.propose_held(is_waiting, effects);
             } else if !self.resolve_missing(is_waiting, effects) {
-                return;
+                break;
             }
         }
+        effects.extend(self.node.take_log_reads().into_iter().map(Effect::ReadLog));
     }
 
     /// Adds the effects of `work` that need not wait for the disk, and queues the rest behind its writes.

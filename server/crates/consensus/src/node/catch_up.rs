@@ -24,6 +24,8 @@ pub struct LogRead {
     pub committed: Index,
     /// About how many bytes to read.
     pub bytes_max: usize,
+    /// Whether only the first entry is needed, to compare two logs. The follower may then be this member.
+    pub is_for_checksum: bool,
 }
 
 /// The reads for one follower.
@@ -87,12 +89,17 @@ impl Node {
                 after,
                 committed: Index(self.raw.store().first_retained_index().0 - 1),
                 bytes_max: APPENDS_PER_READ * self.limits.append_bytes,
+                is_for_checksum: false,
             });
         }
     }
 
-    /// Sends the result of a read. If there are no entries, the follower gets a snapshot.
+    /// Takes the result of a read. If there are no entries, the follower gets a snapshot, or the checksum is not compared.
     pub fn send_stored(&mut self, read: LogRead, entries: &[Entry]) {
+        if read.is_for_checksum {
+            return self.finish_checksum_read(read.to, entries.first());
+        }
+
         let log = self.raw.store();
         let is_expected = |(entry, index): &(&Entry, u64)| {
             entry.index.0 == *index && log.stored_term(entry.index) == Some(entry.term)

@@ -8,13 +8,17 @@
 //! - The follower acknowledges an entry beyond the leader's log. The terms can be equal, because a rolled-back majority
 //!   uses its terms a second time. The leader reports this in a heartbeat with the flag `reject`, which etcd ignores.
 //! - For the same reason, two entries can have the same index and term, but different data. The follower compares the entries
-//!   that it receives again, and the checksum of the preceding entry in a leader's first appends.
+//!   that it receives again, and the checksum of the preceding entry in a leader's first appends (`checksums.rs`).
+//!
+//! A follower serves no linearizable read before its log has been compared with that of its leader. Otherwise a read index
+//! within its own history would be answered from that history.
 
-use crc32c::crc32c;
+use raft::INVALID_ID;
 use raft::eraftpb::{Message, MessageType};
 use raft_types::{Index, NodeId};
 
 use super::Node;
+use super::checksums::previous_checksum;
 use crate::envelope::EnvelopeError;
 
 impl Node {
@@ -46,20 +50,40 @@ impl Node {
         }
     }
 
-    /// Adds the checksum of the preceding entry to appends, until the follower has accepted one. etcd ignores the field.
-    pub(super) fn with_previous_checksum(&self, mut message: Message) -> Message {
-        if message.msg_type == MessageType::MsgAppend
-            && self
-                .raw
-                .raft
-                .prs()
-                .get(message.to)
-                .is_some_and(|progress| progress.matched == 0)
-            && let Some(request) = self.raw.store().request_at(message.index, message.log_term)
-        {
-            message.context = crc32c(request).to_be_bytes().to_vec().into();
+    /// Records whether a message that has passed [`Node::check_leader_log`] shows that the logs match. Returns whether it
+    /// must be dropped, because it would be trusted without that proof.
+    pub(super) fn must_await_comparison(&mut self, message: &Message) -> bool {
+        // A rolled-back majority can elect the same leader in the same term again, which takes an election timeout.
+        if self.raw.raft.leader_id == INVALID_ID {
+            self.matching_leader = None;
         }
-        message
+        let sender = Some((message.term, message.from));
+        if self.matching_leader == sender || message.term < self.raw.raft.term {
+            return false;
+        }
+
+        let matches = match message.msg_type {
+            MessageType::MsgReadIndexResp => return true,
+            // The raft crate would acknowledge all committed entries unseen. The next heartbeat response makes the
+            // leader continue at the last of them.
+            MessageType::MsgAppend if message.index < self.committed().0 => {
+                return previous_checksum(message).is_some();
+            }
+            MessageType::MsgAppend if self.awaits_own_checksum(message) => return true,
+            MessageType::MsgAppend => self.raw.raft.raft_log.match_term(message.index, message.log_term),
+            // The field is 0 until this member has acknowledged an append of this leader.
+            MessageType::MsgHeartbeat => message.commit > 0,
+            _ => false,
+        };
+        if matches {
+            self.matching_leader = sender;
+        }
+        false
+    }
+
+    /// Whether this follower's log is known to match that of its leader.
+    pub(super) fn matches_leader(&self) -> bool {
+        self.matching_leader == Some((self.raw.raft.term, self.raw.raft.leader_id))
     }
 
     /// The index of an entry that this member and the sender of an append have with the same term, but different data.
@@ -69,10 +93,10 @@ impl Node {
         }
 
         let log = self.raw.store();
-        if let Ok(checksum) = message.context[..].try_into().map(u32::from_be_bytes)
-            && log
-                .request_at(message.index, message.log_term)
-                .is_some_and(|own| crc32c(own) != checksum)
+        if let Some(checksum) = previous_checksum(message)
+            && self
+                .checksum(self.raw.raft.id, message.index, message.log_term)
+                .is_some_and(|own| own != checksum)
         {
             return Some(message.index);
         }

@@ -18,8 +18,9 @@ impl Node {
         self.check_leader_log(&message)?;
         self.check_follower_log(&message)?;
         self.observe(&message);
+        let awaits_comparison = self.must_await_comparison(&message);
         let is_dropped = match message.msg_type {
-            _ if self.unsynced.has_too_many() => true,
+            _ if awaits_comparison || self.unsynced.has_too_many() => true,
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => self.outranks(&message),
             MessageType::MsgPropose => self.unapplied_bytes() > UNAPPLIED_BYTES_MAX,
             // Heartbeats are still accepted, so this member keeps following the leader. Empty appends are dropped too:

@@ -5,6 +5,7 @@
 //! panic.
 
 mod catch_up;
+mod checksums;
 mod configuration;
 mod deferred;
 mod divergence;
@@ -19,7 +20,7 @@ mod ready;
 mod unsynced;
 mod validate;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
@@ -28,6 +29,7 @@ use raft_types::{ConfState, Entry, HardState, Index, NodeId, Term};
 use slog::Logger;
 
 pub use self::catch_up::LogRead;
+use self::checksums::StoredChecksum;
 use self::deferred::DeferredRequests;
 pub use self::failover::DeathEvidence;
 use self::failover::Failover;
@@ -138,6 +140,10 @@ pub struct Node {
     leader_commit: Index,
     /// Whether this leader has told a follower since the last tick that their logs have diverged.
     has_reported_divergence: bool,
+    /// The term and ID of the leader whose log is known to match this member's.
+    matching_leader: Option<(u64, u64)>,
+    /// By the ID of the follower, which may be this member.
+    checksums: BTreeMap<u64, StoredChecksum>,
     /// The last term whose election was started by a leadership transfer.
     transfer_term: Term,
     /// The term and index of this member's highest acknowledgement of entries, even if it still waits for the disk.
@@ -214,6 +220,8 @@ impl Node {
             vote: (hard_state.term.0, hard_state.vote.0),
             leader_commit: Index(0),
             has_reported_divergence: false,
+            matching_leader: None,
+            checksums: BTreeMap::new(),
             transfer_term: Term(0),
             acknowledged: (0, 0),
             followers: Followers::default(),

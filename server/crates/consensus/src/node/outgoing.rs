@@ -46,7 +46,8 @@ impl Node {
         };
         if is_sent {
             let chunks = Envelope::split(message).into_iter();
-            envelopes.extend(chunks.map(|chunk| Envelope::outgoing(self.with_previous_checksum(chunk))));
+            let ready = chunks.filter_map(|chunk| self.with_previous_checksum(chunk));
+            envelopes.extend(ready.map(Envelope::outgoing));
         }
     }
 

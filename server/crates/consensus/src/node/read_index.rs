@@ -13,7 +13,7 @@ impl Node {
     /// no result arrives, and the caller must retry with a new context.
     ///
     /// # Errors
-    /// If there is currently no leader that could respond.
+    /// If there is currently no leader that could respond, or this member's log has not been compared with the leader's.
     pub fn read_index(&mut self, context: ReadContext) -> Result<(), ReadError> {
         self.reads.set_leader_term(self.leader_term());
         let raft = &self.raw.raft;
@@ -21,6 +21,9 @@ impl Node {
             return Err(ReadError::NoLeader);
         }
         let context = if raft.state != StateRole::Leader {
+            if !self.matches_leader() {
+                return Err(ReadError::LogNotCompared);
+            }
             context.0.to_be_bytes().to_vec()
         } else if raft.commit_to_current_term() {
             self.reads.register_local(context)

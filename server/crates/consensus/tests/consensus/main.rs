@@ -9,3 +9,4 @@ mod multi_node;
 mod pipeline;
 mod replication;
 mod restart;
+mod rollbacks;

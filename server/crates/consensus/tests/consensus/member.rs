@@ -158,6 +158,15 @@ impl Member {
         }
     }
 
+    /// Executes the node's reads from disk.
+    pub(crate) fn read_log(&mut self) {
+        for read in self.node.take_log_reads() {
+            let entries = self.disk.initial().entries;
+            self.node
+                .send_stored(read, &entries[read.after.0 as usize..read.committed.0 as usize]);
+        }
+    }
+
     /// Writes the next work without syncing it.
     pub(crate) fn take_work(&mut self) -> bool {
         let Some(work) = self.node.next_work() else {
