@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry};
-use holdfast_tests::damage::{Bit, flip};
+use holdfast_tests::damage::{Bit, flip, lose_newest_revision};
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::{http, offline_tool};
 use proto::etcdserverpb::{AuthRoleAddRequest, HashRequest};
 use proto::holdfastpb::ScrubRequest;
@@ -249,4 +250,123 @@ async fn missing_revisions_fail_the_check_and_the_start() {
     offline_tool::run(["check".into(), member.dir().database()]).failure(3);
     member.launch();
     assert_eq!(member.wait_for_exit(30).code(), Some(3));
+}
+
+const ETCD_DIFFERS: &str = "the data of a member that runs etcd differs";
+const ETCD_AGREES: &str = "a member that runs etcd has the same data";
+
+/// Waits until the member's conditions and its metric have these members as differing.
+async fn wait_for_differing(member: &Member, expected: &[&str]) {
+    retry(async || {
+        let differing = crate::quota_guard::conditions(&member.client()).await.differing_members;
+        let names: Vec<_> = differing.iter().map(|it| it.name.as_str()).collect();
+        (names == expected)
+            .then_some(())
+            .ok_or_else(|| Status::unknown(format!("{differing:?}")))
+    })
+    .await;
+    let metrics = http::request("GET", &member.endpoint(), "/metrics");
+    assert_contains(
+        &metrics.body,
+        &format!("holdfast_scrub_differing_members {}", expected.len()),
+    );
+}
+
+async fn one_member_among(release: EtcdVersion, flags: &[&str]) -> Cluster {
+    let mut cluster = PRODUCTION.cluster(&[Product::Etcd(release); 3], flags).await;
+    // Holdfast cannot found a cluster together with etcd 3.4, so it takes a member over.
+    let client = cluster.members[2].client();
+    retry(async || client.put("limit", "replicas=1000").await).await;
+    cluster.members[0].terminate_async().await;
+    cluster.members[0].set_product(Product::Holdfast);
+    cluster.members[0].restart().await;
+    cluster.wait_until_ready().await;
+    cluster
+}
+
+async fn restart_flipped(member: &mut Member, text: &str) {
+    member.terminate_async().await;
+    flip(&member.dir().database(), text, Bit::InText);
+    member.restart().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn differing_etcd_member_is_reported_with_default_settings_until_it_agrees() {
+    prerequisites::require!(EtcdVersion::reference());
+    let mut cluster = one_member_among(EtcdVersion::reference(), &[]).await;
+    restart_flipped(&mut cluster.members[2], "replicas=1000").await;
+    let warning = cluster.members[0].wait_for_log_line(ETCD_DIFFERS, 0).await;
+    assert_contains(&warning, "n3");
+    wait_for_differing(&cluster.members[0], &["n3"]).await;
+    cluster.members[0]
+        .client()
+        .put("writes", "continue")
+        .await
+        .expect("no alarm");
+
+    let from = cluster.members[0].log().len();
+    restart_flipped(&mut cluster.members[2], "seplicas=1000").await;
+    cluster.members[0].wait_for_log_line(ETCD_AGREES, from).await;
+    wait_for_differing(&cluster.members[0], &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn compaction_reveals_a_differing_etcd_member() {
+    prerequisites::require!(EtcdVersion::reference());
+    let cluster = one_member_among(EtcdVersion::reference(), &[]).await;
+    let [own, _, etcd] = &cluster.members[..] else {
+        unreachable!()
+    };
+    let first = own.wait_for_log_line(ETCD_AGREES, 0).await;
+    let from = own.log().find(&first).expect("it is in the log") + first.len();
+    own.wait_for_log_line(ETCD_AGREES, from).await;
+
+    flip(&etcd.dir().database(), "replicas=1000", Bit::InText);
+    own.client().compact(2).await.expect("compacted");
+    own.wait_for_log_line(ETCD_DIFFERS, 0).await;
+    wait_for_differing(own, &["n3"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn etcd_member_with_fewer_revisions_is_reported() {
+    prerequisites::require!(EtcdVersion::reference());
+    let mut cluster = one_member_among(EtcdVersion::reference(), &FREQUENT).await;
+    lose_newest_revision(&mut cluster.members[2]).await;
+    let warning = cluster.members[0].wait_for_log_line(ETCD_DIFFERS, 0).await;
+    assert_contains(&warning, "it is at revision 2 instead of 3");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn healthy_etcd_members_are_not_reported_through_deletions_compactions_and_restarts() {
+    for release in [EtcdVersion::V3_4, EtcdVersion::V3_5, EtcdVersion::V3_7] {
+        if !prerequisites::has(release) {
+            continue;
+        }
+        let mut cluster = one_member_among(release, &["--scrub-interval=100ms"]).await;
+        let client = cluster.members[0].client();
+        for round in 0..12 {
+            match round {
+                4 => drop(cluster.members[2].terminate_async().await),
+                7 => cluster.members[2].restart().await,
+                _ => {}
+            }
+            // The compaction is at a tombstone or before one, and from the sixth round on, no key remains.
+            retry(async || client.put("key", "value").await).await;
+            let key = if round == 5 { "limit" } else { "key" };
+            let deleted = retry(async || client.delete(key, "").await).await;
+            let revision = deleted.header.expect("a header").revision;
+            client.compact(revision - round % 2).await.expect("compacted");
+            let from = cluster.members[0].log().len();
+            cluster.members[0].wait_for_log_line(ETCD_AGREES, from).await;
+        }
+        cluster.assert_no_alarm().await;
+
+        retry(async || cluster.members[2].client().put("limit", "replicas=2000").await).await;
+        restart_flipped(&mut cluster.members[2], "replicas=2000").await;
+        wait_for_differing(&cluster.members[0], &["n3"]).await;
+    }
 }

@@ -267,7 +267,9 @@ impl Cluster {
         let alarms = response.into_inner().alarms;
         assert!(alarms.is_empty(), "{alarms:?}");
         for member in &self.members {
-            assert!(!member.log().contains("the scrub found damage"), "{}", member.url());
+            for report in ["the scrub found damage", "a member that runs etcd differs"] {
+                assert!(!member.log().contains(report), "{}: {report}", member.url());
+            }
         }
     }
 

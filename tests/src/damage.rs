@@ -4,6 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use crate::cluster::retry;
+use crate::member::Member;
+
 const PAGE_BYTES: usize = 4096;
 
 /// Where the bit is, relative to a text in the file.
@@ -37,4 +40,29 @@ pub fn flip(database: &Path, text: &str, bit: Bit) {
         };
         file.write_all_at(&[byte], at as u64).expect("written");
     }
+}
+
+/// Writes a key, and makes the member lose that revision while it keeps its applied index, as etcd can in a power cut.
+///
+/// # Panics
+/// If the member does not start again.
+pub async fn lose_newest_revision(member: &mut Member) {
+    let client = member.client();
+    let put = retry(async || client.put("lost", "").await).await;
+    let revision = put.header.expect("a header").revision;
+    member.terminate_async().await;
+
+    // The record's key is its revision, `_` and its sub-revision. It becomes a later change of the revision before.
+    let key = |main: i64, sub: i64| [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
+    let database = member.dir().database();
+    let mut bytes = fs::read(&database).expect("the database");
+    let (old, new) = (key(revision, 0), key(revision - 1, 1));
+    for at in 0..bytes.len() {
+        if bytes[at..].starts_with(&old) {
+            bytes[at..at + new.len()].copy_from_slice(&new);
+        }
+    }
+    fs::write(&database, bytes).expect("written");
+    member.launch();
+    member.wait_until_ready().await;
 }

@@ -5,6 +5,7 @@
 
 mod back;
 mod common;
+mod comparison;
 mod discovery;
 mod hook;
 mod kubeadm;

@@ -3,9 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use provision_base::text::list_words;
 use serde_json::json;
 
 use super::common::{AdoptArguments, to_rolling_error};
+use super::comparison::{Agreement, compare};
 use super::discovery::{DiscoveredEtcd, check_surroundings, discover};
 use super::kubeadm::{self, ConfigUpdate};
 use super::login;
@@ -53,6 +55,7 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
         return report_no_etcd(global, arguments, &candidates, output);
     };
     show(&discovered, output);
+    check_data(&discovered, output)?;
     if arguments.plan {
         return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
@@ -74,6 +77,8 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     }
     let (spec, endpoint) = (&discovered.spec, &discovered.endpoint);
     let lock = turn::wait_for_turn(spec, endpoint, arguments.wait.as_duration(), PHASE, output)?;
+    // The wait can take an hour, and a member that was down or restarting may have returned.
+    check_data(&discovered, output)?;
     commands::before_change(global, endpoint, paths::SERVER_BINARY.as_ref(), output)?;
     let _host = lock_host(global)?;
     let dirs = [Some(&spec.data_dir), spec.wal_dir.as_ref()]
@@ -100,6 +105,32 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     rolling::restart_or_roll_back(&mut cluster, pause.as_duration())
         .map_err(|error| rollback.explain_failure(error.into(), endpoint))?;
     finish(global, &rollback, output)
+}
+
+/// Refuses the takeover if the member's data is in doubt, and otherwise says what is known about it.
+fn check_data(discovered: &DiscoveredEtcd, output: &Output) -> Result<(), CommandError> {
+    let log = |status, text: String| output.log(status, PHASE, &text, json!({}));
+    match compare(&discovered.spec, &discovered.endpoint)? {
+        Agreement::NotNeeded => {}
+        Agreement::Confirmed { agreeing, differing } => {
+            log(
+                StepStatus::Ok,
+                format!("this member has the same data as {}", list_words(&agreeing)),
+            );
+            if !differing.is_empty() {
+                let names = list_words(&differing);
+                log(
+                    StepStatus::Warning,
+                    format!("the data of {names} differs from the majority's, and must be rebuilt"),
+                );
+            }
+        }
+        Agreement::Unknown(why) => log(
+            StepStatus::Warning,
+            format!("it is unknown whether this member has the same data as the others: {why}"),
+        ),
+    }
+    Ok(())
 }
 
 /// Refuses the takeover if a configuration management tool controls etcd. The tool would chown the data back to etcd's

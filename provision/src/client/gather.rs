@@ -86,11 +86,19 @@ pub(crate) fn reach_member(
     member: &PeerMember,
     timeouts: impl Into<Timeouts>,
 ) -> Result<ReachedMember, ReachError> {
-    let timeouts = timeouts.into();
+    reach_member_through(|url| MemberAddress::new(spec, url), member, timeouts.into())
+}
+
+/// Like [`reach_member`], with the certificates that `address_of` chooses.
+pub(crate) fn reach_member_through(
+    address_of: impl Fn(HttpUrl) -> MemberAddress,
+    member: &PeerMember,
+    timeouts: Timeouts,
+) -> Result<ReachedMember, ReachError> {
     let (sender, results) = mpsc::channel();
     let mut errors = Vec::new();
     for url in client_urls(member) {
-        let (address, id, sender) = (MemberAddress::new(spec, url), member.id, sender.clone());
+        let (address, id, sender) = (address_of(url), member.id, sender.clone());
         // An attempt that is no longer needed ends with its timeout.
         thread::spawn(move || drop(sender.send(reach_at(address, id, timeouts))));
         match results.recv_timeout(NEXT_URL_DELAY) {

@@ -29,7 +29,7 @@ pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
 pub(crate) use dns::listed_by_dns;
 pub(crate) use gather::{
     MEMBER_TIMEOUT, ReachError, ReachedMember, advertised_client_urls, client_urls, inspect_cluster,
-    inspect_cluster_without, reach_member,
+    inspect_cluster_without, reach_member, reach_member_through,
 };
 pub(crate) use grpc::{Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, access, usage};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};

@@ -173,6 +173,8 @@ pub(crate) struct Conditions {
     pub(crate) error: Option<String>,
     pub(crate) refusals: Vec<WriteRefusal>,
     pub(crate) damage: Option<String>,
+    /// The name of each, and its difference.
+    pub(crate) differing_members: Vec<(String, String)>,
     pub(crate) scrubbed: Option<u64>,
     pub(crate) reserve: u64,
     pub(crate) filling: Vec<FillingPrefix>,

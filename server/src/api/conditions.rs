@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use proto::holdfastpb::{
-    BudgetUsage, ClientCertificate, ClientIssuer, ConditionsRequest, ConditionsResponse, FillingPrefix, ScrubRequest,
-    ScrubResponse, conditions_server,
+    BudgetUsage, ClientCertificate, ClientIssuer, ConditionsRequest, ConditionsResponse, DifferingMember,
+    FillingPrefix, ScrubRequest, ScrubResponse, conditions_server,
 };
 use tonic::{Request, Response, Status, async_trait};
 
@@ -52,7 +52,13 @@ impl conditions_server::Conditions for ConditionsService {
                 issuer,
                 is_connected,
             });
+        let differing = member.scrub.differing_members.load();
+        let differing = differing.iter().map(|other| DifferingMember {
+            name: other.name.clone(),
+            difference: other.difference.clone(),
+        });
         Ok(Response::new(ConditionsResponse {
+            differing_members: differing.collect(),
             header: member.header_of(&state),
             damage: member.scrub.damage.load().as_deref().cloned().unwrap_or_default(),
             scrubbed: member.metrics.scrub.last_success.get(),

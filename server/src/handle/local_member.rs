@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use arc_swap::{ArcSwapOption, Guard};
+use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use consensus::{NodeId, Progress, Term};
 use member::{CopyMarker, Origin};
 use mvcc::Revision;
@@ -88,10 +88,18 @@ pub(crate) struct WalLocation {
     pub(crate) dir: PathBuf,
 }
 
+/// A member that runs etcd, and whose data differs from this member's.
+#[derive(Clone)]
+pub(crate) struct DifferingMember {
+    pub(crate) name: String,
+    pub(crate) difference: String,
+}
+
 /// The state that the scrub shares with the services.
 pub(crate) struct ScrubState {
     /// Damage that the scrub has found, and that has not stopped the member.
     pub(crate) damage: ArcSwapOption<String>,
+    pub(crate) differing_members: ArcSwap<Vec<DifferingMember>>,
     /// Set while this member may be about to stop, so that it does not vote on the data of others.
     pub(crate) is_abstaining: AtomicBool,
     pub(crate) copy_marker: Arc<CopyMarker>,
@@ -104,6 +112,7 @@ impl ScrubState {
     pub(crate) fn new(copy_marker: Arc<CopyMarker>, origin: Origin) -> ScrubState {
         ScrubState {
             damage: ArcSwapOption::empty(),
+            differing_members: ArcSwap::default(),
             is_abstaining: AtomicBool::new(false),
             copy_marker,
             origin: Arc::new(origin),

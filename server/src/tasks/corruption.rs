@@ -1,4 +1,4 @@
-//! etcd's optional corruption checks. Unlike the scrub, they include members that run etcd.
+//! etcd's optional corruption checks. Unlike in the scrub, members that run etcd have a vote.
 //!
 //! All members apply the same entries, so their histories have the same hashes; a difference means that a member is
 //! corrupted. As in etcd, a member may compare hashes before it serves clients, and the leader may compare them
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::StatusCode;
+use http::{Response, StatusCode};
 use majority::{Verdict, Vote};
 use mvcc::Revision;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use serde::Deserialize;
-use state_machine::{Alarm, AlarmKind, MemberId};
+use state_machine::{Alarm, AlarmKind, Member, MemberId};
 use storage::DAMAGE_ADVICE;
 
 use crate::config::CorruptionChecks;
@@ -31,10 +31,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 const START_RETRY: Duration = Duration::from_secs(1);
 
 /// Another member's hash, and its revisions when it responded.
-struct PeerHash {
-    vote: Vote<u32>,
-    revision: i64,
-    compact_revision: i64,
+pub(super) struct PeerHash {
+    pub(super) vote: Vote<u32>,
+    pub(super) revision: i64,
+    pub(super) compact_revision: i64,
 }
 
 #[derive(Deserialize)]
@@ -217,48 +217,77 @@ fn suspects(votes: &[Vote<u32>], voters: usize) -> Vec<MemberId> {
 
 /// The hashes of all other members that respond, at `revision`. Members that began from other data are left out.
 async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<PeerHash> {
-    let state = member.state();
-    let own = member.identity();
-    let request = Bytes::from(format!("{{\"revision\":{}}}", revision.0));
+    let members = member.state().members.clone();
     let mut responses = Vec::new();
-    for other in state.members.iter().filter(|other| other.id != own.member) {
-        for url in &member.peer_client().ordered(&other.peer_urls) {
-            let request = request.clone();
-            let result = member
-                .peer_client()
-                .get_from_member(url, "/members/hashkv", own.cluster, request, HASH_TIMEOUT)
-                .await;
-            match result {
-                Ok(response) if response.status() == StatusCode::OK => {
-                    if let Ok(response) = serde_json::from_slice::<HashResponse>(response.body())
-                        && member.transport.check_origin(response.origin.as_deref()).is_ok()
-                    {
-                        responses.push(PeerHash {
-                            vote: Vote {
-                                member: other.id.0,
-                                is_voter: !other.learner,
-                                hash: Some(response.hash),
-                                copy_of: response.copy_of,
-                            },
-                            revision: response.header.revision,
-                            compact_revision: response.compact_revision,
-                        });
-                    }
-                    break;
-                }
-                // The peer has compacted this revision, or has not applied it yet.
-                Ok(response) => {
-                    let text = String::from_utf8_lossy(response.body()).trim().to_owned();
-                    tracing::debug!(member = %other.id, text, "the member has no hash at this revision");
-                    break;
-                }
-                Err(error) => {
-                    tracing::warn!(member = %other.id, url, error, "cannot fetch a member's hash for the corruption check");
-                }
+    for other in members.iter().filter(|other| other.id != member.identity.member) {
+        match fetch_peer_hash(member, other, revision).await {
+            Ok(response) => responses.push(response),
+            Err(NoHash::Refused(text)) => {
+                tracing::debug!(member = %other.id, text, "the member has no hash at this revision");
+            }
+            Err(NoHash::Unreachable(error)) => {
+                tracing::warn!(member = %other.id, error, "cannot fetch a member's hash for the corruption check");
             }
         }
     }
     responses
+}
+
+/// Why a member has provided no hash.
+pub(super) enum NoHash {
+    Unreachable(String),
+    /// For example, it has compacted the revision, or has not applied it yet.
+    Refused(String),
+}
+
+/// Another member's hash at `revision`; 0 stands for its newest. The route needs no user.
+pub(super) async fn fetch_peer_hash(
+    member: &LocalMember,
+    other: &Member,
+    revision: Revision,
+) -> Result<PeerHash, NoHash> {
+    let request = Bytes::from(format!("{{\"revision\":{}}}", revision.0));
+    let response = get_from(member, other, "/members/hashkv", request, HASH_TIMEOUT).await;
+    let response = response.map_err(NoHash::Unreachable)?;
+    if response.status() != StatusCode::OK {
+        return Err(NoHash::Refused(
+            String::from_utf8_lossy(response.body()).trim().to_owned(),
+        ));
+    }
+
+    let response: HashResponse =
+        serde_json::from_slice(response.body()).map_err(|error| NoHash::Refused(error.to_string()))?;
+    let origin = response.origin.as_deref();
+    member.transport.check_origin(origin).map_err(NoHash::Refused)?;
+    Ok(PeerHash {
+        vote: Vote {
+            member: other.id.0,
+            is_voter: !other.learner,
+            hash: Some(response.hash),
+            copy_of: response.copy_of,
+        },
+        revision: response.header.revision,
+        compact_revision: response.compact_revision,
+    })
+}
+
+/// The response of the first of another member's peer URLs that gives one.
+pub(super) async fn get_from(
+    member: &LocalMember,
+    other: &Member,
+    route: &str,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<Response<Bytes>, String> {
+    let (client, mut errors) = (member.peer_client(), Vec::new());
+    for url in &client.ordered(&other.peer_urls) {
+        let request = client.get_from_member(url, route, member.identity.cluster, body.clone(), timeout);
+        match request.await {
+            Ok(response) => return Ok(response),
+            Err(error) => errors.push(format!("{url}: {error}")),
+        }
+    }
+    Err(errors.join("; "))
 }
 
 pub(super) async fn raise_alarm(member: &LocalMember, suspect: MemberId) {

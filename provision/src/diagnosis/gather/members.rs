@@ -310,10 +310,13 @@ fn parse_conditions(status: &MemberStatus, mut reported: ConditionsResponse) -> 
         bytes: usage.bytes,
         limit: usage.budget,
     });
+    let differing = reported.differing_members.iter();
+    let differing = differing.map(|other| (other.name.escape_debug().to_string(), other.difference.clone()));
     Conditions {
         error: None,
         refusals: write_refusals(status, &reported),
         damage: Some(reported.damage.clone()).filter(|damage| !damage.is_empty()),
+        differing_members: differing.collect(),
         reserve: reported.reserve,
         scrubbed: u64::try_from(reported.scrubbed).ok().filter(|time| *time > 0),
         filling: filling.collect(),

@@ -281,6 +281,12 @@ fn member_conditions(member: &Member, response: &Response) -> Vec<Finding> {
             .detail(damage),
         );
     }
+    for (name, difference) in &conditions.differing_members {
+        let remedy = Remedy::run(shell_command!["holdfast", "endpoint", "hashkv", "--cluster"])
+            .note("to see which member differs from the others; replace that one, and do not adopt it");
+        let cause = format!("{name} runs etcd, and has other data");
+        findings.push(finding(State::Corrupt, &cause, "clients may get wrong data", remedy).detail(difference));
+    }
     for error in status
         .errors
         .iter()

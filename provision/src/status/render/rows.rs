@@ -316,6 +316,9 @@ impl Rows<'_> {
                 json!({}),
             );
         }
+        for (name, difference) in &conditions.differing_members {
+            self.warn("scrub", &format!("{name} runs etcd, and has other data: {difference}"));
+        }
         for filling in &conditions.filling {
             self.warn("space", &filling.describe());
         }

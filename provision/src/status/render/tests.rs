@@ -131,6 +131,9 @@ fn every_form_names_a_failure() {
     fails("the scrub has found damage", |host| {
         response_of(host).conditions.damage = Some("a key".to_owned());
     });
+    fails("n3 runs etcd, and has other data", |host| {
+        response_of(host).conditions.differing_members = vec![("n3".to_owned(), "another hash".to_owned())];
+    });
     fails("cannot complete a read", |host| {
         response_of(host).read_error = Some("timed out".to_owned());
     });

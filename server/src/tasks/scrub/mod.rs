@@ -4,6 +4,7 @@
 //! snapshot, and once in each interval. The hashes of compactions cost nothing, and are compared as well. A difference
 //! in them only starts a scrub, because the compaction may have deleted the damaged record.
 
+mod etcd_members;
 mod steps;
 pub(crate) mod votes;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use majority::Verdict;
 use member::DataPart;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use self::steps::{STEP_BYTES, Step, StepResult};
@@ -49,6 +51,15 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     let Some(interval) = checks.scrub else {
         return std::future::pending().await;
     };
+    let suspected = Notify::new();
+    tokio::join!(
+        scrub_repeatedly(checks, member.clone(), interval, &suspected),
+        etcd_members::run(&member, interval, &suspected)
+    );
+}
+
+/// Notifies `suspected` whenever a request or a differing hash starts a scrub.
+async fn scrub_repeatedly(checks: CorruptionChecks, member: Arc<LocalMember>, interval: Duration, suspected: &Notify) {
     let mut delay = START_DELAY;
     let mut compared = None;
     // When the last scrub began, if it lacked votes.
@@ -78,6 +89,7 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
                     tracing::warn!(%part, "the members' hashes differ; starting a scrub");
                 }
             }
+            suspected.notify_one();
         };
         let (started, outcome) = tokio::select! {
             finished = scheduled => finished,

@@ -1,11 +1,11 @@
-//! Exchanges hashes with the other members. Members that run etcd lack the route, and so have no vote.
+//! Exchanges hashes with the other members. Members that run etcd lack the route, and so have no vote; see `etcd_members.rs`.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use consensus::{Index, NodeId};
-use http::StatusCode;
+use http::{Response, StatusCode};
 use majority::{Verdict, Vote};
 use member::DataPart;
 use serde::{Deserialize, Serialize};
@@ -15,13 +15,13 @@ use super::steps;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::sys::clock;
-use crate::tasks::corruption::own_vote;
+use crate::tasks::corruption::{get_from, own_vote};
 
 /// The peer route. It takes a [`HashRequest`], and returns a [`HashResponse`] or `null`.
 pub(crate) const HASH_ROUTE: &str = "/holdfast/hash";
 /// A member that is further behind than this abstains.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-const PEER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETURN_POLL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
@@ -113,23 +113,33 @@ fn connected_voters(member: &LocalMember) -> Vec<(Member, Duration)> {
         .collect()
 }
 
+/// Whether another member has the route for votes; `None` if it does not say.
+pub(super) async fn can_vote(member: &LocalMember, other: &Member) -> Option<bool> {
+    let part = steps::newest_records(&member.state().view);
+    match send_request(member, other, part).await?.status() {
+        StatusCode::OK => Some(true),
+        StatusCode::NOT_FOUND => Some(false),
+        _ => None,
+    }
+}
+
 async fn request_hash(member: &LocalMember, other: &Member, part: DataPart) -> Option<HashResponse> {
+    let response = send_request(member, other, part).await?;
+    if response.status() != StatusCode::OK {
+        return None;
+    }
+    serde_json::from_slice(response.body()).ok()
+}
+
+async fn send_request(member: &LocalMember, other: &Member, part: DataPart) -> Option<Response<Bytes>> {
     let request = HashRequest {
         member: other.id.0,
         applied: member.state().applied.index,
         part,
     };
     let body = Bytes::from(serde_json::to_vec(&request).expect("numbers serialize"));
-    for url in &member.peer_client.ordered(&other.peer_urls) {
-        let response = member
-            .peer_client
-            .get_from_member(url, HASH_ROUTE, member.identity.cluster, body.clone(), PEER_TIMEOUT)
-            .await;
-        match response {
-            Ok(response) if response.status() == StatusCode::OK => return serde_json::from_slice(response.body()).ok(),
-            Ok(_) => return None,
-            Err(error) => tracing::debug!(member = %other.id, url, error, "cannot fetch a member's hash"),
-        }
-    }
-    None
+    get_from(member, other, HASH_ROUTE, body, PEER_TIMEOUT)
+        .await
+        .inspect_err(|error| tracing::debug!(member = %other.id, error, "cannot fetch a member's hash"))
+        .ok()
 }

@@ -721,6 +721,7 @@ pub(super) mod tests {
         ("holdfast_wal_unsynced_bytes", "gauge"),
         ("holdfast_nospace_alarms_cleared_total", "counter"),
         ("holdfast_scrub_damage", "gauge"),
+        ("holdfast_scrub_differing_members", "gauge"),
         ("holdfast_scrub_last_success_timestamp_seconds", "gauge"),
         ("holdfast_scrub_seconds_total", "counter"),
         ("holdfast_space_refused_writes_total", "counter"),

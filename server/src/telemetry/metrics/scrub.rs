@@ -9,6 +9,7 @@ use super::catalog::RegistryExt;
 #[derive(Debug)]
 pub(crate) struct ScrubMetrics {
     pub damage: Gauge,
+    pub differing_members: Gauge,
     pub last_success: Gauge,
     pub seconds: Counter<f64>,
 }
@@ -19,6 +20,10 @@ impl ScrubMetrics {
             damage: r.gauge(
                 "holdfast_scrub_damage",
                 "1 if this member's data is damaged or differs from another member's",
+            ),
+            differing_members: r.gauge(
+                "holdfast_scrub_differing_members",
+                "Members that run etcd, and whose data differs from this member's",
             ),
             last_success: r.gauge(
                 "holdfast_scrub_last_success_timestamp_seconds",

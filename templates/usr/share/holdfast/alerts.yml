@@ -279,7 +279,7 @@ groups:
           runbook: 'provision status names that client. Stop it and delete its keys, or raise storage.quota.'
       - alert: EtcdDataDiffers
         expr: |-
-          holdfast_scrub_damage{job=~"<$ job $>"} > 0
+          (holdfast_scrub_damage{job=~"<$ job $>"} > 0 or holdfast_scrub_differing_members{job=~"<$ job $>"} > 0)
           <$ unless_foreign_member|safe $>
         for: 2m
         labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }

@@ -269,7 +269,7 @@ groups:
           runbook: 'provision status names that client. Stop it and delete its keys, or raise storage.quota.'
       - alert: EtcdDataDiffers
         expr: |-
-          holdfast_scrub_damage{job=~"(.*etcd.*|holdfast)"} > 0
+          (holdfast_scrub_damage{job=~"(.*etcd.*|holdfast)"} > 0 or holdfast_scrub_differing_members{job=~"(.*etcd.*|holdfast)"} > 0)
           unless on (job, env) (holdfast:claimed_members unless on (job, env) holdfast:claimed_members{holdfast_cluster="orders", rules_env="prod"})
         for: 2m
         labels: { severity: critical, env: '{{ or $labels.env "prod" }}', holdfast_cluster: '{{ or $labels.holdfast_cluster "orders" }}' }
