@@ -35,7 +35,7 @@ $(ALIASES): runner
 
 .PHONY: test-image-cluster
 test-image-cluster: image-cluster etcd-release ## Boot a cluster from the cluster image (20 minutes without KVM)
-	@BUILD=$(BUILD) provision/tests/images/check cluster
+	@BUILD=$(BUILD) provision/tests/bake_and_boot/check cluster
 
 .PHONY: test-selected-suites
 test-selected-suites: ## Run only the tests listed in tests/suites/selection

@@ -1,22 +1,22 @@
-//! Sets up machines that run holdfast; the crate `image` bakes images that set themselves up.
+//! Sets up machines that run holdfast; the crate `provision-image` bakes images that set themselves up.
 //!
 //! Each directory is one feature, with its logic and its commands. ARCHITECTURE.md lists them in the order of their
 //! dependencies.
 
 mod adoption;
+mod appliance;
 mod applications;
 mod backup;
 mod checks;
 mod cli;
 mod client;
-mod cluster;
 mod command;
 mod config;
 mod deploy;
 mod diagnosis;
 mod existing_etcd;
 mod host;
-mod image;
+mod maintenance;
 mod membership;
 mod pki;
 mod recovery;

@@ -474,7 +474,7 @@ fn documented_configurations_are_accepted() {
                 .next()
                 .is_some_and(|line| line.ends_with("/image.toml"))
             {
-                // `image_descriptions` or provision/tests/images/bake-own-image checks it.
+                // `image_descriptions` or provision/tests/bake_and_boot/bake-own-image checks it.
                 continue;
             }
             if block.text.contains("[[hosts]]") {

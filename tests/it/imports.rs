@@ -42,8 +42,8 @@ fn provisioner_features_use_only_those_listed_before_them() {
 
 #[test]
 fn image_builder_imports_point_one_way() {
-    assert!(ordered_imports("provision/crates/image/src")["bake"].contains("base"));
-    assert!(acyclic_imports("provision/crates/image/src/bake")["build"].contains("finish"));
+    assert!(ordered_imports("provision/crates/image_builder/src")["bake"].contains("base"));
+    assert!(acyclic_imports("provision/crates/image_builder/src/bake")["build"].contains("finish"));
 }
 
 #[test]

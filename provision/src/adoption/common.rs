@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use crate::cluster::rolling::RollingError;
 use crate::command::CommandError;
 use crate::config::TimeSpan;
 use crate::host::{HostError, ServerTool};
+use crate::maintenance::rolling::RollingError;
 use crate::paths;
 use crate::setup::execute::ApplyError;
 

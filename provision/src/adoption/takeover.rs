@@ -16,7 +16,6 @@ use super::selection::{Candidates, Wanted};
 use crate::backup::commands;
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::clock;
-use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::existing_etcd::{
@@ -27,6 +26,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::{Host, HostError, Ownership, SavedOwnership, Target, file_error, replace_file};
+use crate::maintenance::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::plan::Goal;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::json;
 
+use crate::appliance::manual::{CompletionShell, completion_text, pages};
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::{HostError, file_error};
-use crate::image::manual::{CompletionShell, completion_text, pages};
 use crate::output::Output;
 
 #[derive(Debug, Args)]

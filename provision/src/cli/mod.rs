@@ -21,9 +21,10 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use self::rules::Invocation;
 use self::table::OnCluster;
 use crate::adoption;
+use crate::appliance::commands::{grow_data, image, package, package_hook, seeds};
+use crate::appliance::first_boot;
 use crate::backup::commands as backup;
 use crate::checks::command as check;
-use crate::cluster::commands::{defrag, lock, restart, update_os, upgrade};
 use crate::command::{CommandError, rerun};
 use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::{
@@ -32,8 +33,7 @@ use crate::deploy::commands::{
 };
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
-use crate::image::commands::{grow_data, image, package, package_hook, seeds};
-use crate::image::first_boot;
+use crate::maintenance::commands::{defrag, lock, restart, update_os, upgrade};
 use crate::membership::commands::{join, remove, repair};
 use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;

@@ -4,7 +4,7 @@
 # shellcheck source=provision/tests/lib/container.bash
 . "$(dirname "${BASH_SOURCE[0]}")/container.bash"
 
-FIRST_BOOT=$TOP/provision/src/image/install/files/provision-first-boot.service
+FIRST_BOOT=$TOP/provision/src/appliance/install/files/provision-first-boot.service
 DOMAIN=kv.test
 BRIDGE=holdfast-br
 NETWORK_OPTION=--network-bridge=$BRIDGE

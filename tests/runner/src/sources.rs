@@ -16,7 +16,7 @@ const SCRIPT_DIRECTORIES: &[&str] = &[
     "provision/tests/clusters",
     "provision/tests/deploy",
     "provision/tests/hosts",
-    "provision/tests/images",
+    "provision/tests/bake_and_boot",
     "provision/tests/incidents",
     "provision/tests/packages",
 ];

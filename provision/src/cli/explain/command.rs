@@ -3,10 +3,10 @@
 use clap::Args;
 use serde_json::{Map, Value, json};
 
+use crate::appliance::package::RUNBOOK;
 use crate::cli::explain::{self};
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::image::package::RUNBOOK;
 use crate::output::{Output, wrap_text};
 
 /// Line width of an explanation.

@@ -7,7 +7,6 @@ use provision_base::package_manager::PackageManager;
 use serde_json::json;
 
 use crate::clock::{self, Deadline};
-use crate::cluster::commands::update_os::UpdateResult;
 use crate::command::{CommandError, Hint};
 use crate::deploy::DeployError;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
@@ -16,6 +15,7 @@ use crate::deploy::observe::{HostState, inspect};
 use crate::deploy::remote::{Progress, Remote, Request};
 use crate::exit_code::Exit;
 use crate::host::arguments::ClusterCall;
+use crate::maintenance::commands::update_os::UpdateResult;
 use crate::output::{Output, StepStatus};
 
 const PHASE: &str = "update-os";

@@ -200,9 +200,9 @@ pub(super) fn failure_text(reply: &Reply) -> String {
 mod tests {
     use super::*;
     use crate::checks::Verdict;
-    use crate::cluster::commands::update_os::UpdateResult;
     use crate::command::CommandError;
     use crate::host::UnitAction;
+    use crate::maintenance::commands::update_os::UpdateResult;
 
     use crate::pki::commands::token::CreatedToken;
 

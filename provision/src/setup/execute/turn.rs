@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::move_data_and_execute;
 use crate::client::{ClusterLock, MemberAddress, MemberClient};
-use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::Spec;
 use crate::config::{Cluster, HttpUrl};
 use crate::host::Entry;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::prepare::PreparedTarget;
+use crate::maintenance::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::plan::Plan;

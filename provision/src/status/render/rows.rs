@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use super::HostStatus;
 use crate::client::MemberHealth;
-use crate::cluster::fragmentation;
 use crate::config::ByteSize;
 use crate::diagnosis::observation::{Conditions, Observed, Response, Unit};
 use crate::diagnosis::{Observation, State};
 use crate::host::maintenance::describe_last_reclaim;
 use crate::host::render::REPAIR_TIMER;
+use crate::maintenance::fragmentation;
 use crate::output::{StepEvent, StepStatus};
 use crate::paths::SERVER_UNIT;
 use crate::version;

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::HostStatus;
 use crate::client::{Alarm, MemberStatus};
-use crate::cluster::fragmentation;
 use crate::diagnosis::observation::{Certificate, Probe, Response, Unit};
 use crate::exit_code::Exit;
+use crate::maintenance::fragmentation;
 use crate::output::{StepStatus, wrap_text};
 
 /// The assumed width of a terminal.
