@@ -213,7 +213,7 @@ impl Situation {
             return;
         };
         for finding in findings {
-            if finding.remedy == Remedy::run(shell_command!["provision", "apply"]).on(&finding.remedy.run_on) {
+            if finding.remedy.command == shell_command!["provision", "apply"] && finding.remedy.action.is_none() {
                 finding.remedy = remedy_for_lost_ca(lost);
             }
         }

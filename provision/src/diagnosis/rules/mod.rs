@@ -44,12 +44,12 @@ impl Situation {
         for (member, observation) in self.observed().filter(|(member, _)| member.is_serving()) {
             found.extend(maintenance::findings(member, observation));
         }
-        self.require_lost_ca_key(&mut found);
         found
     }
 
     /// Orders the findings, and merges those that say the same about several hosts.
     fn summarize(&self, mut found: Vec<Finding>) -> Diagnosis {
+        self.require_lost_ca_key(&mut found);
         found.sort_by_key(|finding| finding.state);
         let mut findings: Vec<Finding> = Vec::new();
         for mut finding in found {
