@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use provision_base::package_manager::PackageManager;
+use schemars::JsonSchema;
 use serde::Deserialize;
-use toml::Spanned;
 
 use super::backup::Backup;
 use super::defrag::Defrag;
@@ -12,6 +12,7 @@ use super::drill::Drill;
 use super::load::Validator;
 use super::raw::spanned_or;
 use super::service_dir::check_service_dir;
+use super::spanned::Spanned;
 use super::{AbsolutePath, ByteSize, Calendar, TimeSpan};
 
 /// The maximum length of an environment, role or pattern. The limit keeps label values readable.
@@ -19,7 +20,7 @@ const LABEL_BYTES_MAX: usize = 128;
 /// The default pattern for the scrape jobs of members.
 const JOB_DEFAULT: &str = "(.*etcd.*|holdfast)";
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawAlerts {
     environment: Option<Spanned<String>>,

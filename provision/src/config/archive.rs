@@ -1,16 +1,17 @@
 //! `backup.archive`: the log archive.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
-use toml::Spanned;
 
 use super::TimeSpan;
 use super::load::Validator;
+use super::spanned::Spanned;
 use super::time_span::at_least_a_second;
 
 const INTERVAL_SECONDS: u64 = 10;
 const KEEP_SECONDS: u64 = 7 * 24 * 3600;
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(
     deny_unknown_fields,
     expecting = "a table such as { enabled = true, interval = \"10s\", keep = \"7d\" }"

@@ -1,12 +1,11 @@
 //! `[backup]`: when backups are made, where they are stored, and how long they are kept.
 
-use toml::Spanned;
-
 use super::archive::{Archive, check_archive};
 use super::load::Validator;
 use super::raw::RawBackup;
 use super::remote::{Remote, check_remote};
 use super::service_dir::check_service_dir;
+use super::spanned::Spanned;
 use super::time_span::at_least_a_second;
 use super::{AbsolutePath, Calendar, TimeSpan};
 use crate::paths;

@@ -97,6 +97,11 @@ fn days_with_runs(schedule: &Schedule, count: usize) -> Vec<u64> {
         .collect()
 }
 
+provision_base::string_schema!(
+    Calendar,
+    "A time in systemd's calendar notation, such as \"Sun 03:00\"."
+);
+
 impl<'de> Deserialize<'de> for Calendar {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Calendar, D::Error> {
         from_text(

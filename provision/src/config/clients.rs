@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
-use toml::Spanned;
 
 use super::load::Validator;
 use super::space::is_budget_prefix;
+use super::spanned::Spanned;
 use super::{ByteSize, Cluster, HttpUrl, RawSpec, Spec, TimeSpan, Tls, TlsMode, VALIDITY_MAX, is_certificate_name};
 
 pub(crate) const NEEDS_TLS: &str = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users";
@@ -20,7 +21,7 @@ const NAME_BYTES_MAX: usize = 64;
 const KUBERNETES_PREFIX: &str = "/registry/";
 
 /// One table.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClientEntry {
     pub(crate) name: String,

@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
-use toml::Spanned;
 
 use super::listen::{AdvertisedUrl, Listen};
 use super::load::Validator;
 use super::raw::RawSpec;
+use super::spanned::Spanned;
 use super::tls::{Tls, UrlKind};
 use super::validated::Spec;
 use super::{ClusterToken, HttpUrl, MemberName};
@@ -21,7 +22,7 @@ pub(crate) const MEMBERS_MAX: usize = 64;
 const DOMAIN_BYTES_MAX: usize = 253;
 
 /// How a host becomes a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ClusterMode {
     /// The host is the only member.
@@ -36,7 +37,7 @@ pub(crate) enum ClusterMode {
     Unset,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawCluster {
     pub(crate) token: Option<ClusterToken>,
@@ -47,7 +48,7 @@ pub(crate) struct RawCluster {
     expect: Option<Spanned<usize>>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(
     deny_unknown_fields,
     expecting = "a table such as { name = \"n1\", peer = \"http://10.0.0.1:2380\" }"
@@ -58,7 +59,7 @@ struct RawMember {
 }
 
 /// A domain with SRV records.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(crate) struct DomainName(String);
 

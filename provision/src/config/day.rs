@@ -9,6 +9,8 @@ use serde::Deserialize;
 #[serde(try_from = "toml::value::Datetime")]
 pub(crate) struct Day(String);
 
+provision_base::string_schema!(Day, "A date without quotation marks, such as 2027-06-30.");
+
 impl Day {
     /// Whether this day has ended in UTC.
     pub(crate) fn is_over(&self, unix_seconds: u64) -> bool {

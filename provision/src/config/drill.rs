@@ -1,9 +1,10 @@
 //! `[drill]`: the schedule of restore drills.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
-use toml::Spanned;
 
 use super::load::Validator;
+use super::spanned::Spanned;
 use super::time_span::at_least_a_second;
 use super::{Calendar, TimeSpan};
 
@@ -11,7 +12,7 @@ use super::{Calendar, TimeSpan};
 /// slow disk.
 const TIMEOUT_SECONDS: u64 = 2 * 3600;
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawDrill {
     enabled: Option<bool>,

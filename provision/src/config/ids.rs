@@ -4,9 +4,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use etcd_types::ClusterId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct IncarnationId(pub(crate) u64);
 
@@ -42,7 +43,7 @@ impl fmt::Display for IncarnationId {
 
 /// Names the directories of one incarnation's backups and log archive: `CLUSTER-INCARNATION`, or `CLUSTER` if the member
 /// had no incarnation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct StoragePrefix {
     pub(crate) cluster: ClusterId,

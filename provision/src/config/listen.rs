@@ -1,9 +1,8 @@
 //! `[listen]`: the URLs that the server listens on, and those that it advertises.
 
-use toml::Spanned;
-
 use super::load::Validator;
 use super::raw::RawListen;
+use super::spanned::Spanned;
 use super::url::{Host, HttpUrl};
 
 /// Maximum number of URLs in a list. A longer list is assumed to be a mistake.

@@ -32,6 +32,7 @@ mod server;
 mod server_flags;
 mod service_dir;
 mod space;
+pub(crate) mod spanned;
 mod storage;
 mod time_span;
 mod timing;

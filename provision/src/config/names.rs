@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 /// Maximum length of a member name or cluster token. It equals the maximum length of a host name.
@@ -11,17 +12,17 @@ const NAME_BYTES_MAX: usize = 64;
 const LABEL_BYTES_MAX: usize = 16;
 
 /// A member's name. `=` and `,` separate members in the server's flags, so a name has neither.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(crate) struct MemberName(String);
 
 /// The cluster token, from which the ids of the cluster and its members are derived.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(crate) struct ClusterToken(String);
 
 /// The label of a file system.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(crate) struct DiskLabel(String);
 

@@ -1,10 +1,9 @@
 //! `[node]`: the member's name, its directories and its data disk.
 
-use toml::Spanned;
-
 use super::load::Validator;
 use super::raw::RawNode;
 use super::service_dir::check_service_dir;
+use super::spanned::Spanned;
 use super::{AbsolutePath, DiskLabel, MemberName};
 use crate::paths;
 

@@ -3,17 +3,18 @@
 use std::fmt;
 
 use clap::ValueEnum;
+use schemars::JsonSchema;
 use serde::Deserialize;
-use toml::Spanned;
 
 use super::load::Validator;
+use super::spanned::Spanned;
 use super::time_span::at_least_a_second;
 use super::{Calendar, TimeSpan};
 
 /// The default length of the window: enough for five hosts whose firmware needs ten minutes to boot.
 const WINDOW_SECONDS: u64 = 2 * 3600;
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawOsUpdates {
     enabled: Option<bool>,
@@ -34,7 +35,7 @@ pub(crate) struct OsUpdates {
 }
 
 /// When `provision update-os` reboots the host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RebootPolicy {
     /// If an installed update takes effect only after a reboot

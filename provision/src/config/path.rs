@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 /// Maximum length of a configured path. It is well below Linux's limit of 4096 bytes, because file names are appended
@@ -11,7 +12,7 @@ const PATH_BYTES_MAX: usize = 1024;
 
 /// An absolute path without `.` and `..`, with only characters that unit files, environment files and tmpfiles.d can
 /// represent.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(crate) struct AbsolutePath(String);
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use toml::Spanned;
 
 use super::alerts::RawAlerts;
 use super::archive::RawArchive;
@@ -15,12 +15,13 @@ use super::drill::RawDrill;
 use super::os_updates::RawOsUpdates;
 use super::remote::RawRemote;
 use super::server::RawServer;
+use super::spanned::Spanned;
 use super::time_span::Latency;
 use super::tls::RawTls;
 use super::{AbsolutePath, ByteSize, Calendar, ClientEntry, DiskLabel, HttpUrl, MemberName, TimeSpan};
 
 /// The kind of machine, which determines the default settings and how strict the checks are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Profile {
     /// A test machine: checks only warn, they never fail.
@@ -30,7 +31,7 @@ pub(crate) enum Profile {
 }
 
 /// The load that a host is intended for, in the classes of etcd's hardware guide.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LoadClass {
     Small,
@@ -40,7 +41,7 @@ pub(crate) enum LoadClass {
 }
 
 /// The server's log level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogLevel {
     Debug,
@@ -50,7 +51,7 @@ pub(crate) enum LogLevel {
 }
 
 /// The format of the server's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
     /// One JSON object per line.
@@ -60,7 +61,7 @@ pub(crate) enum LogFormat {
 }
 
 /// The mode of automatic compaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum CompactionMode {
     Periodic,
@@ -68,7 +69,7 @@ pub(crate) enum CompactionMode {
     Off,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawSpec {
     pub(crate) schema: Option<Spanned<u64>>,
@@ -111,7 +112,7 @@ pub(crate) struct RawSpec {
     pub(crate) clients: Vec<Spanned<ClientEntry>>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawNode {
     pub(crate) name: Option<MemberName>,
@@ -122,7 +123,7 @@ pub(crate) struct RawNode {
     pub(crate) use_local_disk: Option<bool>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawListen {
     pub(crate) client: Option<Spanned<Vec<HttpUrl>>>,
@@ -133,7 +134,7 @@ pub(crate) struct RawListen {
     pub(crate) accept_unauthenticated: Option<bool>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawStorage {
     pub(crate) quota: Option<Spanned<ByteSize>>,
@@ -145,7 +146,7 @@ pub(crate) struct RawStorage {
     pub(crate) snapshot_count: Option<Spanned<u64>>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(
     deny_unknown_fields,
     expecting = "a table such as { mode = \"periodic\", retention = \"1h\" }"
@@ -156,34 +157,34 @@ pub(crate) struct RawCompaction {
     pub(crate) revisions: Option<u64>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawTiming {
     pub(crate) heartbeat: Option<Spanned<TimeSpan>>,
     pub(crate) election: Option<Spanned<TimeSpan>>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawLimits {
     pub(crate) request: Option<Spanned<ByteSize>>,
     pub(crate) operations_per_txn: Option<Spanned<u64>>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawLog {
     pub(crate) level: Option<LogLevel>,
     pub(crate) format: Option<LogFormat>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRolling {
     pub(crate) pause: Option<TimeSpan>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawDefrag {
     pub(crate) enabled: Option<bool>,
@@ -199,7 +200,7 @@ pub(crate) struct RawDefrag {
     pub(crate) timeout: Option<Spanned<TimeSpan>>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawBackup {
     pub(crate) enabled: Option<bool>,
@@ -213,7 +214,7 @@ pub(crate) struct RawBackup {
     pub(crate) timeout: Option<Spanned<TimeSpan>>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(
     deny_unknown_fields,
     expecting = "a table such as { hourly = 24, daily = 7, weekly = 4 }"
@@ -224,7 +225,7 @@ pub(crate) struct RawRetention {
     pub(crate) weekly: Option<u32>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawResources {
     pub(crate) nofile: Option<Spanned<u64>>,
@@ -233,7 +234,7 @@ pub(crate) struct RawResources {
     pub(crate) nice: Option<Spanned<i64>>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawPreflight {
     pub(crate) fsync_p99_warn: Option<Spanned<Latency>>,
@@ -248,7 +249,7 @@ pub(crate) struct RawPreflight {
     pub(crate) require: Vec<Spanned<String>>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(
     deny_unknown_fields,
     expecting = "a table such as { name = \"disk.fsync_p99\", reason = \"...\" }"

@@ -2,13 +2,14 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
-use toml::Spanned;
 use url::Url;
 
 use super::AbsolutePath;
 use super::load::Validator;
 use super::secret::SecretSource;
+use super::spanned::Spanned;
 
 /// Maximum length of the key prefix. The prefix and the name of the backup together must fit S3's key limit of 1024
 /// bytes.
@@ -16,7 +17,7 @@ const PREFIX_BYTES_MAX: usize = 512;
 /// Maximum number of recipients; each adds a line to the header of a backup.
 const RECIPIENTS_MAX: usize = 20;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRemote {
     kind: RemoteKind,
@@ -36,7 +37,7 @@ pub(crate) struct RawRemote {
 }
 
 /// The protocol of the remote store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RemoteKind {
     /// Amazon S3 and compatible stores.
@@ -51,7 +52,7 @@ pub(crate) enum RemoteKind {
 const GOOGLE_ENDPOINT: &str = "https://storage.googleapis.com";
 
 /// Where the keys of the store come from: `instance`, `credential:NAME`, or the path of a file.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(crate) enum KeySource {
     /// The instance role of this cloud machine.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::AbsolutePath;
@@ -11,7 +12,7 @@ const CREDENTIAL_PREFIX: &str = "credential:";
 const NAME_BYTES_MAX: usize = 128;
 
 /// `credential:NAME`, or the path of a file.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(crate) enum SecretSource {
     /// A systemd credential of the unit.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
-use toml::Spanned;
 
 use super::load::Validator;
 use super::server_flags::{PEER_ALLOWED_CN, is_unreserved_flag};
+use super::spanned::Spanned;
 use super::tls::{Tls, TlsMode};
 
 /// Longest value of a flag.
@@ -21,7 +22,7 @@ const LOG_STREAMS: [&str; 5] = ["", "default", "stderr", "stdout", "systemd/jour
 /// Flag values by flag name.
 pub(crate) type Flags = BTreeMap<String, String>;
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawServer {
     flags: Option<Spanned<Flags>>,

@@ -1,9 +1,8 @@
 //! Which directories the configuration may give to a service.
 
-use toml::Spanned;
-
 use super::AbsolutePath;
 use super::load::Validator;
+use super::spanned::Spanned;
 
 /// Directories that are shared by many programs.
 const SHARED_DIRS: [&str; 9] = [

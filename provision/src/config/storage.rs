@@ -1,9 +1,8 @@
 //! The keys of `[storage]` for the quota, compaction and raft snapshots.
 
-use toml::Spanned;
-
 use super::load::Validator;
 use super::raw::{CompactionMode, RawCompaction, RawStorage, span_of, spanned_or};
+use super::spanned::Spanned;
 use super::{ByteSize, TimeSpan};
 
 /// Smallest useful quota: the database file grows in steps of this size.

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use provision_base::text::from_text;
 use serde::{Deserialize, Deserializer};
-use toml::Spanned;
 
 use super::load::Validator;
 use super::raw::{span_of, spanned_or};
+use super::spanned::Spanned;
 
 /// A duration in whole milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,6 +151,8 @@ fn parse_with_units(text: &str, units: &[(&str, u64)], examples: &'static str) -
     Ok(total)
 }
 
+provision_base::string_schema!(TimeSpan, "A duration with its unit, such as \"90s\".");
+
 impl<'de> Deserialize<'de> for TimeSpan {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<TimeSpan, D::Error> {
         from_text(deserializer, "a duration with its unit, such as \"90s\"")
@@ -208,6 +210,8 @@ impl TryFrom<String> for Latency {
             .map_err(|error| error.to_string())
     }
 }
+
+provision_base::string_schema!(Latency, "A duration with its unit, such as \"500us\" or \"10ms\".");
 
 impl<'de> Deserialize<'de> for Latency {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Latency, D::Error> {

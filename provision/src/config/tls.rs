@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use toml::Spanned;
 
 use super::alerts::Alerts;
 use super::load::Validator;
 use super::raw::{RawListen, spanned_or};
+use super::spanned::Spanned;
 use super::{AbsolutePath, HttpUrl, TimeSpan};
 use crate::paths;
 
@@ -27,7 +28,7 @@ const FORBIDDEN_DIRS: [&str; 9] = [
 pub(crate) const API_SERVER_CLIENT: &str = "apiserver-etcd-client";
 
 /// The source of the certificates.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum TlsMode {
     /// No TLS.
@@ -40,14 +41,14 @@ pub(crate) enum TlsMode {
 }
 
 /// The kind of URL that a setting applies to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum UrlKind {
     Client,
     Peer,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawTls {
     pub(super) mode: Option<TlsMode>,
@@ -87,7 +88,7 @@ pub(crate) struct Tls {
 }
 
 /// The purpose of a host's certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LeafRole {
     /// Presented to clients.

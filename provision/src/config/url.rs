@@ -188,6 +188,8 @@ fn parse_host(text: &str) -> Option<Host> {
     is_name.then(|| Host::Name(text.to_owned()))
 }
 
+provision_base::string_schema!(HttpUrl, "A URL with a port, such as \"https://10.0.0.1:2379\".");
+
 impl TryFrom<String> for HttpUrl {
     type Error = String;
 

@@ -3,6 +3,7 @@
 //! The builder evaluates the `[[sealed]]` checks on the image file before it is ever booted. The `[[booted]]` checks
 //! run inside the guest, through the image's own `provision image check`.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use std::fmt::Display;
@@ -139,7 +140,7 @@ pub struct Attributes {
 }
 
 /// The result of a check.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CheckResult {
     /// The name of the check.
     pub name: String,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::text::shell_word;
@@ -18,7 +19,7 @@ macro_rules! shell_command {
 }
 
 /// A command for the operator to run. It is printed with the quotes that a shell needs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct ShellCommand(Vec<String>);
 
@@ -50,7 +51,7 @@ impl fmt::Display for ShellCommand {
 }
 
 /// One thing that the operator can do about an error.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Hint {
     pub text: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,7 +9,7 @@ pub const VERSION_PREFIX: &str = "IMAGE_VERSION=";
 const ID_PREFIX: &str = "IMAGE_ID=";
 
 /// One build of an image.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 pub struct ImageRelease {
     /// The name of the image.
     pub id: String,

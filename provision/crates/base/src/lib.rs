@@ -17,6 +17,7 @@ pub mod package;
 pub mod package_manager;
 pub mod paths;
 pub mod progress;
+pub mod schema;
 pub mod size;
 pub mod subprocess;
 pub mod text;

@@ -10,12 +10,14 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use clap::error::ErrorKind as Usage;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::exit_code::Exit;
 use crate::hint::{Hint, with_hints};
 use crate::progress::{ProgressLine, ProgressTable};
+use crate::schema::CommandResult;
 
 /// The version of the JSON output format. It is increased when a key changes its meaning.
 const JSON_VERSION: u32 = 1;
@@ -27,7 +29,7 @@ pub const PROGRESS_VARIABLE: &str = "PROVISION_PROGRESS";
 pub const BRIEF_DETAIL_WIDTH: usize = 58;
 
 /// How a step ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StepStatus {
     /// Nothing to change.
@@ -282,8 +284,7 @@ impl Output {
     }
 
     /// Prints the last JSON line.
-    #[expect(clippy::needless_pass_by_value, reason = "callers create the value for this call")]
-    pub fn result(&self, result: Value) {
+    pub fn result(&self, result: impl CommandResult) {
         self.event(json!({ "result": result }));
     }
 

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What `provision package` builds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, JsonSchema)]
 pub enum PackageFormat {
     /// Debian packages for hosts and for the image builder
     #[default]
@@ -22,7 +23,7 @@ pub enum PackageFormat {
 }
 
 /// The inputs of the packages.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PackageRequest {
     pub format: PackageFormat,
     /// The size limit of the container image, if any.
@@ -40,7 +41,7 @@ pub struct PackageRequest {
 }
 
 /// A text file in a package.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PackagedFile {
     /// The path on the host.
     pub path: String,

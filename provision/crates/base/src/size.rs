@@ -95,6 +95,8 @@ impl FromStr for ByteSize {
     }
 }
 
+crate::string_schema!(ByteSize, "A size with its unit, such as \"2GiB\".");
+
 impl serde::Serialize for ByteSize {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)

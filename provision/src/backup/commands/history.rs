@@ -82,7 +82,7 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
     let history = tool
         .history(&fetched.sources, &query, deadline.remaining())
         .map_err(BackupError::Tool)?;
-    match serde_json::from_str(&history) {
+    match serde_json::from_str::<serde_json::Value>(&history) {
         Ok(history) if output.is_json() => output.result(history),
         _ => output.raw(&history),
     }

@@ -8,14 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue, Deserializer};
-use toml::{Spanned, Table, Value};
+use toml::{Table, Value};
 
 use self::settings::{Key, Settings};
 use super::DeployError;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::clients::{self, ClientEntry};
+use crate::config::spanned::Spanned;
 use crate::config::{
     self, AdvertisedUrl, ClusterToken, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, KeySource, MemberName,
     RawSpec, SecretSource, Spec, Tls,
@@ -87,11 +89,12 @@ pub(crate) struct SecretFile {
     pub(crate) to: SecretSource,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 struct RawFile {
     #[serde(default)]
     deploy: RawDeploy,
     #[serde(default)]
+    #[schemars(skip)]
     seed: Table,
     #[serde(default)]
     hosts: Vec<RawHost>,
@@ -99,7 +102,7 @@ struct RawFile {
     clients: Vec<Spanned<ClientEntry>>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct RawDeploy {
     #[serde(default)]
@@ -112,21 +115,22 @@ struct RawDeploy {
     backup_identity: Option<PathBuf>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(expecting = "a table such as { name = \"db-1\", address = \"10.0.0.1\" }")]
 struct RawHost {
     name: Spanned<MemberName>,
     address: Spanned<Address>,
     ssh: Option<Spanned<Destination>>,
     #[serde(default)]
+    #[schemars(skip)]
     seed: Table,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
-struct Address(Host);
+struct Address(#[schemars(with = "String")] Host);
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(super) struct Destination(pub(super) String);
 
@@ -414,8 +418,8 @@ fn check_setting_types(text: &str) -> Result<(), ConfigIssue> {
         for key in own {
             table.remove(*key);
         }
-        let keys: Vec<Range<usize>> = table.keys().map(Spanned::span).collect();
-        RawSpec::deserialize(Deserializer::from(Spanned::new(span, table)))
+        let keys: Vec<Range<usize>> = table.keys().map(toml::Spanned::span).collect();
+        RawSpec::deserialize(Deserializer::from(toml::Spanned::new(span, table)))
             .map(drop)
             .map_err(|error| {
                 let is_in_this_table = error.span().is_some_and(|span| keys.contains(&span));
@@ -424,7 +428,7 @@ fn check_setting_types(text: &str) -> Result<(), ConfigIssue> {
     };
     let root = DeTable::parse(text).map_err(|error| config::syntax_issue(text, &error))?;
     check(root.get_ref().clone(), root.span(), &FILE_KEYS)?;
-    let hosts = root.get_ref().get("hosts").map(Spanned::get_ref);
+    let hosts = root.get_ref().get("hosts").map(toml::Spanned::get_ref);
     for host in hosts.and_then(DeValue::as_array).into_iter().flatten() {
         if let Some(table) = host.get_ref().as_table() {
             check(table.clone(), host.span(), &HOST_KEYS)?;

@@ -26,7 +26,7 @@ pub(crate) fn build(arguments: &BuildArguments, output: &Output) -> Result<(), I
     let manifest = baked.manifest();
     let text = fs::read_to_string(&manifest).map_err(file_error("read", &manifest))?;
     output.line(&baked.image(ImageFormat::Qcow2).display().to_string());
-    output.result(serde_json::from_str(&text).unwrap_or_default());
+    output.result(serde_json::from_str::<serde_json::Value>(&text).unwrap_or_default());
     Ok(())
 }
 

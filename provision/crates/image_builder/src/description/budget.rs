@@ -4,20 +4,21 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use provision_base::size::ByteSize;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::support::accelerator::Accelerator;
 use crate::support::error::ImageError;
 
 /// `[budget]` in `image.toml`; an omitted value means no limit.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct RawBudget {
     file: Option<String>,
     boot: RawBootBudget,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 struct RawBootBudget {
     kvm: Option<String>,

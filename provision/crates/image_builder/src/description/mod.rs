@@ -19,6 +19,7 @@ use provision_base::config_file;
 use provision_base::hint::Hint;
 use provision_base::paths::CONFIG_FILE;
 use provision_base::size::ByteSize;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::description::budget::{Budget, RawBudget};
@@ -90,7 +91,7 @@ pub(crate) struct UnitSettings {
     pub(crate) mask_generators: Vec<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct RawDescription {
     name: String,
@@ -111,6 +112,7 @@ struct RawDescription {
     files: Vec<RawFile>,
     script: Option<PathBuf>,
     /// Keys of `provision.toml`, which add to those of the parent.
+    #[schemars(with = "Option<serde_json::Value>")]
     settings: Option<toml::Table>,
 }
 

@@ -45,7 +45,7 @@ pub(super) fn run(output: &Output) -> Result<(), ImageError> {
     for Artifact { key, path, .. } in &artifacts {
         result.insert((*key).to_owned(), path.display().to_string().into());
     }
-    output.result(result.into());
+    output.result(serde_json::Value::from(result));
     for Artifact { path, advice, .. } in &artifacts {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         output.line(&format!("{} is ready{}", path.display(), advice.replace("FILE", &name)));
