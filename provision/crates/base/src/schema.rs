@@ -35,6 +35,7 @@ macro_rules! command_results {
         $(impl $crate::schema::CommandResult for $result {})*
 
         #[cfg(test)]
+        #[allow(dead_code)]
         pub(crate) const RESULT_TYPES: &[$crate::schema::ResultType] = &[$($crate::schema::ResultType {
             commands: &[$($command),+],
             schema: schemars::SchemaGenerator::subschema_for::<$result>,
